@@ -295,7 +295,7 @@ async def test_commands_in_the_documentation_work(
     lines = re.findall(
         r'^\$ python -m consensual (.*)$', DOCUMENT.read_text(encoding='utf-8'), re.MULTILINE
     )
-    assert len(lines) == 4
+    assert len(lines) == 3
     for line in lines:
         assert main(shlex.split(line)) == 0, line
         assert capsys.readouterr().out

@@ -86,6 +86,13 @@ def test_site_has_no_broken_links(site: Path) -> None:
     assert sorted(broken_links(site)) == []
 
 
+@pytest.mark.more
+@pytest.mark.parametrize('name', ['architecture', 'divergence'])
+def test_former_page_leads_to_the_design(site: Path, name: str) -> None:
+    links = Page(site / name / 'index.html').links
+    assert {urldefrag(link).url for link in links} == {'../design/'}
+
+
 def test_broken_links_are_detected(tmp_path: Path) -> None:
     """This shows that the test above can fail."""
     text = '<a href="b.html"><a href="#c"><a href="a.html"><p id="d"><a href="#d">'
@@ -95,7 +102,7 @@ def test_broken_links_are_detected(tmp_path: Path) -> None:
 
 def test_every_page_is_in_the_navigation() -> None:
     navigation = (ROOT / 'zensical.toml').read_text(encoding='utf-8')
-    listed = re.findall(r'"([\w/-]+\.md)"', navigation)
+    listed = re.findall(r'= "([\w/-]+\.md)" }', navigation)
     assert sorted(listed) == sorted(
         path.relative_to(DOCS).as_posix() for path in DOCS.rglob('*.md')
     )

@@ -2,6 +2,6 @@
 
 Start with `runtime`, which processes events and carries out the core's effects, and `lifecycle`,
 which starts and stops it. `leader_requests` is how commands, reads and membership changes wait for
-the leader. `applier` applies committed commands to the state machine. docs/architecture.md has a
+the leader. `applier` applies committed commands to the state machine. docs/design.md §3 has a
 picture of all parts.
 """
