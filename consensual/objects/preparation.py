@@ -45,7 +45,7 @@ class Preparation:
 
     Until both are done, the node refuses the commands of the object. After that, it refuses those
     that a voter does not have, because they would stop that voter; see `Programs`. As soon as a
-    program is in use, the log says what all members have, and nothing is announced.
+    program is in use, the log says what all members have, and only the initial state is needed.
 
     timeout: seconds for one attempt.
     """
@@ -160,6 +160,8 @@ class Preparation:
 
     def _check_command(self, action: str) -> None:
         """Raise an error if the command must not enter the log. Nothing was done then."""
+        if self._machine.has_program and self._machine.has_initial_state:
+            return  # the node itself compares each command with the program in use
         if not self.is_complete:
             self.begin()
             raise ClusterForming(

@@ -155,6 +155,17 @@ async def test_nothing_is_announced_while_a_program_is_in_use() -> None:
         assert preparation.voters_without('subtract') == []
 
 
+async def test_command_needs_no_preparation_once_a_program_and_a_state_are_there() -> None:
+    """Another node may be ready first, and its clients do not know that this one is not."""
+    async with two_nodes(New(), New()) as ((a, first), (b, second)):
+        for machine in first, second:
+            machine.use(Program(shape=begin_use(machine.shape, '')))
+        await Preparation(a, first, timeout=5).begin()
+        Preparation(b, second, timeout=5)
+        await b.ensure_linearizable()
+        assert await b.execute('add', {}) == 1
+
+
 async def test_new_command_is_refused_as_soon_as_the_cluster_has_formed() -> None:
     """The nodes announce their commands at the same time. So each one waits for the others."""
     async with two_nodes(New(), Old()) as ((a, new), (b, old)):
