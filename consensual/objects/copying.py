@@ -81,8 +81,8 @@ class Copier(Generic[T]):
         self._has_sets = any(isinstance(each, _SETS) for each in types)
         self._omits_defaults = any(map(_omits_defaults, types))
         self._can_lack_defaults = can_lack_defaults(types)
-        self._has_variants = self._has_sets or self._omits_defaults or self._can_lack_defaults
         self._runs_code = runs_code(type_)
+        self.is_plain = not (self._has_sets or self._omits_defaults or self._can_lack_defaults)
         self._is_divisible = (
             isinstance(info, inspect.DictType | inspect.ListType) and not info.min_length
         )
@@ -104,7 +104,7 @@ class Copier(Generic[T]):
                 f'{self.name} is {value!r:.200}, but a copy would be {copy!r:.200}: use only types '
                 'that JSON can represent, and classes whose objects are equal to their copies'
             )
-        return self.describe(value) if is_complete and self._has_variants else text
+        return self.describe(value) if is_complete and not self.is_plain else text
 
     def complete(self, text: str) -> str:
         """Return a JSON text with all fields of its value, so that all nodes decode the same value.

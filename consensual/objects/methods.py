@@ -17,7 +17,9 @@ from msgspec.structs import astuple
 from consensual.objects.copying import Copier
 from consensual.objects.nested_calls import nested_calls
 from consensual.objects.normal_form import SCALARS
+from consensual.objects.restoring import runs_code
 from consensual.raft import Context
+from consensual.raft.driver.parameters import CheckedText
 from consensual.raft.driver.processors import current_processor, is_in_processor
 from consensual.raft.errors import InvalidParameters, NodeStopped, WaitingInsideProcessor
 from consensual.remote_object import MARK
@@ -136,11 +138,17 @@ class Method:
         return Copier(self._hints['return'], f'the result of {self.name}')
 
     @cached_property
+    def _packs_all_fields(self) -> bool:
+        return self.packer.is_plain and not runs_code(self.packer.type)
+
+    @cached_property
     def _hints(self) -> dict[str, Any]:
         return type_hints(self.function, self.name)
 
-    def pack(self, arguments: tuple[Any, ...], keywords: Mapping[str, Any]) -> msgspec.Raw:
-        """Return the arguments of a call as JSON text.
+    def pack(
+        self, arguments: tuple[Any, ...], keywords: Mapping[str, Any]
+    ) -> CheckedText | msgspec.Raw:
+        """Return the arguments of a call as JSON text; a `CheckedText` if it has all fields.
 
         Raises `TypeError` for missing and unknown arguments, as a function does, and
         `InvalidParameters` for values that do not fit to the annotations.
@@ -153,9 +161,10 @@ class Method:
         except TypeError as error:
             raise TypeError(f'{self.name}(): {error}') from None
         try:
-            return msgspec.Raw(packer.encode(bound))
+            text = packer.encode(bound)
         except ValueError as error:
             raise InvalidParameters(f'invalid {error}') from error
+        return CheckedText(text) if self._packs_all_fields else msgspec.Raw(text)
 
     def bind(self, instance: object) -> Callable[[Any], Any]:
         """Return a function that calls the method of an object with decoded arguments.

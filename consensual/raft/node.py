@@ -17,21 +17,20 @@ from consensual.old_names import with_old_names
 from consensual.raft.core.events import ConnectionLost
 from consensual.raft.core.messages import MessageKind
 from consensual.raft.core.state import Settings
-from consensual.raft.driver import parameters as parameter_codec
 from consensual.raft.driver.applier import Applier
 from consensual.raft.driver.client_sessions import ClientSessions
 from consensual.raft.driver.lifecycle import Lifecycle, Run
 from consensual.raft.driver.member_reports import Verification
 from consensual.raft.driver.metrics import MetricsReporter, NodeMetrics, measure_node
 from consensual.raft.driver.operations import Operations, as_text
+from consensual.raft.driver.parameters import CheckedText
 from consensual.raft.driver.peer_client import PeerClient
 from consensual.raft.driver.ports import Observer, Processor, Sender, StateMachine, Storage
 from consensual.raft.driver.processors import (
-    check_action,
     collect_processors,
     describe,
+    encode_command,
     forbid_in_processor,
-    text_for_log,
 )
 from consensual.raft.driver.recording import Recorder
 from consensual.raft.driver.runtime import RaftRuntime
@@ -366,10 +365,9 @@ class Node:
         """
         run = await self._lifecycle.running()
         forbid_in_processor('execute')
-        check_action(action, self._processors, self._address.id)
-        text = parameter_codec.encode(action, parameters)
-        text = text_for_log(action, text, self._processors[action])
+        text = encode_command(action, parameters, self._processors, self._address.id)
         call = run.command_requests.submit(action, text, check_timeout(timeout))
+        call.is_complete = type(parameters) is CheckedText
         try:
             return await call.future
         except CancelledError:

@@ -103,6 +103,30 @@ async def test_processor_can_decode_its_parameters_itself() -> None:
     assert added == [{1, 2}]
 
 
+async def test_processor_can_have_a_size_limit_of_its_own() -> None:
+    def measure(text: str) -> int:
+        return len(text)
+
+    measure.size_limit = 2 * MEBIBYTE  # type: ignore[attr-defined]
+    async with Cluster('ab', processors={'measure': measure}) as cluster:
+        assert await cluster['b'].execute('measure', 'x' * (MEBIBYTE + 1)) == MEBIBYTE + 1
+        with pytest.raises(InvalidParameters, match=r'too large.*\(2 MiB less the name'):
+            await cluster['b'].execute('measure', 'x' * 2 * MEBIBYTE)
+
+
+@pytest.mark.parametrize('leaf', ['[[[', '"]]]', '\\', '\\"[', '', {'[': None}, [], {}], ids=repr)
+async def test_depth_counts_containers_and_not_brackets_in_strings(leaf: Any) -> None:
+    """An empty container counts as a value, like a string."""
+    value: Any = leaf
+    for level in range(99 if isinstance(leaf, dict) and leaf else 100):
+        value = [']', value] if level % 2 else {'}"': value}
+    async with Cluster('a') as cluster:
+        await cluster['a'].execute('add', value)
+        with pytest.raises(InvalidParameters, match='nested too deeply'):
+            await cluster['a'].execute('add', [value])
+        assert cluster.ledgers['a'].entries == [value]
+
+
 async def test_tuples_arrive_as_lists() -> None:
     """JSON has only arrays. The node that was called also applies lists."""
     async with Cluster('abc') as cluster:

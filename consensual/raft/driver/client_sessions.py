@@ -11,8 +11,7 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Optional
 
 from consensual.raft.core.log import Command
-from consensual.raft.driver import parameters as parameter_codec
-from consensual.raft.driver.processors import check_action, forbid_in_processor, text_for_log
+from consensual.raft.driver.processors import check_command, forbid_in_processor
 from consensual.raft.driver.validation import check_timeout
 from consensual.raft.errors import InvalidParameters, NodeStopped, NotMember
 
@@ -114,9 +113,7 @@ class ClientSessions:
         applied: the session is unknown or evicted, or another command had a higher `lowest`.
         """
         run = self._running()
-        check_action(action, self._processors, self._node_id)
-        parameter_codec.check(action, text)
-        text = text_for_log(action, text, self._processors[action])
+        text = check_command(action, text, self._processors, self._node_id)
         if not 0 <= lowest <= sequence <= MAX_COUNTER or not 0 <= session <= MAX_COUNTER:
             raise InvalidParameters(
                 f'invalid numbers for {action!r}: session {session}, sequence {sequence}, lowest '

@@ -61,10 +61,20 @@ class PendingCommand(LeaderCall):
         the command; see `CommandCheck`.
     key: identifies the payload; None while `payload` is None.
     size: the number of characters in its log entry, approximately.
+    is_complete: its text has all fields; see `CheckedText`.
     is_proposed: it was sent to a leader, so it may have been applied.
     """
 
-    __slots__ = 'action', 'is_proposed', 'key', 'payload', 'size', 'text', 'unfit_since'
+    __slots__ = (
+        'action',
+        'is_complete',
+        'is_proposed',
+        'key',
+        'payload',
+        'size',
+        'text',
+        'unfit_since',
+    )
 
     def __init__(self, runtime: RaftRuntime, action: str, text: str, timeout: float) -> None:
         super().__init__(runtime, timeout)
@@ -72,7 +82,7 @@ class PendingCommand(LeaderCall):
         self.size = len(action) + len(text)
         self.payload: Optional[Payload] = None
         self.key: Optional[Key] = None
-        self.is_proposed = False
+        self.is_complete = self.is_proposed = False
         self.unfit_since: Optional[int] = None
 
 
@@ -191,7 +201,7 @@ class CommandRequests(LeaderRequests[PendingCommand]):
         if not self._backlog:
             return
         # Most commands are understood as they are, so this is found out once for all of them.
-        as_they_are = self._check.as_they_are
+        as_they_are, has_all = self._check.as_they_are, self._check.has_all
         unfit: list[PendingCommand] = []
         # All nodes drop the outcomes of commands below the lowest pending one.
         while self._lowest < self._next_sequence and (
@@ -204,7 +214,8 @@ class CommandRequests(LeaderRequests[PendingCommand]):
             and self._pending_size < MAX_PENDING_SIZE
         ):
             call, _ = self._backlog.popitem(last=False)
-            text = call.text if call.action in as_they_are else self._fit(call)
+            fits = call.action in as_they_are or (call.is_complete and has_all)
+            text = call.text if fits else self._fit(call)
             if text is None:
                 unfit.append(call)
                 continue

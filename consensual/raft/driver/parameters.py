@@ -19,16 +19,33 @@ DEPTH_LIMIT = 100
 _encode = msgspec.json.Encoder().encode
 decode = msgspec.json.Decoder().decode
 
+_ALWAYS_WITHIN_BOUNDS = 2 * DEPTH_LIMIT  # bytes; each array and object has two brackets
+_NOT_STRUCTURE = bytes(set(range(256)) - set(b'"[]{}'))
+_SQUARE = bytes.maketrans(b'{}', b'[]')
 
-def encode(action: str, parameters: Any) -> str:
+
+class CheckedText(bytes):
+    """Parameters as JSON text, which the types of their processor have just decoded.
+
+    The text has all fields, so no node fills in a default. Only its size and depth are not checked.
+    """
+
+    __slots__ = ()
+
+
+def encode(action: str, parameters: Any, size_limit: int = SIZE_LIMIT) -> str:
     """Return the parameters as JSON text that every node decodes to equal values.
 
     Tuples become arrays. Raises `InvalidParameters` for values that JSON cannot represent (NaN,
     infinity, keys other than strings, sets, bytes, dates, …) or that are nested deeper than
-    `DEPTH_LIMIT`, and `TooLarge` above `SIZE_LIMIT`.
+    `DEPTH_LIMIT`, and `TooLarge` above `size_limit`.
 
-    parameters: they can also be JSON text already, as a `msgspec.Raw`.
+    parameters: they can also be JSON text already, as a `msgspec.Raw` or a `CheckedText`.
     """
+    if type(parameters) is CheckedText:
+        if len(parameters) + len(action) > _ALWAYS_WITHIN_BOUNDS:
+            _check_bounds(action, parameters, size_limit)
+        return parameters.decode()
     try:
         data = _encode(parameters)
         decoded = decode(data)
@@ -41,35 +58,51 @@ def encode(action: str, parameters: Any) -> str:
     # `!=` is also true for tuples, which `check_round_trip` accepts.
     if decoded != parameters and type(parameters) is not msgspec.Raw:
         check_round_trip(parameters, decoded, f'the parameters of {action!r}: value')
-    _check_bounds(action, data, decoded)
+    if len(data) + len(action) > _ALWAYS_WITHIN_BOUNDS:
+        _check_bounds(action, data, size_limit)
     return data.decode()
 
 
-def check(action: str, text: str) -> None:
+def check(action: str, text: str, size_limit: int = SIZE_LIMIT) -> None:
     """Check parameters that are already JSON text. Raises the errors of `encode`."""
     try:
         data = text.encode()
-        decoded = decode(data)
+        decode(data)
     except (ValueError, RecursionError, msgspec.MsgspecError) as error:
         raise InvalidParameters(
             f'invalid parameters of {action!r}: not valid JSON: {error}'
         ) from error
-    _check_bounds(action, data, decoded)
+    if len(data) + len(action) > _ALWAYS_WITHIN_BOUNDS:
+        _check_bounds(action, data, size_limit)
 
 
-def _check_bounds(action: str, data: bytes, decoded: Any) -> None:
-    limit = SIZE_LIMIT - len(action)
+def _check_bounds(action: str, data: bytes, size_limit: int) -> None:
+    limit = size_limit - len(action)
     if len(data) > limit:
         raise TooLarge(
             f'parameters of {action!r} are too large: {len(data)} bytes, and the limit is {limit} '
-            '(1 MiB less the name of the action); store large values outside the cluster, and pass '
-            'only their file names or URLs'
+            f'({size_limit / (1 << 20):.3g} MiB less the name of the action); store large values '
+            'outside the cluster, and pass only their file names or URLs'
         )
-    # Each array and object has two brackets, so the depth is at most half the length, and at most
-    # the number of opening brackets. Only if both are above the limit, measure the depth itself,
-    # which is slower.
-    if len(data) > 2 * DEPTH_LIMIT and data.count(b'[') + data.count(b'{') > DEPTH_LIMIT:
-        _check_depth(action, decoded)
+    if data.count(b'[') + data.count(b'{') > DEPTH_LIMIT and _is_too_deep(data):
+        raise InvalidParameters(
+            f'parameters of {action!r} are nested too deeply: the limit is {DEPTH_LIMIT} levels'
+        )
+
+
+def _is_too_deep(data: bytes) -> bool:
+    """Return whether a valid JSON text has a value inside more than `DEPTH_LIMIT` containers.
+
+    Only methods of `bytes` read the text, because a loop over the values takes ten times as long.
+    """
+    # After this, each quote begins or ends a string, and each container has a value.
+    data = data.translate(None, b' \t\r\n').replace(b'\\\\', b'').replace(b'\\"', b'')
+    data = data.replace(b'[]', b'0').replace(b'{}', b'0')
+    outside_strings = data.translate(_SQUARE, _NOT_STRUCTURE).replace(b'""', b'').split(b'"')[::2]
+    brackets = b''.join(outside_strings)
+    for _ in range(DEPTH_LIMIT):
+        brackets = brackets.replace(b'[]', b'')  # the innermost containers
+    return bool(brackets)
 
 
 def check_round_trip(value: Any, decoded: Any, path: str) -> None:
@@ -91,19 +124,3 @@ def check_round_trip(value: Any, decoded: Any, path: str) -> None:
             f'{path} is {value!r}, a {type(value).__name__}, which JSON cannot represent: '
             f'it would arrive as {decoded!r}'
         )
-
-
-def _check_depth(action: str, value: Any) -> None:
-    level = [value]  # all values at the same depth, beginning with the outermost one
-    for _ in range(DEPTH_LIMIT + 1):  # the innermost values are one level below the last container
-        level = [
-            item
-            for container in level
-            if isinstance(container, (list, dict))
-            for item in (container.values() if isinstance(container, dict) else container)
-        ]
-        if not level:
-            return
-    raise InvalidParameters(
-        f'parameters of {action!r} are nested too deeply: the limit is {DEPTH_LIMIT} levels'
-    )

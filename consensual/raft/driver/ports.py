@@ -32,6 +32,7 @@ If it has an attribute `decode`, that function decodes its parameters from JSON 
 returns dicts, lists and so on. If it has an attribute `check`, the node calls that function
 before it accepts a command. It raises an error if the command must not enter the log now. If it
 has an attribute `empty`, that JSON text replaces `null` in the log, for callers without parameters.
+A built-in command can have a `size_limit` of its own, in bytes.
 
 The other attributes are for upgrades; see `core.program`. `release` is the release of consensual
 that brought a built-in command. `narrow` gets JSON text and the shape in use, and returns the text

@@ -17,6 +17,7 @@ from consensual.raft.core.program import Program
 from consensual.raft.core.shapes import describe_names
 from consensual.raft.driver import parameters
 from consensual.raft.driver.output import guard_output
+from consensual.raft.driver.parameters import SIZE_LIMIT, CheckedText
 from consensual.raft.driver.ports import Processor, StateMachine, is_being_cancelled
 from consensual.raft.errors import (
     ConsensualError,
@@ -135,20 +136,41 @@ def takes_context(processor: Processor) -> bool:
     return parameter is not None and parameter.kind is inspect.Parameter.KEYWORD_ONLY
 
 
-def check_action(action: Any, processors: Mapping[str, Processor], node_id: str) -> None:
-    """Raise `UnknownAction` if the node has no processor with that name.
+def encode_command(
+    action: Any, value: Any, processors: Mapping[str, Processor], node_id: str
+) -> str:
+    """Check a command of this process; return its parameters as the log is to have them.
 
-    If the processor has an attribute `check`, that function is called. It raises a `ClusterError`
-    or `CallerError` if the command must not enter the log now, for example because the program of
-    another member does not have it.
+    Raises the errors of `_admit`, `parameters.encode` and `text_for_log`.
     """
-    if not isinstance(action, str) or action not in processors:
+    processor = _admit(action, processors, node_id)
+    text = parameters.encode(action, value, getattr(processor, 'size_limit', SIZE_LIMIT))
+    return text if type(value) is CheckedText else text_for_log(action, text, processor)
+
+
+def check_command(action: str, text: str, processors: Mapping[str, Processor], node_id: str) -> str:
+    """Do the same as `encode_command` for JSON text from another process."""
+    processor = _admit(action, processors, node_id)
+    parameters.check(action, text, getattr(processor, 'size_limit', SIZE_LIMIT))
+    return text_for_log(action, text, processor)
+
+
+def _admit(action: Any, processors: Mapping[str, Processor], node_id: str) -> Processor:
+    """Return the processor of a command that may enter the log now.
+
+    Raises `UnknownAction` if the node has no processor with that name. If the processor has an
+    attribute `check`, that function is called. It raises a `ClusterError` or `CallerError`, for
+    example because the program of another member does not have the command.
+    """
+    processor = processors.get(action) if isinstance(action, str) else None
+    if processor is None:
         raise UnknownAction(
             f'unknown action {action!r} on {node_id}; available: {sorted(processors)}'
         )
-    check = getattr(processors[action], 'check', None)
+    check = getattr(processor, 'check', None)
     if check is not None:
         check()
+    return processor
 
 
 def text_for_log(action: str, text: str, processor: Processor) -> str:
