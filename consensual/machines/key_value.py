@@ -29,6 +29,7 @@ from consensual.machines.transactions import (
     NO_LEASE,
     Transaction,
     TransactionFailed,
+    from_base64,
 )
 from consensual.machines.watches import Watches
 from consensual.raft.driver.parameters import DEPTH_LIMIT
@@ -43,9 +44,15 @@ RANGE_DEFAULT, RANGE_LIMIT = 1000, 10_000
 RANGE_SIZE = 1 << 20
 """Characters of values after which `range` returns no more items."""
 
-RESULT_LIMIT = 1 << 20
-"""Characters of all records that a transaction may read if it also writes. All nodes keep its
-result for some time."""
+REQUEST_LIMIT = 3 << 19
+"""Bytes of all keys and values for which a `base64_transaction` has room: 1.5 MiB, as in etcd."""
+
+ENCODED_LIMIT = REQUEST_LIMIT * 4 // 3 + (1 << 18)
+"""Bytes of JSON with so many keys and values as base64, and with the names of the fields."""
+
+RESULT_LIMIT, OLD_RESULT_LIMIT = 2 << 20, 1 << 20
+"""Characters of all records that a transaction may read if it also writes: enough for the largest
+value, and fewer before `consensual 2`. All nodes keep its result for some time."""
 
 WAIT_LIMIT = 60.0
 """Longest time for which `changes` waits, in seconds."""
@@ -165,6 +172,7 @@ class KeyValueStore:
             'revoke': self._revoke,
             'compact': self._compact,
             'expire': self._expire,
+            'base64_transaction': self._base64_transaction,
         }
         self.queries: Mapping[str, Processor] = {
             'get': self._get,
@@ -240,9 +248,26 @@ class KeyValueStore:
     def _transaction(self, parameters: Any, *, context: Context) -> Any:
         request = decode_text('transaction', parameters, _transaction_decoder)
         self._store.begin(context)
-        return self._run(request, RESULT_LIMIT)
+        limit = RESULT_LIMIT if 'consensual 2' in context.changes else OLD_RESULT_LIMIT
+        return self._run(request, limit)
 
     _transaction.decode = Raw  # type: ignore[attr-defined]
+
+    def _base64_transaction(self, parameters: Any, *, context: Context) -> Any:
+        """Do the same as `transaction`, with keys and values as base64. The result is the same."""
+        request = decode_text('base64_transaction', parameters, _transaction_decoder)
+        try:
+            request = from_base64(request)
+        except msgspec.ValidationError as error:
+            raise InvalidParameters(
+                f'base64_transaction takes all keys and values as base64: {error}'
+            ) from error
+        self._store.begin(context)
+        return self._run(request, RESULT_LIMIT)
+
+    _base64_transaction.decode = Raw  # type: ignore[attr-defined]
+    _base64_transaction.release = 2  # type: ignore[attr-defined]
+    _base64_transaction.size_limit = ENCODED_LIMIT  # type: ignore[attr-defined]
 
     def _grant(self, parameters: Any, *, context: Context) -> Any:
         request = decode('grant', parameters, _Grant)

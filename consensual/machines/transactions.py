@@ -6,15 +6,17 @@ They have the rules of etcd:
 - Each operation sees the writes of the earlier ones.
 - An operation that is not possible makes the transaction fail before its first write.
 
-Keys and values are str with one character per byte; see `store`.
+Keys and values are str with one character per byte; see `store`. JSON needs up to six bytes for
+such a character, so a command can also have them as base64; see `to_base64`.
 """
 
 import operator
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from math import inf
-from typing import Annotated, Any, Literal, NamedTuple, Optional, Union
+from typing import Annotated, Any, Literal, NamedTuple, Optional, TypeVar, Union
 
-from msgspec import Meta, Struct
+from msgspec import Meta, Struct, convert, to_builtins
+from msgspec.structs import replace
 
 from consensual.machines.store import Record, Store, parse_record
 
@@ -302,6 +304,43 @@ class Transaction(_Request, frozen=True, tag_field='op', tag='transaction'):
             succeeded,
             [step.choose(store) if isinstance(step, Transaction) else step for step in steps],
         )
+
+
+Request = TypeVar('Request', bound=_Request)
+
+
+def _bytes_in(request: _Request) -> dict[str, str]:
+    """Return the keys and values in a comparison or an operation, by the names of their fields."""
+    fields = {name: getattr(request, name, None) for name in ('key', 'end', 'value', 'operand')}
+    return {name: item for name, item in fields.items() if isinstance(item, str)}
+
+
+def count_bytes(request: _Request) -> int:
+    """Return the total length of all keys and values in a transaction, or in a part of it."""
+    if isinstance(request, Transaction):
+        return sum(map(count_bytes, (*request.compare, *request.success, *request.failure)))
+    return sum(map(len, _bytes_in(request).values()))
+
+
+def _convert_bytes(request: Request, function: Callable[[str], str]) -> Request:
+    """Return a copy of a transaction, or of a part of it, with converted keys and values."""
+    if not isinstance(request, Transaction):
+        return replace(request, **{name: function(it) for name, it in _bytes_in(request).items()})
+    parts = {
+        name: tuple(_convert_bytes(each, function) for each in getattr(request, name))
+        for name in request.__struct_fields__
+    }
+    return replace(request, **parts)
+
+
+def to_base64(transaction: Transaction) -> Transaction:
+    """Return the parameters of `base64_transaction`: a copy with all keys and values as base64."""
+    return _convert_bytes(transaction, lambda text: to_builtins(text.encode('latin-1')))
+
+
+def from_base64(transaction: Transaction) -> Transaction:
+    """Undo `to_base64`. Raises `msgspec.ValidationError` for text that is not base64."""
+    return _convert_bytes(transaction, lambda text: convert(text, bytes).decode('latin-1'))
 
 
 class _Plan(NamedTuple):

@@ -165,7 +165,9 @@ LIMITS: dict[str, list[Step]] = {
     'too many operations inside another': [
         Request('kv/txn', {'success': [{'request_txn': {'success': _reads(128)}}]})
     ],
-    'a large value': [put(b'a', bytes(1_500_000))],
+    'a large value': [  # in the branch that is not applied, so that the recording stays small
+        Request('kv/txn', {'failure': [{'request_put': {'key': b'a', 'value': bytes(1_570_000)}}]})
+    ],
     'a request that is too large': [put(b'a', bytes(1_600_000))],
     'a time to live that is too short': [
         Request('lease/grant', {'ID': lease, 'TTL': ttl})
@@ -237,7 +239,6 @@ FORMS: dict[str, list[Step]] = {
 EXAMPLES = {**TIMES, **WATCHES, **RULES, **LIMITS, **FORMS}
 
 REFUSED = {
-    'a large value': 'a command has at most 1 MiB',
     'a range with something after the object': 'the body must be JSON',
     'a range with an enumeration as an unknown number': 'only known values are accepted',
     'a compare with an unknown result': 'only known values are accepted',

@@ -453,7 +453,7 @@ DEEP = b'{"success":[{"request_txn":' * 1000 + b'{}' + b'}]}' * 1000
         ('kv/txn', b'{"success":[1]}', 400),
         ('kv/txn', DEEP, 400),
         ('kv/txn', DEEP[:5000], 400),
-        ('kv/put', b'{"key":"YQ==","value":"' + b'A' * 1_500_000 + b'"}', 400),
+        ('kv/put', b'{"key":"YQ==","value":"' + b'A' * 2_100_000 + b'"}', 400),
         ('lease/grant', b'{"TTL":"9999999999999999999999"}', 400),
         ('watch', b'{"create_request":5}', 500),
         ('watch', b'{' * 100_000, 500),

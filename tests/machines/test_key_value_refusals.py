@@ -46,6 +46,9 @@ REJECTED: list[tuple[str, Any, str]] = [
     # No query could return them.
     ('transaction', {'success': [{'op': 'put', 'key': 'a€'}]}, r'one byte.* - at .*success'),
     ('transaction', {'failure': [{'op': 'put', 'key': 'a', 'value': '€'}]}, 'one byte'),
+    ('base64_transaction', {'success': [{'op': 'put', 'key': 'a'}]}, 'keys and values as base64'),
+    ('base64_transaction', {'compare': [{'key': '===='}]}, 'keys and values as base64'),
+    ('base64_transaction', {'compare': [{'key': 'YQ==', 'end': 'éé=='}]}, 'as base64'),
     ('get', None, r'get takes \{key\}: Expected `object`, got `null`'),
     ('get', 'a', 'got `str`'),
     ('get', {'key': ''}, 'not 0'),

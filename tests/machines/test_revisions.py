@@ -155,6 +155,31 @@ def test_transaction_that_writes_cannot_read_more_than_a_mebibyte(store: DrivenM
     assert store.transaction(success=[put('a'), earlier])['error'] == 'request is too large'
 
 
+def test_transaction_that_writes_can_read_two_mebibytes_in_release_2(store: DrivenMachine) -> None:
+    """So it can read the largest value."""
+    store.in_use = frozenset({'consensual 2'})
+    for number in range(10, 31):
+        store.put(key=f'{number}', value='x' * 100_000)
+    assert store.transaction(success=[put('a'), read_range('10', '30')])['succeeded']
+    result = store.transaction(success=[put('a'), read_range('10', '31')])
+    assert result['error'] == 'request is too large'
+
+
+def test_base64_transaction_does_the_same_as_transaction(store: DrivenMachine) -> None:
+    def request(key: str, end: str, value: str) -> dict[str, Any]:
+        condition = {'key': key, 'end': end, 'field': 'value', 'operand': value}
+        nested = {'op': 'transaction', 'success': [put(key, value), {**put(end), 'value': ''}]}
+        delete = {'op': 'delete', 'key': key, 'end': end, 'has_previous': True}
+        return {'compare': [condition], 'success': [delete], 'failure': [nested]}
+
+    other = store.copy(KeyValueStore())
+    for succeeded in (False, True):
+        result = store.base64_transaction(**request('AA==', '/w==', 'AP8i'))
+        assert result == other.transaction(**request('\0', '\xff', '\0\xff"'))
+        assert result['succeeded'] is succeeded
+        assert store.machine.snapshot() == other.machine.snapshot()
+
+
 def test_value_that_is_nested_too_deeply_is_text(store: DrivenMachine) -> None:
     """Whether Python can decode it depends on the stack, so the nodes could differ."""
     text = '[' * 200 + ']' * 200

@@ -31,11 +31,19 @@ from consensual.http.etcd.errors import (
 from consensual.http.etcd.requests import flag, integer, message_reader
 from consensual.http.etcd.watch import WatchStreams
 from consensual.http.public_requests import mark_as_public
-from consensual.http.requests import BODY_LIMIT, read_body
+from consensual.http.requests import read_body
 from consensual.http.responses import Handler
 from consensual.http.unread_answers import UnreadAnswers
-from consensual.machines.key_value import LEASE_LIMIT
-from consensual.machines.transactions import COMPACTED, Operation, Transaction
+from consensual.machines.key_value import ENCODED_LIMIT, LEASE_LIMIT, REQUEST_LIMIT
+from consensual.machines.transactions import (
+    COMPACTED,
+    TOO_LARGE,
+    Operation,
+    Transaction,
+    count_bytes,
+    to_base64,
+)
+from consensual.raft.driver.parameters import SIZE_LIMIT
 from consensual.raft.errors import ConsensualError
 
 if TYPE_CHECKING:
@@ -61,6 +69,9 @@ KEY_SIZE = 150
 LOGIN_LIMIT = 1 << 14
 """Largest body of a login, in bytes. Anybody can send one, so it must not take much memory. A token
 has less than half of this size, because it must fit into a header."""
+
+SHORT_COMMAND = 1 << 10
+"""A command with up to so many bytes is sent as it is, even if base64 would make it shorter."""
 
 Call = Callable[[Any], Awaitable[dict[str, Any]]]
 """Handles a request: takes its JSON value, and returns the fields of the response."""
@@ -167,7 +178,7 @@ class EtcdApi:
                 raise invalid('user name is empty')  # the client then sends its name and password
             raise EtcdError(UNAUTHENTICATED, 'etcdserver: invalid auth token')
 
-    def _answering(self, call: Call, limit: int = BODY_LIMIT) -> Handler:
+    def _answering(self, call: Call, limit: int = ENCODED_LIMIT) -> Handler:
         """Return a handler that passes the JSON value of a request to `call`.
 
         limit: the largest size of the request's body, in bytes.
@@ -177,7 +188,7 @@ class EtcdApi:
             body = await read_body(request, limit)
             try:
                 value = msgspec.json.decode(body) if body else None
-            except msgspec.DecodeError as error:
+            except (msgspec.DecodeError, UnicodeDecodeError) as error:
                 raise EtcdError(INVALID, f'invalid JSON: {error}') from error
             return _response(await call(value))
 
@@ -190,8 +201,12 @@ class EtcdApi:
                 'cluster_id': _id_of(status.cluster_id),
                 'member_id': _id_of(status.id),
             }
-        header = {**self._ids, 'revision': str(revision), 'raft_term': str(self._node.term)}
-        return responses.without_defaults(header)
+        header = {**self._ids}
+        if revision:
+            header['revision'] = str(revision)
+        if term := self._node.term:
+            header['raft_term'] = str(term)
+        return header
 
     async def until_current(self) -> None:
         """Wait until this node's own state may be read.
@@ -236,14 +251,34 @@ class EtcdApi:
 
     async def _put(self, value: Any) -> dict[str, Any]:
         request = requests.read_put(value)
-        return self._operation_response(request, await self._apply(Transaction(success=(request,))))
+        result = await self._apply(Transaction(success=(request,)))
+        if not request.has_previous:  # as usual: the response has no other fields
+            return {'header': self.header(result['revision'])}
+        return self._operation_response(request, result)
 
     async def _delete(self, value: Any) -> dict[str, Any]:
         request = requests.read_delete(value)
         return self._operation_response(request, await self._apply(Transaction(success=(request,))))
 
     async def _apply(self, transaction: Transaction) -> Any:
-        return await self._execute('transaction', msgspec.Raw(_encode(transaction)))
+        """Apply a transaction that writes, by the shorter of the two commands for it."""
+        action, text = 'transaction', _encode(transaction)
+        if len(text) > SHORT_COMMAND:
+            size = count_bytes(transaction)
+            if size > REQUEST_LIMIT:
+                raise invalid(TOO_LARGE)
+            # Only `base64_transaction` may be larger than other commands.
+            fits = len(action) + len(text) <= SIZE_LIMIT
+            if (not fits or len(text) > size * 4 // 3) and self._has_base64():
+                other = _encode(to_base64(transaction))
+                if not fits or len(other) < len(text):
+                    action, text = 'base64_transaction', other
+        return _checked(await self._node.execute(action, msgspec.Raw(text)))
+
+    def _has_base64(self) -> bool:
+        """Return whether all members have the command `base64_transaction`."""
+        release = self._node.status.in_use.partition(',')[0]
+        return release not in ('', 'consensual 1') and 'base64_transaction' in self._node.processors
 
     def _operation_response(self, operation: Operation, result: Any) -> dict[str, Any]:
         """Return the response for a transaction that has only this operation."""
