@@ -18,6 +18,9 @@ from msgspec import json
 SMALL = 64
 """Maximum number of values in a part that is encoded at once."""
 
+SHORT = 2 * SMALL
+"""Bytes of JSON that cannot contain more than `SMALL` values."""
+
 _SCALARS = frozenset([str, int, float, bool, type(None)])
 
 _encode = json.Encoder(order='deterministic').encode  # sorts the keys of dicts
@@ -93,7 +96,7 @@ def _summarise(value: Any) -> bytes:
         return value.summary
     text = _encode(value)
     # Each value but the first one follows a comma or an opening bracket. Counting those is quicker.
-    if sum(map(text.count, b',[{')) < SMALL or _is_small(value):
+    if len(text) <= SHORT or sum(map(text.count, b',[{')) < SMALL or _is_small(value):
         return text
     if isinstance(value, dict):
         return b'dict %x' % _add_up(value)
@@ -104,10 +107,13 @@ def _summarise(value: Any) -> bytes:
 
 
 def _add_up(entries: dict[str, Any]) -> int:
-    return sum(
-        int.from_bytes(_hash(_encode(key) + b':' + _summarise(item)))
-        for key, item in entries.items()
-    )
+    total = 0
+    for key, item in entries.items():
+        # This is `_hash` and `_summarise`. Their calls would take half of the time.
+        if type(item) is _Large or len(text := _encode(item)) > SHORT:
+            text = _summarise(item)
+        total += int.from_bytes(blake2b(b'%b:%b' % (_encode(key), text), digest_size=16).digest())
+    return total
 
 
 def _is_small(value: Any) -> bool:
