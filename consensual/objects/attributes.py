@@ -17,7 +17,7 @@ from consensual.objects.methods import type_hints
 from consensual.objects.normal_form import SCALARS
 from consensual.objects.used_shape import Narrow
 from consensual.raft import SupportsSnapshot
-from consensual.raft.driver.batches import Batches, Divided, join
+from consensual.raft.driver.batches import Divided, join
 from consensual.raft.driver.parameters import check_round_trip
 
 SLICE_SIZE = 100
@@ -160,16 +160,11 @@ class Attributes:
         values = {}
         for name, copier in self._copiers.items():
             value = state.get(name, msgspec.UNSET)
-            if isinstance(value, Batches):
-                values[name] = yield from copier.restore_parts(value, is_complete=is_complete)
-                continue
-            text = (
-                _default_of(type(self._instance), name, copier)
-                if value is msgspec.UNSET
-                else msgspec.json.encode(join(value))
-            )
-            values[name] = (copier.restore if is_complete else copier.decode)(text)
-            yield
+            if value is msgspec.UNSET:
+                text = _default_of(type(self._instance), name, copier)
+                values[name] = (copier.restore if is_complete else copier.decode)(text)
+            else:
+                values[name] = yield from copier.restore_in_steps(value, is_complete=is_complete)
         return values
 
     def complete(self, state: Any) -> Any:

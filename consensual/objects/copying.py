@@ -5,20 +5,20 @@ nodes would differ. So only types are allowed whose values JSON can represent ex
 value is compared with its copy.
 """
 
-from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Generator, Iterator, Mapping
 from contextlib import suppress
 from datetime import datetime, time
 from enum import Enum
-from functools import cache, cached_property
+from functools import cached_property
 from math import isfinite
-from pathlib import PurePath
 from sys import getrefcount
 from typing import Any, Generic, Optional, TypeVar
 
 import msgspec
 from msgspec import inspect
 
+from consensual.objects.columns import are_exact_copies, attributes_of, is_constant, is_small
+from consensual.objects.layout import Layout, divide, find_layout
 from consensual.objects.normal_form import (
     CONSTANTS,
     SCALARS,
@@ -26,29 +26,26 @@ from consensual.objects.normal_form import (
     describe_state,
     fill_in_defaults,
 )
-from consensual.objects.restoring import class_of, restore, runs_code, walk
-from consensual.raft.driver.batches import SIZE, Batches, Deferred, divide
+from consensual.objects.replicable_types import find_problem, ignores_fields, omits_defaults
+from consensual.objects.restoring import restore, runs_code, walk
+from consensual.raft.driver.batches import (
+    SIZE,
+    Batches,
+    Deferred,
+    Divided,
+    LargeItem,
+    decode_part,
+    join,
+)
+
+__all__ = ['Comparison', 'Copier', 'attributes_of']
 
 T = TypeVar('T')
 
-_KEYS = (
-    inspect.StrType,
-    inspect.IntType,
-    inspect.EnumType,
-    inspect.LiteralType,
-    inspect.DateTimeType,
-    inspect.DateType,
-    inspect.UUIDType,
-)
 _SETS = inspect.SetType, inspect.FrozenSetType
-_SUBSTITUTES: dict[type, str] = {
-    deque: 'a list',
-    defaultdict: 'a dict, and its method `setdefault`',
-    Counter: 'a dict, and its method `get`',
-    OrderedDict: 'a dict, which also keeps its order',
-    PurePath: 'a str',
-}
-"""What to use instead of types that JSON cannot represent."""
+
+LEVELS = 8
+"""A large value is taken apart down to this level. A deeper tree would need too much recursion."""
 
 _encode = msgspec.json.Encoder().encode
 
@@ -61,13 +58,15 @@ class Copier(Generic[T]):
 
     type_, type: the type; raises `TypeError` if its values can change on their way through JSON.
     name: what the values are, for error messages.
+    level: how many values contain these ones, if they are parts of a large value.
     decode: returns the value of a JSON text. Raises `ValueError` if the text does not fit to the
         type, or has a field that a class does not have.
     """
 
-    def __init__(self, type_: Any, name: str) -> None:
+    def __init__(self, type_: Any, name: str, level: int = 0) -> None:
         self.type = type_
         self.name = name
+        self._level = level
         try:
             info = inspect.type_info(type_)
             types = [*walk(info, set())]
@@ -76,17 +75,14 @@ class Copier(Generic[T]):
             raise TypeError(f'{name} cannot be replicated: {error}') from error
         # Programs of earlier releases can have `Any` in a type with a title or description.
         checked = walk(info, set(), skips_metadata=True)
-        if problem := next(filter(None, map(_problem, checked)), ''):
+        if problem := next(filter(None, map(find_problem, checked)), ''):
             raise TypeError(f'{name} cannot be replicated: {problem}')
         self._has_sets = any(isinstance(each, _SETS) for each in types)
-        self._omits_defaults = any(map(_omits_defaults, types))
+        self._omits_defaults = any(map(omits_defaults, types))
         self._can_lack_defaults = can_lack_defaults(types)
         self._runs_code = runs_code(type_)
         self.is_plain = not (self._has_sets or self._omits_defaults or self._can_lack_defaults)
-        self._is_divisible = (
-            isinstance(info, inspect.DictType | inspect.ListType) and not info.min_length
-        )
-        self.decode = self._decode_all if any(map(_ignores_fields, types)) else self._decode
+        self.decode = self._decode_all if any(map(ignores_fields, types)) else self._decode
 
     def __repr__(self) -> str:
         return f'Copier({self.name})'
@@ -156,25 +152,58 @@ class Copier(Generic[T]):
 
         Raises `ValueError`, at the latest when it is read, if a copy could behave differently.
         """
-        if self._is_divisible and type(value) in (dict, list) and len(value) > SIZE:  # type: ignore[arg-type]
-            return Batches(
-                self._view_parts(value, comparison, is_complete=is_complete),
-                is_dict=isinstance(value, dict),
+        is_large = not is_small(value)
+        if type(value) in (dict, list) and (is_large or len(value) > SIZE):  # type: ignore[arg-type]
+            if self._layout.kind is type(value):
+                parts = self._view_parts(value, comparison, is_complete=is_complete)
+                return Batches(parts, is_dict=isinstance(value, dict))
+        elif (
+            is_large
+            and self._inner
+            and (fields := self._layout.read_fields(value, is_complete=is_complete))
+        ):
+            comparison.check_owner(self.name, value)
+            return Divided(
+                (key, self._inner[key].view(item, comparison, is_complete=is_complete))
+                for key, item in fields.items()
             )
 
         def view() -> Any:
             state = self._view_part(value, comparison.check, is_complete=is_complete)
             return msgspec.json.decode(state) if isinstance(state, bytes) else state
 
-        return view() if _is_small(value) else Deferred(view)
+        return Deferred(view) if is_large else view()
+
+    @cached_property
+    def _layout(self) -> Layout:
+        return find_layout(self.type)
+
+    @cached_property
+    def _inner(self) -> dict[str, 'Copier[Any]']:
+        """The copiers for `Layout.types`; none if the parts cannot be copied on their own."""
+        types = self._layout.types if self._level < LEVELS else {}
+        try:
+            return {key: Copier(type_, self.name, self._level + 1) for key, type_ in types.items()}
+        except TypeError:  # an annotation cannot be evaluated, or it has `Any`
+            return {}
 
     def _view_parts(
         self, value: Any, comparison: 'Comparison', *, is_complete: bool
-    ) -> Iterator[bytes]:
+    ) -> Iterator[bytes | LargeItem]:
         comparison.check_owner(self.name, value)
-        for part in divide(value):
-            state = self._view_part(part, comparison.check_part, is_complete=is_complete)
-            yield state if isinstance(state, bytes) else _encode(state)
+        for part, is_large in divide(value):
+            if not is_large or not self._inner:
+                state = self._view_part(part, comparison.check_part, is_complete=is_complete)
+                yield state if isinstance(state, bytes) else _encode(state)
+                continue
+            key = b''
+            if isinstance(part, dict):
+                keys = self._inner['keys'].view(dict.fromkeys(part), Comparison())
+                key = _encode(keys).removeprefix(b'{').removesuffix(b'null}')
+            (item,) = part.values() if isinstance(part, dict) else part
+            yield LargeItem(
+                key, self._inner['item'].view(item, comparison, is_complete=is_complete)
+            )
 
     def _view_part(
         self, value: Any, check: Callable[[str, Any, Any], None], *, is_complete: bool
@@ -188,20 +217,54 @@ class Copier(Generic[T]):
             return describe_state(value, msgspec.json.decode(text), is_complete=is_complete)
         return text
 
-    def restore_parts(self, batches: Batches, *, is_complete: bool) -> Generator[None, None, Any]:
-        """Return the value of `Batches`, in steps. Raises `ValueError` like `decode`."""
+    def restore_in_steps(self, state: Any, *, is_complete: bool) -> Generator[None, None, Any]:
+        """Return the value of a state, in short steps. Raises `ValueError` like `decode`.
+
+        state: JSON types, `Batches` or `Divided`.
+        """
         decode = self.restore if is_complete else self.decode
-        if not self._is_divisible:  # the program has another type now
-            return decode(_encode(batches.join()))
-        value: Any = {} if batches.is_dict else []
-        for text in batches.texts:
-            part: Any = decode(text)
-            if batches.is_dict:
-                value.update(part)
-            else:
-                value.extend(part)
-            yield
+        if isinstance(state, Deferred):
+            state = state.make()
+        if not is_small(state):
+            layout = self._layout
+            if layout.has_items(state):
+                return (yield from self._restore_items(state, decode, is_complete=is_complete))
+            if layout.has_keys(state) and self._inner:
+                fields = {}
+                for key, item in state.items():
+                    steps = self._inner[key].restore_in_steps(item, is_complete=is_complete)
+                    fields[layout.names[key]] = yield from steps
+                return layout.make_record(fields)
+        value = decode(_encode(join(state)))
+        yield
         return value
+
+    def _restore_items(
+        self, state: Any, decode: Callable[[bytes], Any], *, is_complete: bool
+    ) -> Generator[None, None, Any]:
+        kind = self._layout.kind
+        value: Any = {dict: dict, set: set, frozenset: set}.get(kind, list)()
+        add = value.extend if isinstance(value, list) else value.update
+        if isinstance(state, Batches):
+            for text in state.texts:
+                add(decode(text if isinstance(text, bytes) else _encode(decode_part(text))))
+                yield
+        else:
+            for part, is_large in divide(state):
+                if not is_large or not self._inner:
+                    add(decode(_encode(Divided(part).join() if kind is dict else part)))
+                    yield
+                    continue
+                (item,) = part.values() if kind is dict else part
+                item = yield from self._inner['item'].restore_in_steps(
+                    item, is_complete=is_complete
+                )
+                if kind is dict:
+                    (key,) = self._inner['keys'].decode(_encode(dict.fromkeys(part)))
+                    value[key] = item
+                else:
+                    add([item])
+        return value if type(value) is kind else kind(value)
 
     def _copy(self, value: T, decode: Callable[[bytes], T]) -> tuple[bytes, T]:
         try:
@@ -229,30 +292,6 @@ class Copier(Generic[T]):
         return value
 
 
-FEW = 1000
-"""Values that can be copied at once, which takes a few milliseconds."""
-
-
-def _is_small(value: Any) -> bool:
-    """Return whether there are only a few values in a value."""
-    values, count = [value], 0
-    while values:
-        item = values.pop()
-        if type(item) in CONSTANTS or isinstance(item, Enum):
-            continue
-        if isinstance(item, dict):
-            parts = [*item.values()]
-        elif isinstance(item, list | tuple | set | frozenset):
-            parts = [*item]
-        else:
-            parts = [*attributes_of(item).values()]
-        count += len(parts)
-        if count > FEW:
-            return False
-        values += parts
-    return True
-
-
 def _find_special_number(value: Any) -> Optional[float]:
     """Return an infinite number or NaN in a value that cannot be copied, or None."""
     with suppress(TypeError, ValueError, OverflowError, RecursionError):
@@ -272,35 +311,6 @@ def _special_number_error(name: str, number: float) -> ValueError:
     )
 
 
-def _problem(info: Any) -> str:
-    """Return why values of a type can change on their way through JSON; '' if they cannot."""
-    if isinstance(info, inspect.AnyType):
-        return 'its type is not exact: say what it contains, as in dict[str, int]'
-    if isinstance(info, inspect.CustomType):
-        substitutes = (text for type_, text in _SUBSTITUTES.items() if issubclass(info.cls, type_))
-        return (
-            f'JSON cannot represent the type {info.cls.__name__}: '
-            f'use {next(substitutes, "a dataclass")}'
-        )
-    if isinstance(info, inspect.DictType) and not isinstance(
-        info.key_type, (*_KEYS, inspect.AnyType)
-    ):
-        return 'the keys of a dict must have one type: str, int, an enum, a date or a UUID'
-    return ''
-
-
-def _ignores_fields(info: Any) -> bool:
-    """Return whether the decoder ignores fields that the type does not have."""
-    if isinstance(info, inspect.StructType):
-        return not info.forbid_unknown_fields
-    return isinstance(info, inspect.DataclassType | inspect.TypedDictType)
-
-
-def _omits_defaults(info: Any) -> bool:
-    """Return whether the encoder leaves out fields that have their defaults."""
-    return isinstance(info, inspect.StructType) and class_of(info).__struct_config__.omit_defaults
-
-
 def _paths(value: Any, path: tuple[str, ...] = ()) -> Iterator[tuple[str, ...]]:
     """Yield the keys of a JSON value, each with those above it. Positions in lists are left out."""
     if isinstance(value, dict):
@@ -313,7 +323,7 @@ def _paths(value: Any, path: tuple[str, ...] = ()) -> Iterator[tuple[str, ...]]:
 
 
 MANY = 16
-"""Scalars that are compared all at once."""
+"""More values than these are compared all at once; see `columns`."""
 
 
 def _pair(parts: list[Any], copies: list[Any]) -> Iterator[tuple[Any, Any, int]]:
@@ -365,17 +375,21 @@ class Comparison:
         """Do the same for some items of a large value. `part` is a new dict or list with them."""
         self._name = name
         try:
-            self._compare_contents(part, copy, _ONE_REFERENCE + 1)  # from the new dict or list
+            self._compare_contents(part, copy, other_references=1)
         except RecursionError as error:
             raise ValueError(f'{name} is nested too deeply') from error
 
     def check_owner(self, name: str, value: Any) -> None:
-        """Raise `ValueError` if the object is also elsewhere."""
+        """Raise `ValueError` if the object is also elsewhere, and must not be."""
         self._name = name
-        self._check_owner(value)
+        if not self._can_share(type_of(value)):
+            self._check_owner(value)
+
+    def _can_share(self, kind: Any) -> bool:
+        return is_constant(kind) and (not self._identity or issubclass(kind, tuple | frozenset))
 
     def _compare(self, value: Any, copy: Any, *, is_alone: bool = False) -> None:
-        """Compare two values. `is_alone`: nothing but its container refers to the value."""
+        """Compare two values. `is_alone`: the value can be reached in only one way."""
         kind = type_of(value)
         if kind is not type_of(copy):
             raise self._difference(value, copy)
@@ -385,21 +399,32 @@ class Comparison:
         elif issubclass(kind, datetime | time):
             if (value, value.tzinfo, value.fold) != (copy, copy.tzinfo, copy.fold):
                 raise self._difference(value, copy)
+        elif is_alone:
+            self._compare_contents(value, copy)
+        elif self._can_share(kind):
+            # It may be in two places. Then a list in it is, too, though with only one reference.
+            self._compare_contents(value, copy, is_shared=True)
         else:
-            if not is_alone and (
-                not _is_constant(kind)
-                or (self._identity and not issubclass(kind, tuple | frozenset))
-            ):
-                self._check_owner(value)
+            self._check_owner(value)
             self._compare_contents(value, copy)
 
-    def _compare_contents(self, value: Any, copy: Any, alone: int = _ONE_REFERENCE) -> None:
-        """Compare what two values contain. `alone`: see `_ONE_REFERENCE`."""
+    def _compare_contents(
+        self, value: Any, copy: Any, *, other_references: int = 0, is_shared: bool = False
+    ) -> None:
+        """Compare what two values contain.
+
+        other_references: 1 if `value` is a new container, so that its items have another one.
+        is_shared: `value` may be in two places.
+        """
         parts, copies = _parts_of(value, copy)
         if len(parts) != len(copies):
             raise self._difference(value, copy)
-        if len(parts) > MANY and _are_equal_scalars(parts, copies):
+        others = None if is_shared else other_references
+        if len(parts) > MANY and are_exact_copies(
+            parts, copies, others, can_share=not self._identity
+        ):
             return
+        alone = 0 if is_shared else _ONE_REFERENCE + other_references
         for part, other, references in _pair(parts, copies):
             if type(part) not in SCALARS:
                 self._compare(part, other, is_alone=references == alone)
@@ -409,7 +434,7 @@ class Comparison:
     def _check_owner(self, value: Any) -> None:
         owner = self._owners.get(id(value)) or self._variables.get(id(value))
         if owner is not None:
-            if _is_constant(type_of(value)):
+            if is_constant(type_of(value)):
                 advice = f'compare it by `==` in {self._identity}(), and not by `is`'
             elif id(value) in self._variables:
                 advice = 'let the command store a copy of the variable, as `copy.deepcopy` makes it'
@@ -430,18 +455,6 @@ class Comparison:
         )
 
 
-@cache
-def _is_constant(kind: Any) -> bool:
-    """Return whether containers or records of a type cannot be changed, though their parts may."""
-    if kind.__eq__ is object.__eq__:
-        return False  # its objects are not equal to their copies
-    if issubclass(kind, msgspec.Struct):
-        return bool(kind.__struct_config__.frozen)
-    if parameters := getattr(kind, '__dataclass_params__', None):
-        return bool(parameters.frozen)
-    return issubclass(kind, tuple | frozenset)
-
-
 def _parts_of(value: Any, copy: Any) -> tuple[list[Any], list[Any]]:
     """Return what a value and its copy contain, in the same order."""
     if isinstance(value, dict):
@@ -456,7 +469,7 @@ def _parts_of(value: Any, copy: Any) -> tuple[list[Any], list[Any]]:
         return [*attributes.values()], [*others.values()]
     if attributes.keys() != others.keys():
         cached = [name for name in attributes if _is_cached(type(value), name)]
-        if cached and not _is_constant(type_of(value)):
+        if cached and not is_constant(type_of(value)):
             raise ValueError(
                 f'{type(value).__name__}.{cached[0]} is a cached_property, which keeps its value '
                 'when a command changes the object. In a copy, it would be computed again: use a '
@@ -472,29 +485,3 @@ def _parts_of(value: Any, copy: Any) -> tuple[list[Any], list[Any]]:
 
 def _is_cached(type_: Any, name: str) -> bool:
     return isinstance(getattr(type_, name, None), cached_property)
-
-
-def _are_equal_scalars(parts: list[Any], copies: list[Any]) -> bool:
-    """Return whether all parts are scalars, and the copies are the same. Quick for long lists."""
-    types = [*map(type, parts)]
-    return SCALARS.issuperset(types) and types == [*map(type, copies)] and parts == copies
-
-
-def attributes_of(instance: object) -> dict[str, Any]:
-    """Return an object's own attributes by name, also those in slots."""
-    attributes = dict(getattr(instance, '__dict__', ()))
-    for name in _slots_of(type_of(instance)):
-        if hasattr(instance, name):
-            attributes[name] = getattr(instance, name)
-    return attributes
-
-
-@cache
-def _slots_of(type_: Any) -> tuple[str, ...]:
-    names = []
-    for each in type_.__mro__:
-        slots = each.__dict__.get('__slots__', ())
-        for name in [slots] if isinstance(slots, str) else slots:
-            is_private = name.startswith('__') and not name.endswith('__')
-            names.append(f'_{each.__name__.lstrip("_")}{name}' if is_private else name)
-    return tuple(name for name in names if name not in ('__dict__', '__weakref__'))

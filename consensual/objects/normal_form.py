@@ -42,15 +42,21 @@ def fill_in_defaults(value: Any) -> None:
     elif kind in _COLLECTIONS:
         items = value
     else:
-        if defaults := _defaults_of(kind):
-            own = value.__dict__
-            for name, default in defaults.items():
-                if name not in own:
-                    object.__setattr__(value, name, default)
+        fill_in_own_defaults(value)
         items = [getattr(value, name, None) for name in _nested_fields_of(kind)]
     for item in items:
         if type(item) not in CONSTANTS:
             fill_in_defaults(item)
+
+
+def fill_in_own_defaults(record: Any) -> None:
+    """Do the same for one object, but not for the objects in it."""
+    kind: Any = type(record)
+    if defaults := _defaults_of(kind):
+        own = record.__dict__
+        for name, default in defaults.items():
+            if name not in own:
+                object.__setattr__(record, name, default)
 
 
 @cache

@@ -4,9 +4,8 @@ The JSON encoder and decoder hold the GIL. So a large value in one text would bl
 and the node would miss its heartbeats.
 """
 
-from collections.abc import Callable, Iterable, Iterator
-from itertools import islice
-from typing import Any
+from collections.abc import Callable, Iterable
+from typing import Any, NamedTuple
 
 from msgspec import json
 
@@ -16,14 +15,26 @@ SIZE = 256
 _decode = json.Decoder().decode
 
 
+class LargeItem(NamedTuple):
+    """An item of a dict or list that is too large for one text.
+
+    key: that in a dict, as JSON text with a colon; empty in a list.
+    value: JSON types, or one of the classes here.
+    """
+
+    key: bytes
+    value: Any
+
+
 class Batches:
     """A large dict or list.
 
     is_dict: otherwise it is a list.
-    texts: each is a JSON dict or list with some of the items. They can be read only once.
+    texts: each is a JSON dict or list with some of the items, or a `LargeItem`. They can be read
+        only once.
     """
 
-    def __init__(self, texts: Iterable[bytes], *, is_dict: bool) -> None:
+    def __init__(self, texts: Iterable[bytes | LargeItem], *, is_dict: bool) -> None:
         self.texts = texts
         self.is_dict = is_dict
 
@@ -32,17 +43,17 @@ class Batches:
 
     def join(self) -> Any:
         """Return the whole value, as JSON types."""
-        parts = map(_decode, self.texts)
+        parts = map(decode_part, self.texts)
         if self.is_dict:
             return {key: item for part in parts for key, item in part.items()}
         return [item for part in parts for item in part]
 
 
-def divide(value: Any) -> Iterator[Any]:
-    """Yield the items of a dict or list in parts of the same type."""
-    items = iter(value.items() if isinstance(value, dict) else value)
-    while part := type(value)(islice(items, SIZE)):
-        yield part
+def decode_part(text: bytes | LargeItem) -> Any:
+    """Return a part of `Batches` as a dict or list of JSON types."""
+    if isinstance(text, bytes):
+        return _decode(text)
+    return {_decode(text.key[:-1]): join(text.value)} if text.key else [join(text.value)]
 
 
 class Deferred:

@@ -182,9 +182,9 @@ def encode_in_batches(value: Any, depth: int = 4) -> Iterator[bytes]:
     value: JSON types, or a `Divided` dict.
     """
     if isinstance(value, Deferred | Batches):
-        return (yield from _encode_large(value, depth))
+        return (yield from _encode_large(value))
     comma = b''  # what separates the next line's first item from the item before it
-    if depth and isinstance(value, dict) and value:
+    if (depth > 0 or isinstance(value, Divided)) and isinstance(value, dict) and value:
         yield b'{'
         items = iter(value.items())
         while batch := dict(islice(items, BATCH_SIZE)):
@@ -197,7 +197,7 @@ def encode_in_batches(value: Any, depth: int = 4) -> Iterator[bytes]:
                 yield comma + _encode_checked(batch)[1:-1]
             comma = b','
         yield b'}'
-    elif depth and isinstance(value, (list, tuple)) and value:
+    elif depth > 0 and isinstance(value, (list, tuple)) and value:
         yield b'['
         for start in range(0, len(value), BATCH_SIZE):
             part = value[start : start + BATCH_SIZE]
@@ -215,12 +215,17 @@ def encode_in_batches(value: Any, depth: int = 4) -> Iterator[bytes]:
         yield _encode_checked(value)
 
 
-def _encode_large(value: Deferred | Batches, depth: int) -> Iterator[bytes]:
+def _encode_large(value: Deferred | Batches) -> Iterator[bytes]:
     if isinstance(value, Deferred):
-        return (yield from encode_in_batches(value.make(), depth))
+        return (yield from encode_in_batches(value.make()))
     yield b'{' if value.is_dict else b'['
     for number, text in enumerate(value.texts):
-        yield (b',' if number else b'') + text[1:-1]
+        comma = b',' if number else b''
+        if isinstance(text, bytes):
+            yield comma + text[1:-1]
+        else:
+            yield comma + text.key
+            yield from encode_in_batches(text.value)
     yield b'}' if value.is_dict else b']'
 
 

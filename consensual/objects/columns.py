@@ -1,0 +1,185 @@
+"""Looks at many values at once, column by column.
+
+A thousand records of one class are taken apart into one list for each field. Built-in functions
+work through each list, which is several times as fast as a loop over the records in Python.
+"""
+
+from collections.abc import Callable, Iterator
+from datetime import datetime, time
+from enum import Enum
+from functools import cache
+from itertools import chain, compress, repeat
+from operator import attrgetter, is_, itemgetter
+from sys import getrefcount
+from typing import Any, Optional
+
+import msgspec
+
+from consensual.objects.normal_form import CONSTANTS
+from consensual.raft.driver.batches import Batches
+
+FEW = 4000
+"""Values that can be copied at once, which takes a few milliseconds."""
+
+TEXT_PER_VALUE = 256
+"""Characters or bytes that take about as long to copy as one more value."""
+
+_CONTAINERS = dict, list, tuple, set, frozenset
+_flatten = chain.from_iterable
+_zone_of = attrgetter('tzinfo', 'fold')
+
+
+def _most_references(values: list[Any]) -> int:
+    return max(map(getrefcount, values))
+
+
+_sample: list[Any] = [[]]
+_ONE_REFERENCE = _most_references([*_sample])
+"""What is counted for an object that is only in its container and in one column."""
+
+
+def is_small(value: Any) -> bool:
+    """Return whether there are at most `FEW` values in a value. The time for that is limited."""
+    columns, count = [[value]], 0
+    while columns:
+        column = columns.pop()
+        types = [*map(type, column)]
+        for kind in {*types}:
+            values = _select(column, types, kind)
+            if kind is str or kind is bytes:
+                count += sum(map(len, values)) // TEXT_PER_VALUE
+            elif issubclass(kind, _CONTAINERS):
+                count += sum(map(len, values))
+                if count <= FEW:
+                    items = map(dict.values, values) if issubclass(kind, dict) else values
+                    columns.append([*_flatten(items)])
+            elif kind is Batches:
+                return False
+            elif kind not in CONSTANTS and not issubclass(kind, Enum):
+                names = _names_of(values[0])
+                count += len(values) * len(names)
+                columns += [[*map(getattr, values, repeat(name), repeat(None))] for name in names]
+            if count > FEW:
+                return False
+    return True
+
+
+def are_exact_copies(
+    values: list[Any], copies: list[Any], other_references: Optional[int], *, can_share: bool
+) -> bool:
+    """Return True if `Comparison` would accept all values. False means that it has to look at them.
+
+    values, copies: lists of the same length.
+    other_references: how many temporary containers have the values, beside this list. None if
+        their container may be in two places.
+    can_share: an object that cannot be changed may be in two places.
+    """
+    alone = 0 if other_references is None else _ONE_REFERENCE + other_references
+    try:
+        return _are_exact(values, copies, alone, can_share=can_share)
+    except (AttributeError, KeyError):  # objects of one class have different attributes
+        return False
+
+
+def _are_exact(values: list[Any], copies: list[Any], alone: int, *, can_share: bool) -> bool:
+    """`alone`: the references to an object that is in one place; 0 if none can be so."""
+    types = [*map(type, values)]
+    if types != [*map(type, copies)]:
+        return False
+    kinds = {*types}
+    if kinds <= CONSTANTS:
+        return values == copies
+    if len(kinds) > 1:
+        return all(
+            _are_exact(
+                _select(values, types, kind),
+                _select(copies, types, kind),
+                alone and alone + 1,
+                can_share=can_share,
+            )
+            for kind in kinds
+        )
+    kind: Any = kinds.pop()
+    if issubclass(kind, Enum):
+        return values == copies
+    if issubclass(kind, datetime | time):
+        return values == copies and [*map(_zone_of, values)] == [*map(_zone_of, copies)]
+    is_alone = _most_references(values) == alone
+    if not is_alone and not (
+        is_constant(kind) and (can_share or issubclass(kind, tuple | frozenset))
+    ):
+        return False
+    if issubclass(kind, _CONTAINERS) and [*map(len, values)] != [*map(len, copies)]:
+        return False
+    if issubclass(kind, set | frozenset):  # their items have no order, so they cannot be paired
+        items = {*map(type, _flatten(values)), *map(type, _flatten(copies))}
+        return len(items) <= 1 and items <= CONSTANTS and values == copies
+    if hasattr(values[0], '__dict__') and len({*map(len, map(vars, chain(values, copies)))}) > 1:
+        return False
+    return all(
+        _are_exact(
+            [*read(values)], [*read(copies)], _ONE_REFERENCE if is_alone else 0, can_share=can_share
+        )
+        for read in _readers_of(values[0])
+    )
+
+
+def _readers_of(sample: Any) -> list[Callable[[list[Any]], Iterator[Any]]]:
+    """Return a function for each column of values that are like the sample."""
+    if isinstance(sample, dict):
+        return [_flatten, lambda values: _flatten(map(dict.values, values))]
+    if isinstance(sample, list | tuple):
+        return [_flatten]
+
+    def read_own(name: str) -> Callable[[list[Any]], Iterator[Any]]:
+        return lambda values: map(itemgetter(name), map(vars, values))
+
+    def read_slot(name: str) -> Callable[[list[Any]], Iterator[Any]]:
+        return lambda values: map(attrgetter(name), values)
+
+    kind: Any = type(sample)
+    return [*map(read_own, getattr(sample, '__dict__', ())), *map(read_slot, _slots_of(kind))]
+
+
+def _names_of(record: Any) -> list[str]:
+    kind: Any = type(record)
+    return [*getattr(record, '__dict__', ()), *_slots_of(kind)]
+
+
+def _select(values: list[Any], types: list[type], kind: type) -> list[Any]:
+    """Return the values that have exactly this type."""
+    return [*compress(values, map(is_, types, repeat(kind)))]
+
+
+@cache
+def is_constant(kind: Any) -> bool:
+    """Return whether containers or records of a type cannot be changed, though their parts may."""
+    if kind.__eq__ is object.__eq__:
+        return False  # its objects are not equal to their copies
+    if issubclass(kind, msgspec.Struct):
+        return bool(kind.__struct_config__.frozen)
+    if parameters := getattr(kind, '__dataclass_params__', None):
+        return bool(parameters.frozen)
+    return issubclass(kind, tuple | frozenset)
+
+
+def attributes_of(instance: object) -> dict[str, Any]:
+    """Return an object's own attributes by name, also those in slots."""
+    attributes = dict(getattr(instance, '__dict__', ()))
+    kind: Any = type(instance)
+    for name in _slots_of(kind):
+        if hasattr(instance, name):
+            attributes[name] = getattr(instance, name)
+    return attributes
+
+
+@cache
+def _slots_of(type_: Any) -> tuple[str, ...]:
+    """Return the names of the attributes that objects of a type have in slots."""
+    names = []
+    for each in type_.__mro__:
+        slots = each.__dict__.get('__slots__', ())
+        for name in [slots] if isinstance(slots, str) else slots:
+            is_private = name.startswith('__') and not name.endswith('__')
+            names.append(f'_{each.__name__.lstrip("_")}{name}' if is_private else name)
+    return tuple(name for name in names if name not in ('__dict__', '__weakref__'))

@@ -1,0 +1,152 @@
+"""How a large value is taken apart, so that it can be copied and restored in short steps.
+
+A dict or list is divided into parts with a few items each, and a record into its fields. An item or
+a field that is large itself is divided in the same way.
+"""
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field, is_dataclass
+from itertools import islice
+from types import GenericAlias, NoneType, UnionType
+from typing import Annotated, Any, Union, get_args, get_origin
+
+from msgspec import UNSET, inspect
+
+from consensual.objects.columns import attributes_of, is_small
+from consensual.objects.defaults import default_of
+from consensual.objects.normal_form import fill_in_own_defaults
+from consensual.objects.restoring import annotation_of
+from consensual.raft.driver.batches import SIZE, Batches
+
+_COLLECTIONS: dict[type, type] = {
+    inspect.DictType: dict,
+    inspect.ListType: list,
+    inspect.SetType: set,
+    inspect.FrozenSetType: frozenset,
+    inspect.VarTupleType: tuple,
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Layout:
+    """The parts of the values of one type.
+
+    kind: the class of the values; None if they cannot be taken apart.
+    types: those of the parts. For a record, by the keys of its fields in JSON. A collection has
+        'item', and a dict also 'keys': the type of a dict with the same keys and no values.
+    names: the names of the fields of a record, by their keys in JSON.
+    info: what `msgspec` knows about a record.
+    """
+
+    kind: Any = None
+    types: Mapping[str, Any] = field(default_factory=dict)
+    names: Mapping[str, str] = field(default_factory=dict)
+    info: Any = None
+
+    def read_fields(self, value: Any, *, is_complete: bool) -> dict[str, Any]:
+        """Return the fields of a record by their keys; none unless it has exactly these attributes.
+
+        is_complete: first give the record the defaults that it lacks; see `fill_in_defaults`.
+        """
+        if self.info is None or type(value) is not self.kind:
+            return {}
+        if is_complete:
+            fill_in_own_defaults(value)
+        attributes = attributes_of(value)
+        if attributes.keys() != {*self.names.values()}:
+            return {}
+        fields = {key: attributes[name] for key, name in self.names.items()}
+        return {} if any(item is UNSET for item in fields.values()) else fields
+
+    def has_keys(self, state: Any) -> bool:
+        """Return whether a stored state is such a record, with all required fields and no other."""
+        return (
+            self.info is not None
+            and isinstance(state, dict)
+            and state.keys() <= self.names.keys()
+            and all(each.encode_name in state for each in self.info.fields if each.required)
+        )
+
+    def has_items(self, state: Any) -> bool:
+        """Return whether a stored state is such a collection."""
+        if self.kind not in _COLLECTIONS.values():
+            return False
+        if isinstance(state, Batches):
+            return state.is_dict == (self.kind is dict)
+        return isinstance(state, dict if self.kind is dict else list)
+
+    def make_record(self, fields: dict[str, Any]) -> Any:
+        """Return a record with these fields, by name, as the decoder would make it."""
+        if not is_dataclass(self.kind):
+            return self.kind(**fields)
+        record = object.__new__(self.info.cls)
+        for each in self.info.fields:
+            if each.name in fields:
+                object.__setattr__(record, each.name, fields[each.name])
+            elif not hasattr(record, each.name) and (default := default_of(each)):
+                object.__setattr__(record, each.name, default.make())
+        return record
+
+
+def find_layout(type_: Any) -> Layout:
+    """Return the parts of the values of a type."""
+    origin, arguments = get_origin(type_), get_args(type_)
+    if origin in (Union, UnionType):
+        members = [each for each in arguments if each is not NoneType]
+        return find_layout(members[0]) if len(members) == 1 else Layout()
+    if hasattr(type_, '__supertype__') or (origin is None and hasattr(type_, '__value__')):
+        # `NewType`, or `type X = …`
+        return find_layout(getattr(type_, '__supertype__', None) or type_.__value__)
+    info: Any = inspect.type_info(type_)
+    if getattr(info, 'min_length', None):  # a part would be too short
+        return Layout()
+    if origin is Annotated:
+        return find_layout(arguments[0])
+    if kind := _COLLECTIONS.get(type(info)):
+        if not isinstance(origin, type) or origin.__module__ not in ('builtins', 'collections.abc'):
+            return Layout(kind)  # the arguments of a generic alias need not be those of the items
+        if kind is dict:
+            keys = GenericAlias(dict, (arguments[0], None))
+            return Layout(kind, {'keys': keys, 'item': arguments[1]})
+        return Layout(kind, {'item': arguments[0]})
+    if origin is not None or not _is_plain_record(info):
+        return Layout()
+    names = {each.encode_name: each.name for each in info.fields}
+    types = {key: annotation_of(type_, name) for key, name in names.items()}
+    return Layout(type_, types, names, info)
+
+
+def _is_plain_record(info: Any) -> bool:
+    """Return whether a type is written as a dict of all fields, and restored without its code."""
+    if isinstance(info, inspect.StructType):
+        config = info.cls.__struct_config__
+        if info.array_like or info.tag is not None or config.omit_defaults:
+            return False
+    elif not isinstance(info, inspect.DataclassType) or not is_dataclass(info.cls):
+        return False
+    return not hasattr(info.cls, '__post_init__')
+
+
+def divide(value: Any) -> Iterator[tuple[Any, bool]]:
+    """Yield the items of a dict or list in small parts, each with False.
+
+    An item that is too large for that is alone in its part, which is yielded with True.
+
+    Only the part refers to its items, beside the value itself: `Comparison` counts the references.
+    """
+    keys, waiting = iter(value), list[Any]()
+    start, size = 0, SIZE
+    while start < len(value):
+        if isinstance(value, dict):
+            waiting += islice(keys, max(size - len(waiting), 0))
+            part: Any = {key: value[key] for key in waiting[:size]}
+        else:
+            part = value[start : start + size]
+        is_large = not is_small(part)
+        if is_large and len(part) > 1:
+            size = len(part) // 2
+            continue
+        start += len(part)
+        del waiting[: len(part)]
+        size = min(size + size // 4 + 1, SIZE)
+        yield part, is_large

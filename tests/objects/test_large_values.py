@@ -1,0 +1,285 @@
+"""Large values are copied and restored in short steps, and checked as exactly as small ones."""
+
+from collections import defaultdict
+from collections.abc import Callable, Generator
+from copy import deepcopy
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from enum import IntEnum
+from io import BytesIO
+from typing import Annotated, Any, NamedTuple, NewType, Optional
+from zoneinfo import ZoneInfo
+
+import pytest
+from msgspec import Meta, Struct, json
+
+from consensual.objects.columns import FEW
+from consensual.objects.copying import LEVELS, Comparison, Copier
+from consensual.raft.driver.batches import Divided, join
+from consensual.raft.driver.snapshot_codec import (
+    decode,
+    encode_in_batches,
+    join_lines,
+    session_lines,
+)
+from consensual.raft.driver.state_digest import compute_digest
+
+MANY = 3 * FEW
+
+
+@dataclass
+class Item:
+    name: str
+    price: float = 0.0
+    tags: list[str] = field(default_factory=list)
+
+
+@dataclass
+class Shelf:
+    label: str
+    items: dict[int, Item]
+
+
+@dataclass(frozen=True, slots=True)
+class Aisle:
+    shelf: Optional[Shelf]
+
+
+class Hall(Struct, rename='camel'):
+    first_aisle: Aisle
+    visits: Annotated[list[int], Meta(title='visits')]
+
+
+@dataclass
+class LaterShelf:
+    label: str
+    items: dict[int, Item]
+    width: float = 0
+    notes: list[str] = field(default_factory=list)
+
+
+@dataclass
+class Counted:
+    numbers: list[int]
+    total: int = 0
+
+    def __post_init__(self) -> None:
+        self.total += sum(self.numbers)
+
+
+@dataclass
+class Tree:
+    children: list['Tree']
+
+
+@dataclass(slots=True)
+class Slots:
+    price: float
+
+
+class Point(Struct, frozen=True):
+    x: float
+
+
+class Pair(NamedTuple):
+    price: float
+    tags: list[str]
+
+
+class Level(IntEnum):
+    LOW = 0
+
+
+Numbers = NewType('Numbers', list[int])
+
+
+def make_items(number: int = MANY) -> dict[int, Item]:
+    return {each: Item(f'{each}', 0.5, ['new']) for each in range(number)}
+
+
+def write(type_: Any, value: Any, *, is_complete: bool = True) -> list[bytes]:
+    """Return the lines of a value that is as deep in the state as an attribute of a `Cluster`."""
+    view = Copier(type_, 'the value').view(value, Comparison(), is_complete=is_complete)
+    return [*encode_in_batches(Divided(parts=Divided(part=Divided(value=view))))]
+
+
+def read(type_: Any, lines: list[bytes], *, is_complete: bool = True) -> tuple[Any, int]:
+    """Return the value of these lines, and the number of steps in which it was restored."""
+    data = b''.join(join_lines([*session_lines({}), *lines]))
+    state = decode(BytesIO(data), is_divided=True).state['parts']['part']['value']
+    return count_steps(Copier(type_, 'the value').restore_in_steps(state, is_complete=is_complete))
+
+
+def count_steps(steps: Generator[None, None, Any]) -> tuple[Any, int]:
+    count = 0
+    while True:
+        try:
+            next(steps)
+        except StopIteration as stop:
+            return stop.value, count
+        count += 1
+
+
+LARGE: dict[str, tuple[Any, Callable[[], Any]]] = {
+    'record': (Shelf, lambda: Shelf('top', make_items())),
+    'records in records': (Hall, lambda: Hall(Aisle(Shelf('top', make_items())), [*range(MANY)])),
+    'few large items': (
+        dict[str, Shelf],
+        lambda: {'a:': Shelf('', make_items()), '': Shelf('', {})},
+    ),
+    'large item in a list': (list[dict[int, Item]], lambda: [{}, make_items(), make_items(1)]),
+    'large among many small': (
+        dict[int, list[int]],
+        lambda: {each: [*range(MANY if each == 500 else 1)] for each in range(1000)},
+    ),
+    'items of medium size': (list[list[int]], lambda: [[*range(FEW // 4)] for _ in range(40)]),
+    'optional': (Optional[dict[int, Item]], make_items),
+    'new type': (dict[str, Numbers], lambda: {'a': [*range(MANY)]}),
+    'set': (dict[str, set[str]], lambda: {'a': {f'{each}' for each in range(MANY)}}),
+    'frozenset': (frozenset[int], lambda: frozenset(range(MANY))),
+    'tuple': (tuple[int, ...], lambda: tuple(range(MANY))),
+}
+
+
+@pytest.mark.parametrize('is_complete', [False, True])
+@pytest.mark.parametrize('name', LARGE)
+def test_large_value_is_written_and_restored_in_short_steps(name: str, is_complete: bool) -> None:
+    """Each line is decoded at once, and the event loop has no turn within a step."""
+    type_, make = LARGE[name]
+    value = make()
+    lines = write(type_, value, is_complete=is_complete)
+    restored, steps = read(type_, lines, is_complete=is_complete)
+    assert max(line.count(b',') for line in lines) <= FEW
+    assert steps > MANY // FEW
+    Comparison().check('the value', value, restored)
+
+
+@pytest.mark.parametrize('name', LARGE)
+def test_state_and_digest_do_not_depend_on_how_a_value_is_divided(name: str) -> None:
+    """Nodes of earlier releases divide it in other ways."""
+    type_, make = LARGE[name]
+    value, copier = make(), Copier[Any](type_, 'the value')
+    state = json.decode(copier.describe(value))
+    whole = json.encode({'parts': {'part': {'value': state}}})
+    lines = write(type_, value)
+    assert b''.join(lines) == whole
+    assert compute_digest(iter(lines)) == compute_digest(iter([whole]))
+    assert join(copier.view(value, Comparison(), is_complete=True)) == state
+    restored, steps = count_steps(copier.restore_in_steps(state, is_complete=True))
+    assert (restored, steps > MANY // FEW) == (value, True)
+
+
+def test_new_fields_of_a_large_record_get_their_defaults_as_in_a_small_one() -> None:
+    small, _ = read(LaterShelf, write(Shelf, Shelf('top', {})))
+    large, _ = read(LaterShelf, write(Shelf, Shelf('top', make_items())))
+    assert vars(large) == vars(small) | {'items': make_items()}
+    assert max(line.count(b',') for line in write(LaterShelf, large)) <= FEW
+
+
+def test_stored_field_that_a_large_record_does_not_have_is_refused() -> None:
+    lines = write(LaterShelf, LaterShelf('top', make_items(), 1.0))
+    with pytest.raises(ValueError, match='the field notes is stored, but missing'):
+        read(Shelf, lines, is_complete=False)
+
+
+def test_large_record_with_post_init_is_restored_as_it_was() -> None:
+    value = Counted([*range(MANY)])
+    assert read(Counted, write(Counted, value))[0] == value
+
+
+def test_large_tree_can_be_deeper_than_the_levels_that_are_taken_apart() -> None:
+    tree = Tree([Tree([]) for _ in range(MANY)])
+    for _ in range(3 * LEVELS):
+        tree = Tree([tree])
+    assert read(Tree, write(Tree, tree))[0] == tree
+
+
+def test_large_record_can_have_no_attribute_that_is_not_a_field() -> None:
+    shelf = Shelf('top', make_items())
+    shelf.owner = 'ann'  # type: ignore[attr-defined]
+    with pytest.raises(ValueError, match=r"the value contains .*'owner'"):
+        write(Shelf, shelf)
+
+
+def test_key_of_a_large_item_must_have_exactly_the_annotated_type() -> None:
+    with pytest.raises(ValueError, match=r'the value contains <Level\.LOW'):
+        write(dict[int, list[int]], {Level.LOW: [*range(MANY)]})
+
+
+def with_owner(item: Item) -> Item:
+    item.owner = 'ann'  # type: ignore[attr-defined]
+    return item
+
+
+NOON = datetime(2026, 12, 18, 12, tzinfo=UTC)
+
+
+@pytest.mark.parametrize('position', [0, 70, 99])
+@pytest.mark.parametrize(
+    ('type_', 'right', 'wrong'),
+    [
+        (float, 0.0, 0),
+        (Optional[float], None, 0),
+        (int, 0, Level.LOW),
+        (Level, Level.LOW, 0),
+        (Item, Item('a'), Item('a', 0)),
+        (Item, Item('a'), Item('a', 0.0, ('new',))),  # type: ignore[arg-type]
+        (Item, Item('a'), with_owner(Item('a'))),
+        (Optional[Item], None, Item('a', 0)),
+        (Slots, Slots(0.0), Slots(0)),
+        (Point, Point(0.0), Point(0)),
+        (Pair, Pair(0.0, []), Pair(0, [])),
+        (Counted, Counted([]), Counted([1])),
+        (list[float], [0.0], [0.0, 0]),
+        (dict[int, float], {0: 0.0}, {0: 0}),
+        (dict[int, float], {0: 0.0}, {Level.LOW: 0.0}),
+        (dict[str, int], {}, defaultdict(int)),
+        (set[float], {0.0}, {0}),
+        (set[int], {0}, frozenset({0})),
+        (set[tuple[float]], {(0.0,)}, {(0,)}),
+        (datetime, NOON, NOON.replace(tzinfo=ZoneInfo('UTC'))),
+        (datetime, NOON, NOON.replace(fold=1)),
+    ],
+    ids=str,
+)
+def test_one_value_among_many_whose_copy_would_differ_is_refused(
+    type_: Any, right: Any, wrong: Any, position: int
+) -> None:
+    values = [deepcopy(right) for _ in range(100)]
+    write(list[type_], values, is_complete=False)
+    values[position] = deepcopy(wrong)
+    with pytest.raises(ValueError, match='the value contains'):
+        write(list[type_], values, is_complete=False)
+
+
+@pytest.mark.parametrize('other', [1, MANY - 1])
+def test_object_in_two_places_of_a_large_value_is_found(other: int) -> None:
+    items = make_items()
+    items[other].tags = items[0].tags
+    with pytest.raises(ValueError, match=r"^\['new'\] is in the value and again"):
+        write(dict[int, Item], items)
+    items[other] = items[0]
+    with pytest.raises(ValueError, match=r'^Item.* is in the value and again'):
+        write(dict[int, Item], items)
+
+
+def test_large_object_in_two_places_is_found() -> None:
+    shelf = Shelf('top', make_items())
+    with pytest.raises(ValueError, match=r'^Shelf.* is in the value and again'):
+        write(list[Shelf], [shelf, shelf])
+
+
+@pytest.mark.parametrize('number', [2, 100, MANY])
+def test_list_in_a_tuple_that_is_in_two_places_is_found(number: int) -> None:
+    """A tuple may be in two places, but the list would be two objects in a copy."""
+    pairs = [Pair(0.0, ['new']) for _ in range(number)]
+    pairs[-1] = pairs[0]
+    with pytest.raises(ValueError, match=r"^\['new'\] is in the value and again"):
+        write(list[Pair], pairs)
+
+
+def test_many_values_that_cannot_be_changed_can_be_one_object() -> None:
+    points = [Point(0.0)] * MANY
+    write(list[Point], points)
+    with pytest.raises(ValueError, match=r'compare it by `==` in move\(\)'):
+        join(Copier(list[Point], 'the value').view(points, Comparison(identity='move')))
