@@ -2,12 +2,13 @@
 
 Three processes on the loopback interface, each with a file, keep many dataclasses of four fields,
 or many keys with values of 100 bytes. While a client writes at a constant rate, they take
-snapshots, compare their states, make a backup, and one of them is killed and started again. The
-last part checks that files and memory stop growing in a long run.
+snapshots, make a backup, one of them is killed and started again, and they compare their states.
+The last part checks that files and memory stop growing in a long run.
 """
 
 import argparse
 import json
+import os
 import platform
 import tempfile
 import time
@@ -18,7 +19,7 @@ from statistics import median
 from typing import Any
 
 from benchmarks import growth
-from benchmarks.process_memory import MemoryPeaks, children_of
+from benchmarks.process_memory import MemoryPeaks, children_of, memory_of
 from benchmarks.size_systems import (
     TIMEOUT,
     ConsensualKeys,
@@ -34,15 +35,16 @@ SYSTEMS = {'objects': [ConsensualObjects, PySyncObjObjects], 'keys': [Consensual
 STEPS = {
     'idle': 'only writes',
     'snapshot': 'a snapshot',
-    'verify': 'a comparison of the states',
     'back_up': 'a backup',
     'restart': 'a restart of one process',
+    'verify': 'a comparison of the states',
 }
 
 FIGURES = {
     'turn_ms': 'longest turn of the event loop, ms of CPU time',
     'slowest_ms': 'slowest write, ms',
     'memory': 'memory of a node, MB',
+    'times_before': 'memory of a node, times that just before',
     'seconds': 'duration, s',
 }
 
@@ -108,7 +110,7 @@ def compare(kind: str, options: argparse.Namespace) -> bool:
         for step, condition in STEPS.items():
             cells = [results[column].get(step, {}).get(figure) for column in columns]
             if any(cell is not None for cell in cells):
-                row = ' | '.join('' if cell is None else f'{cell:,.3g}' for cell in cells)
+                row = ' | '.join('' if cell is None else format_figure(cell) for cell in cells)
                 print(f'| {name}: {condition} | {row} |', flush=True)
     missed = []
     for number in options.numbers:
@@ -116,6 +118,11 @@ def compare(kind: str, options: argparse.Namespace) -> bool:
         missed += [f'{number:,} {kind}: {text}' for text in find_missed(own, others)]
     print('\n'.join(missed) or 'all limits are kept')
     return not missed
+
+
+def format_figure(figure: float) -> str:
+    """Return a figure with three digits, or with all of them before the point."""
+    return f'{figure:,.0f}' if figure >= 100 else f'{figure:.3g}'
 
 
 def measure(number: int, system: Any, options: argparse.Namespace) -> Results:
@@ -126,6 +133,7 @@ def measure(number: int, system: Any, options: argparse.Namespace) -> Results:
 
         def run(step: str, call: Callable[[], Any]) -> None:
             cluster.take_figures()
+            before = {process: memory_of(process) for process in cluster.processes}
             begin = time.monotonic()
             with MemoryPeaks(lambda: cluster.processes) as memory:
                 error = call()
@@ -133,12 +141,14 @@ def measure(number: int, system: Any, options: argparse.Namespace) -> Results:
             new = {**cluster.take_figures(), 'seconds': seconds, 'term': cluster.term()}
             new['memories'] = [each / 1e6 for each in memory.peaks.values()]
             new['memory'] = max(new['memories'])
+            new['times_before'] = max(memory.peaks[each] / size for each, size in before.items())
+            new['load'] = os.getloadavg()[0]
             if 'turns_ms' in new:
                 new['turn_ms'] = max(new['turns_ms'])
             if error:
                 new['error'] = error
             figures = {
-                name: round(figure, 1) if isinstance(figure, float) else figure
+                name: round(figure, 2) if isinstance(figure, float) else figure
                 for name, figure in new.items()
             }
             print(f'{system.column}, {number:,}, {step}: {json.dumps(figures)}', flush=True)
@@ -157,7 +167,7 @@ def measure(number: int, system: Any, options: argparse.Namespace) -> Results:
             if 'snapshot' in system.steps:
                 for each in range(options.snapshots):
                     run('snapshot', lambda each=each: cluster.snapshot(each))
-            for step in ('verify', 'back_up', 'restart'):
+            for step in ('back_up', 'restart', 'verify'):  # the restored state is compared, too
                 if step in system.steps:
                     run(step, getattr(cluster, step))
         finally:
