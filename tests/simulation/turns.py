@@ -131,7 +131,7 @@ def turn_of(
         commit_index=commit_index,
         now=0.0,
     )
-    state.role = Leader(first_index=4, now=0.0)
+    state.role = Leader(first_index=4, heartbeat_deadline=0.0)
     disk = Disk(VirtualClock(), Random(0))
     disk.contents = contents
     configurations = [n for n, item in enumerate(log, 1) if type(item.payload) is Reconfiguration]
@@ -343,7 +343,7 @@ def leads(match_index: int, base: int = 0) -> Turn:
     turn = compacted(base) if base else turn_of()
     progress = Progress(N2, TO, last_index=5, now=0.0)
     progress.match_index = match_index
-    turn.state.role = leader = Leader(first_index=4, now=0.0)
+    turn.state.role = leader = Leader(first_index=4, heartbeat_deadline=0.0)
     leader.peers['i2'] = progress
     turn.world_history.record_lost_disk('i2', contents_of())
     return turn

@@ -267,7 +267,7 @@ def attach_missing(state: State, leader: Leader) -> None:
     """
     missing = state.latest_configuration.change.peers_to_join
     learner_ids = {member.id for member in state.configuration.learners}
-    new = [address for node_id, address in missing.items() if node_id not in learner_ids]
+    new = {node_id: address for node_id, address in missing.items() if node_id not in learner_ids}
     if new and leader.attachment is None:
         leader.attachment = PendingAttachment('founding', new, heartbeats_left=inf)
         learners.inquire_new_nodes(state, leader.attachment)

@@ -268,8 +268,15 @@ def _promote_learners(state: State, leader: Leader) -> bool:
     learners = [leader.peers[member.incarnation] for member in state.configuration.learners]
     if not learners:
         return False
+    # A round ends when the learner has all entries that the log had when the round began. The next
+    # one replicates what was appended meanwhile. Example: 10000 entries in 60 s, then 500 in 3 s,
+    # then 20 in 0.1 s; with an election timeout of 0.5 s, the learner has now caught up.
     for progress in learners:
-        _update_round(state, progress)
+        if progress.round is None or progress.match_index < progress.round.target:
+            continue
+        if state.now - progress.round.began_at < state.settings.election_timeout:
+            progress.is_caught_up = True
+        progress.round = CatchUpRound(state.log.last_index, state.now)
     since = state.now - state.settings.election_timeout
     present = [
         progress
@@ -305,17 +312,6 @@ def _runs_with_old_data(leader: Leader, progress: Progress) -> bool:
         for other in leader.peers.values()
         if other.member.id == progress.member.id
     )
-
-
-def _update_round(state: State, progress: Progress) -> None:
-    # A round ends when the learner has all entries that the log had when the round began. The next
-    # one replicates what was appended meanwhile. Example: 10000 entries in 60 s, then 500 in 3 s,
-    # then 20 in 0.1 s; with an election timeout of 0.5 s, the learner has now caught up.
-    if progress.round is None or progress.match_index < progress.round.target:
-        return
-    if state.now - progress.round.began_at < state.settings.election_timeout:
-        progress.is_caught_up = True
-    progress.round = CatchUpRound(state.log.last_index, state.now)
 
 
 def _remove_learners(state: State, leader: Leader) -> bool:
@@ -393,10 +389,9 @@ def _readmit_lost_members(state: State, leader: Leader) -> None:
         ):
             progress.answering_as = ''  # set again when the node next answers a heartbeat
             request = f'readmission of {member.id} as {incarnation}'
-            address = Address(member.id, member.url)
             leader.attachment = PendingAttachment(
                 request,
-                [address],
+                {member.id: Address(member.id, member.url)},
                 heartbeats_to_inquire(state),
                 incarnation_to_replace=incarnation,
             )

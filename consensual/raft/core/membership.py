@@ -51,7 +51,12 @@ def handle_change_membership(state: State, call: RequestId, request: ChangeMembe
     catch_up_deadline = state.now + request.timeout if request.timeout > 0 else inf
     # The caller retries until it sees the outcome, so a change that has begun is accepted again.
     if is_begun(state, leader, request.request):
-        _set_deadline(state, leader, request, catch_up_deadline)
+        # The deadline of the learners is not in the log, so a new leader needs it from the retry. A
+        # retry contains the time that the caller still waits, so it does not prolong the deadline.
+        attached_ids = [address.id for address in request.attach]
+        for member in state.configuration.learners:
+            if member.id in attached_ids:
+                leader.peers[member.incarnation].catch_up_deadline = catch_up_deadline
         return _accept(state, leader, call, request)
     refusal = refuse_change(state, leader, request)
     if refusal is not None:
@@ -63,7 +68,7 @@ def handle_change_membership(state: State, call: RequestId, request: ChangeMembe
         # again later.
         leader.attachment = PendingAttachment(
             request.request,
-            request.attach,
+            {address.id: address for address in request.attach},
             learners.heartbeats_to_inquire(state),
             catch_up_deadline=catch_up_deadline,
         )
@@ -92,20 +97,6 @@ def is_begun(state: State, leader: Leader, request: str) -> bool:
     if leader.upgrade is not None and leader.upgrade[0] == request:
         return True
     return any(entry.change.request == request for entry in state.configurations)
-
-
-def _set_deadline(
-    state: State, leader: Leader, request: ChangeMembership, catch_up_deadline: float
-) -> None:
-    """Set the deadline of the learners that the caller attaches.
-
-    It is not in the log, so a new leader needs it from the caller's retry. A retry contains the
-    time that the caller still waits, so it does not prolong the deadline.
-    """
-    attached_ids = [address.id for address in request.attach]
-    for member in state.configuration.learners:
-        if member.id in attached_ids:
-            leader.peers[member.incarnation].catch_up_deadline = catch_up_deadline
 
 
 def refuse_change(state: State, leader: Leader, request: ChangeMembership) -> Optional[Refused]:

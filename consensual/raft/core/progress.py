@@ -3,6 +3,7 @@
 See `replication` for the rules that use it. All times are seconds of the leader's monotonic clock.
 """
 
+from dataclasses import InitVar, dataclass, field
 from enum import Enum
 from math import inf
 from typing import Optional
@@ -111,6 +112,7 @@ class InFlight(dict[int, tuple[float, int]]):
         return sum(size for other, (_, size) in self.items() if other < number)
 
 
+@dataclass(slots=True, eq=False)
 class CatchUpRound:
     """A round of a learner's catch-up (thesis §4.2.1).
 
@@ -120,18 +122,18 @@ class CatchUpRound:
     began_at: when the round began.
     """
 
-    __slots__ = 'began_at', 'target'
-
-    def __init__(self, target: int, began_at: float) -> None:
-        self.target, self.began_at = target, began_at
+    target: int
+    began_at: float
 
 
+@dataclass(slots=True, eq=False)
 class Progress:
     """The leader's record of one peer (Figure 2: nextIndex, matchIndex).
 
     member: the peer. Its incarnation identifies the node's storage: if the node loses its data, it
         gets a new incarnation, and becomes another peer.
     route: the sender and the receiver in all messages to the peer.
+    last_index, now: the leader's last entry, and the time, when this record is made.
     next_index: the index of the next entry to send.
     match_index: the last entry that the peer is known to have. It never decreases.
     last_reply_at: when the peer last replied in this term; at first, when this record was made.
@@ -158,57 +160,36 @@ class Progress:
     has_warned: a warning about this peer was logged, so no other one is.
     """
 
-    __slots__ = (
-        'acked_commit',
-        'answering_as',
-        'answering_since',
-        'awaited_commit',
-        'can_probe',
-        'catch_up_deadline',
-        'flow',
-        'has_replied',
-        'has_warned',
-        'in_flight',
-        'is_caught_up',
-        'last_acked_number',
-        'last_reply_at',
-        'last_sent_number',
-        'match_index',
-        'member',
-        'needs_message',
-        'next_index',
-        'outgoing',
-        'refused_incarnation',
-        'removed_at',
-        'round',
-        'route',
-        'sent_commit',
-    )
+    member: Member
+    route: Route
+    last_index: InitVar[int]
+    now: InitVar[float]
+    flow: Flow = Flow.PROBE
+    next_index: int = field(init=False)
+    match_index: int = 0
+    last_reply_at: float = field(init=False)
+    has_replied: bool = False
+    in_flight: InFlight = field(default_factory=InFlight)
+    last_sent_number: int = 0
+    last_acked_number: int = 0
+    sent_commit: int = 0
+    acked_commit: int = 0
+    awaited_commit: int = 0
+    needs_message: bool = True
+    can_probe: bool = True
+    outgoing: Optional[OutgoingSnapshot] = None
+    round: Optional[CatchUpRound] = None
+    is_caught_up: bool = False
+    catch_up_deadline: float = inf
+    removed_at: Optional[int] = None
+    answering_as: str = ''
+    answering_since: float = field(init=False)
+    refused_incarnation: str = ''
+    has_warned: bool = False
 
-    def __init__(self, member: Member, route: Route, last_index: int, now: float) -> None:
-        self.member = member
-        self.route = route
-        self.flow = Flow.PROBE
+    def __post_init__(self, last_index: int, now: float) -> None:
         self.next_index = last_index + 1
-        self.match_index = 0
-        self.last_reply_at = now
-        self.has_replied = False
-        self.last_acked_number = 0
-        self.sent_commit = 0
-        self.acked_commit = 0
-        self.awaited_commit = 0
-        self.in_flight = InFlight()
-        self.can_probe = True
-        self.needs_message = True
-        self.last_sent_number = 0
-        self.outgoing: Optional[OutgoingSnapshot] = None
-        self.round: Optional[CatchUpRound] = None
-        self.is_caught_up = False
-        self.removed_at: Optional[int] = None
-        self.catch_up_deadline = inf
-        self.answering_as = self.refused_incarnation = ''
-        self.answering_since = now
-        self.has_warned = False
+        self.last_reply_at = self.answering_since = now
 
     def __repr__(self) -> str:
         return (

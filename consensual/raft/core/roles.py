@@ -6,8 +6,9 @@ deadlines and other times are seconds of the node's monotonic clock.
 
 from collections import deque
 from collections.abc import Sequence
+from dataclasses import dataclass, field
 from math import inf
-from typing import Literal, Optional, Union
+from typing import ClassVar, Literal, Optional, Union
 
 from consensual.raft.core.configuration import Address, Incarnation, Member, NodeId
 from consensual.raft.core.events import RequestId
@@ -18,13 +19,14 @@ from consensual.raft.core.progress import Progress
 RoleName = Literal['detached', 'follower', 'pre_candidate', 'candidate', 'leader']
 
 
+@dataclass(slots=True, eq=False)
 class Detached:
     """Not a member of a cluster: a new node, or one that left or was removed."""
 
-    __slots__ = ()
-    name: RoleName = 'detached'
+    name: ClassVar[RoleName] = 'detached'
 
 
+@dataclass(slots=True, eq=False)
 class Follower:
     """Follows a leader, or waits for one.
 
@@ -36,23 +38,15 @@ class Follower:
         `election.postpone_after_stall`.
     """
 
-    __slots__ = 'election_deadline', 'has_postponed_election', 'last_heard_at', 'leader', 'since'
-    name: RoleName = 'follower'
-
-    def __init__(
-        self,
-        election_deadline: float,
-        since: float,
-        leader: Optional[NodeId] = None,
-        last_heard_at: Optional[float] = None,
-    ) -> None:
-        self.election_deadline = election_deadline
-        self.since = since
-        self.leader = leader
-        self.last_heard_at = last_heard_at
-        self.has_postponed_election = False
+    name: ClassVar[RoleName] = 'follower'
+    election_deadline: float
+    since: float
+    leader: Optional[NodeId] = None
+    last_heard_at: Optional[float] = None
+    has_postponed_election: bool = False
 
 
+@dataclass(slots=True, eq=False)
 class PreCandidate:
     """Requests pre-votes, to find out whether it could win an election (thesis §9.6).
 
@@ -62,16 +56,14 @@ class PreCandidate:
     has_postponed_election: see `Follower`.
     """
 
-    __slots__ = 'election_deadline', 'granted', 'has_postponed_election', 'round'
-    name: RoleName = 'pre_candidate'
-
-    def __init__(self, election_deadline: float, round_: int) -> None:
-        self.election_deadline = election_deadline
-        self.round = round_
-        self.has_postponed_election = False
-        self.granted: set[Member] = set()
+    name: ClassVar[RoleName] = 'pre_candidate'
+    election_deadline: float
+    round: int
+    granted: set[Member] = field(default_factory=set)
+    has_postponed_election: bool = False
 
 
+@dataclass(slots=True, eq=False)
 class Candidate:
     """Requests votes in the current term (§5.2).
 
@@ -80,60 +72,38 @@ class Candidate:
     has_postponed_election: see `Follower`.
     """
 
-    __slots__ = 'election_deadline', 'granted', 'has_postponed_election'
-    name: RoleName = 'candidate'
-
-    def __init__(self, election_deadline: float) -> None:
-        self.election_deadline = election_deadline
-        self.has_postponed_election = False
-        self.granted: set[Member] = set()
+    name: ClassVar[RoleName] = 'candidate'
+    election_deadline: float
+    granted: set[Member] = field(default_factory=set)
+    has_postponed_election: bool = False
 
 
+@dataclass(slots=True, eq=False)
 class PendingAttachment:
     """New nodes that the leader asks for their incarnations, before it adds them as learners.
 
-    An incarnation is the random id of a node's data. A node that lost its data gets a new one.
-
     request: the unique name of the membership change. A caller that retries sends the same one.
     addresses: the new nodes by id.
-    awaiting_reply: the nodes that were asked and have not replied yet.
-    identified: the nodes that have replied, with their incarnations.
     heartbeats_left: the attachment fails if some nodes have not replied after this number of the
         leader's heartbeats. They are counted, so that a stall of this process, after which replies
         may still be unread, does not use up the time.
     catch_up_deadline: when the nodes are removed if they have not caught up as learners.
     incarnation_to_replace: '' if an operator attaches the nodes. Otherwise the only node is a
         member that lost its data, and this is its new incarnation.
+    awaiting_reply: the nodes that were asked and have not replied yet.
+    identified: the nodes that have replied, with their incarnations.
     """
 
-    __slots__ = (
-        'addresses',
-        'awaiting_reply',
-        'catch_up_deadline',
-        'heartbeats_left',
-        'identified',
-        'incarnation_to_replace',
-        'request',
-    )
-
-    def __init__(
-        self,
-        request: str,
-        addresses: Sequence[Address],
-        heartbeats_left: float,
-        *,
-        catch_up_deadline: float = inf,
-        incarnation_to_replace: Incarnation = '',
-    ) -> None:
-        self.request = request
-        self.catch_up_deadline = catch_up_deadline
-        self.incarnation_to_replace = incarnation_to_replace
-        self.addresses = {address.id: address for address in addresses}
-        self.identified: dict[NodeId, Member] = {}
-        self.awaiting_reply: set[NodeId] = set()
-        self.heartbeats_left = heartbeats_left
+    request: str
+    addresses: dict[NodeId, Address]
+    heartbeats_left: float
+    catch_up_deadline: float = inf
+    incarnation_to_replace: Incarnation = ''
+    awaiting_reply: set[NodeId] = field(default_factory=set)
+    identified: dict[NodeId, Member] = field(default_factory=dict)
 
 
+@dataclass(slots=True, eq=False)
 class PendingDetachment:
     """Nodes that the leader removes once it knows that the cluster can go on without them.
 
@@ -144,17 +114,13 @@ class PendingDetachment:
     deadline: when the leader gives up.
     """
 
-    __slots__ = 'deadline', 'index', 'node_ids', 'request'
-
-    def __init__(
-        self, request: str, node_ids: Sequence[NodeId], index: int, deadline: float
-    ) -> None:
-        self.request = request
-        self.node_ids = node_ids
-        self.index = index
-        self.deadline = deadline
+    request: str
+    node_ids: Sequence[NodeId]
+    index: int
+    deadline: float
 
 
+@dataclass(slots=True, eq=False)
 class Transfer:
     """A leadership transfer to the voter `target` (thesis §3.10).
 
@@ -162,14 +128,12 @@ class Transfer:
     is_sent: TimeoutNow was sent to the target.
     """
 
-    __slots__ = 'deadline', 'is_sent', 'target'
-
-    def __init__(self, target: NodeId, deadline: float) -> None:
-        self.target = target
-        self.deadline = deadline
-        self.is_sent = False
+    target: NodeId
+    deadline: float
+    is_sent: bool = False
 
 
+@dataclass(slots=True, eq=False)
 class Leader:
     """Leads the current term.
 
@@ -195,42 +159,21 @@ class Leader:
         even if some peers do not know the new configuration yet.
     """
 
-    __slots__ = (
-        'attachment',
-        'detachment',
-        'failed_changes',
-        'first_index',
-        'handover_deadline',
-        'has_postponed_step_down',
-        'heartbeat_deadline',
-        'last_message_number',
-        'new_reads',
-        'outdated',
-        'peers',
-        'transfer',
-        'unconfirmed_reads',
-        'upgrade',
-    )
-    name: RoleName = 'leader'
-
-    def __init__(self, first_index: int, now: float) -> None:
-        self.first_index = first_index
-        self.heartbeat_deadline = now
-        self.has_postponed_step_down = False
-        self.peers: dict[Incarnation, Progress] = {}
-        self.last_message_number = 0
-        self.new_reads: list[tuple[RequestId, ReadIndex]] = []
-        self.unconfirmed_reads: deque[tuple[int, int, RequestId, ReadIndex]] = deque()
-        self.attachment: Optional[PendingAttachment] = None
-        self.transfer: Optional[Transfer] = None
-        self.handover_deadline: Optional[float] = None
-        self.detachment: Optional[PendingDetachment] = None
-        self.failed_changes: dict[str, tuple[str, str]] = {}
-        self.outdated: set[NodeId] = set()
-        self.upgrade: Optional[tuple[str, Program]] = None
-
-    def __repr__(self) -> str:
-        return f'Leader(first_index={self.first_index}, peers={list(self.peers.values())})'
+    name: ClassVar[RoleName] = 'leader'
+    first_index: int
+    heartbeat_deadline: float
+    has_postponed_step_down: bool = False
+    peers: dict[Incarnation, Progress] = field(default_factory=dict)
+    last_message_number: int = 0
+    new_reads: list[tuple[RequestId, ReadIndex]] = field(default_factory=list)
+    unconfirmed_reads: deque[tuple[int, int, RequestId, ReadIndex]] = field(default_factory=deque)
+    attachment: Optional[PendingAttachment] = None
+    detachment: Optional[PendingDetachment] = None
+    failed_changes: dict[str, tuple[str, str]] = field(default_factory=dict)
+    transfer: Optional[Transfer] = None
+    outdated: set[NodeId] = field(default_factory=set)
+    upgrade: Optional[tuple[str, Program]] = None
+    handover_deadline: Optional[float] = None
 
 
 Role = Union[Detached, Follower, PreCandidate, Candidate, Leader]
