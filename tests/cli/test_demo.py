@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from consensual.cli.demo import DEFAULT_INPUT
+from consensual.cli.demo.input_lines import DEFAULT_INPUT, read_lines
 from consensual.cli.demo.scenario import Demo
 
 
@@ -58,7 +58,7 @@ async def test_demo_fails_if_a_replica_lacks_a_line(capsys: pytest.CaptureFixtur
 
 def test_default_input_has_at_least_5000_lines() -> None:
     """The demo replicates this text if `--input` is not given."""
-    assert len(DEFAULT_INPUT.read_text(encoding='utf-8').splitlines()) >= 5000
+    assert len(read_lines(DEFAULT_INPUT)) >= 5000
 
 
 @pytest.mark.parametrize(

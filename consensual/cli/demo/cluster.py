@@ -25,9 +25,6 @@ class ToyCluster:
         for _ in range(size):
             self.add_replica()
 
-    def __repr__(self) -> str:
-        return f'ToyCluster({list(self.replicas.values())})'
-
     def add_replica(self) -> Replica:
         """Add a node without data, which is down and not a member."""
         replica = Replica(f'S{len(self.replicas) + 1}', self.network, self._heartbeat)

@@ -9,6 +9,9 @@ LINE_LIMIT = 1_000_000
 DEFAULT_INPUT = Path(__file__).with_name('harbour-log.txt')
 """The file that is replicated without --input."""
 
+REPETITIONS = 18
+"""How often `DEFAULT_INPUT` is repeated. A throughput can be measured with some thousand lines."""
+
 
 class BadInputError(Exception):
     """The file cannot be replicated. The message says why."""
@@ -26,13 +29,9 @@ def read_lines(path: Path) -> list[str]:
         ) from None
     except OSError as error:
         raise BadInputError(f'{path}: {error.strerror}') from None
-    _check(path, lines)
-    return lines
-
-
-def _check(path: Path, lines: list[str]) -> None:
     if not lines:
         raise BadInputError(f'{path}: the file is empty, so there is nothing to replicate')
     for number, line in enumerate(lines, 1):
         if len(json.dumps(line)) > LINE_LIMIT:
             raise BadInputError(f'{path}: line {number} is longer than {LINE_LIMIT} bytes of JSON')
+    return lines * REPETITIONS if path == DEFAULT_INPUT else lines

@@ -72,9 +72,6 @@ class Network:
         self._messages: deque[MessageInFlight] = deque(maxlen=MESSAGES_KEPT)
         self._count = 0
 
-    def __repr__(self) -> str:
-        return f'Network({sorted(self.receiving)}, cut off: {sorted(self.isolated)})'
-
     @property
     def message_count(self) -> int:
         """The number of messages so far."""
@@ -136,9 +133,6 @@ class WireSender(Sender):
         self._network = network
         self._has_crashed = False
 
-    def __repr__(self) -> str:
-        return f'WireSender({self._name})'
-
     def crash(self) -> None:
         """Send nothing more, because the node has crashed."""
         self._has_crashed = True
@@ -171,9 +165,6 @@ class WireReceiver(Receiver):
         self._name = name
         self._node = node
         self._network = network
-
-    def __repr__(self) -> str:
-        return f'WireReceiver({self._name}, running={self.is_running})'
 
     @property
     def is_running(self) -> bool:

@@ -49,9 +49,6 @@ class Replica:
         self._sender: WireSender
         self._receiver: WireReceiver
 
-    def __repr__(self) -> str:
-        return f'Replica({self.name}, {self._node!r})'
-
     @property
     def node(self) -> Node:
         """The running node. Raises `NodeStopped` if it is down."""

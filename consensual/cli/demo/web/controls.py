@@ -57,9 +57,6 @@ class Controls:
         self._watchers: dict[Replica, asyncio.Task[None]] = {}
         self._letters = itertools.cycle(string.ascii_lowercase)  # for commands without a text
 
-    def __repr__(self) -> str:
-        return f'Controls({self.cluster!r}, {self.call_count} calls)'
-
     @property
     def call_count(self) -> int:
         """The number of commands and membership changes in progress."""

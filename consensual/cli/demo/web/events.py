@@ -34,9 +34,6 @@ class Events:
         self._last: deque[Event] = deque(maxlen=EVENTS_KEPT)
         self._start_time = asyncio.get_running_loop().time()
 
-    def __repr__(self) -> str:
-        return f'Events({self.count})'
-
     def add(self, text: str, *, is_bad: bool = False) -> None:
         """Record an event."""
         self.count += 1

@@ -134,9 +134,6 @@ class Streams:
         self._shutdown = shutdown
         self._open_count = 0
 
-    def __repr__(self) -> str:
-        return f'Streams({self._open_count} open)'
-
     async def serve(self, request: web.Request) -> web.StreamResponse:
         """Send frames until the page is closed or the server shuts down."""
         if self._open_count >= STREAM_LIMIT:
