@@ -10,12 +10,15 @@ See `consensual.testing.traces.replay` for the replay itself.
 import argparse
 import sys
 from collections.abc import Sequence
-from typing import Any, NamedTuple, Optional
+from functools import cache
+from typing import Any, NamedTuple, Optional, Union
+
+from msgspec import Struct, structs
 
 from consensual import __version__
 from consensual.cli.terminal import printable
 from consensual.cli.text_input import path_argument
-from consensual.raft.core.configuration import Configuration, Member
+from consensual.raft.core.configuration import Address, Configuration, Member
 from consensual.raft.core.effects import Effects
 from consensual.raft.core.events import (
     ConnectionLost,
@@ -27,27 +30,7 @@ from consensual.raft.core.events import (
     SnapshotTaken,
     WriteCompleted,
 )
-from consensual.raft.core.messages import (
-    Accepted,
-    AppendEntries,
-    AppendEntriesReply,
-    ChangeMembership,
-    DiscoverReply,
-    InquireReply,
-    InstallSnapshot,
-    InstallSnapshotReply,
-    Propose,
-    ReadIndexReply,
-    Refused,
-    Reply,
-    Request,
-    RequestPreVote,
-    RequestVote,
-    TimeoutNow,
-    TransferLeadership,
-    VoteReply,
-    WriteInProgress,
-)
+from consensual.raft.core.messages import AppendEntries, Reply, Request
 from consensual.raft.core.state import State
 from consensual.raft.errors import ConsensualError, InvariantViolated
 from consensual.testing.traces.recorder import (
@@ -69,6 +52,9 @@ COLUMNS = 'node', 'life', 'role', 'term', 'vote', 'last', 'commit', 'durable', '
 
 KEYS = 'Enter: next record; s: state of all nodes; q: quit'
 """Help for --step."""
+
+TEXT_LIMIT = 200
+"""Characters of a field of a message that are printed."""
 
 
 class BadInputError(Exception):
@@ -341,9 +327,15 @@ def describe_event(event: Event) -> str:
     """Return a text for an input of a core."""
     match event:
         case RequestReceived(request=request):
-            return describe_request(request)
+            route = request.route
+            sender = 'itself' if route.sender == route.receiver else route.sender
+            return f'{type(request).__name__} from {sender}{describe_fields(request)}'
         case ReplyReceived(request=request, reply=reply):
-            return describe_reply(request, reply)
+            text = f'{type(reply).__name__} from {request.route.receiver}'
+            text += f' for {type(request).__name__}'
+            if isinstance(request, AppendEntries):  # the reply does not say what it acknowledges
+                text += f' up to {request.prev_log_index + len(request.entries)}'
+            return text + describe_fields(reply)
         case RequestFailed(request=request):
             return f'{type(request).__name__} to {request.route.receiver} failed'
         case ConnectionLost(node=node):
@@ -358,68 +350,40 @@ def describe_event(event: Event) -> str:
     return f'{name.removesuffix("Requested").lower()} requested'
 
 
-def describe_request(request: Request) -> str:
-    """Return a text for a request, with its sender."""
-    route = request.route
-    sender = 'itself' if route.sender == route.receiver else route.sender
-    head = f'{type(request).__name__} from {sender}'
-    match request:
-        case AppendEntries():
-            return (
-                f'{head}: term {request.term}, '
-                f'prev {request.prev_log_index}/{request.prev_log_term}, '
-                f'{_count(len(request.entries), "entry")}, commit {request.leader_commit}'
-            )
-        case RequestVote() | RequestPreVote():
-            last = f'{request.last_log_index}/{request.last_log_term}'
-            return f'{head}: term {request.term}, last {last}'
-        case TimeoutNow():
-            return f'{head}: term {request.term}'
-        case Propose():
-            return f'{head}: {_count(len(request.payloads), "command")}'
-        case ChangeMembership():
-            changes = [f'attach {address.id}' for address in request.attach]
-            changes += [f'detach {name}' for name in request.detach]
-            return f'{head}: {", ".join(changes)}'
-        case TransferLeadership():
-            return f'{head}: to {request.target or "any voter"}'
-        case InstallSnapshot():
-            end = request.offset + len(request.data)
-            return (
-                f'{head}: term {request.term}, up to {request.last_index}/'
-                f'{request.last_term}, bytes {request.offset} to {end} of {request.size}'
-            )
-    return head
+def describe_fields(message: Union[Request, Reply]) -> str:
+    """Return the fields of a message, such as ': term=4, granted=True'; '' if there are none.
+
+    Leaves out the route, and fields that have their default value.
+    """
+    texts = []
+    for field in _fields_of(type(message)):
+        value = getattr(message, field.name)
+        default = field.default_factory() if callable(field.default_factory) else field.default
+        if field.name != 'route' and value != default:
+            texts.append(f'{field.name}={_describe_value(value)}')
+    return f': {", ".join(texts)}' if texts else ''
 
 
-def describe_reply(request: Request, reply: Reply) -> str:  # noqa: C901 - a table
-    """Return a text for a reply, with its sender."""
-    peer, name = request.route.receiver, type(request).__name__
-    match reply:
-        case VoteReply(term=term, granted=granted):
-            vote = 'pre-vote' if isinstance(request, RequestPreVote) else 'vote'
-            return f'{vote} {"granted" if granted else "refused"} by {peer}: term {term}'
-        case AppendEntriesReply(success=True, term=term) if isinstance(request, AppendEntries):
-            last = request.prev_log_index + len(request.entries)
-            return f'{peer} has all entries up to {last}: term {term}'
-        case AppendEntriesReply(term=term, hint_index=index, hint_term=hint_term):
-            return f'{peer} rejected the entries: term {term}, hint {index}/{hint_term}'
-        case WriteInProgress():
-            return f'{peer} is still writing to disk'
-        case InstallSnapshotReply(is_installed=is_installed, received=received):
-            return f'{peer} has {"installed the snapshot" if is_installed else f"{received} bytes"}'
-        case InquireReply(is_empty=is_empty):
-            return f'{peer} is {"empty" if is_empty else "not empty"}'
-        case DiscoverReply(cluster_id=cluster_id, is_member=is_member):
-            relation = 'is a member of' if is_member else 'has data of'
-            return f'{peer} {relation} the cluster {cluster_id}' if cluster_id else f'{peer} is new'
-        case ReadIndexReply(index=index):
-            return f'{peer} replied with read index {index}'
-        case Accepted():
-            return f'{peer} accepted {name}'
-        case Refused(reason=reason, detail=detail):
-            return f'{peer} refused {name}: {reason}' + (f' ({detail})' if detail else '')
-    return f'{peer} replied to {name}'
+_fields_of = cache(structs.fields)  # it evaluates all annotations, which is slow
+
+
+def _describe_value(value: object) -> str:
+    """Return a short text for a field. Entries, commands and snapshots can have megabytes."""
+    match value:
+        case Address():
+            return value.id
+        case [str() | Address(), *_]:
+            return f'[{" ".join(map(_describe_value, value))}]'
+        case list():
+            return f'({_count(len(value), "item")})'
+        case bytes():
+            return f'({_count(len(value), "byte")})'
+        case Struct():
+            return f'({type(value).__name__})'
+        case float():
+            return f'{value:.3f}'
+    text = str(value)
+    return text if len(text) <= TEXT_LIMIT else f'{text[:TEXT_LIMIT]}…'
 
 
 def describe_effects(effects: Effects) -> str:

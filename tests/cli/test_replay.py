@@ -136,11 +136,12 @@ def test_replay_shows_crashes_and_membership_changes(tmp_path: Path, capsys: Out
     for words in (
         '  -- crash a\n',
         '  a/2  AppendEntries from ',
-        'vote granted by ',
-        'pre-vote granted by ',
+        ' for RequestVote: term=',
+        ' for RequestPreVote: term=',
+        'granted=True',
         'deadline reached',
         ' failed\n',
-        ' has all entries up to ',
+        ' for AppendEntries up to ',
         'members a + b c',  # the voter a, and the learners b and c
         'members a > a b c',  # a joint change, from a to a, b and c
         'follower of c',
@@ -369,47 +370,79 @@ def test_replay_works_on_a_terminal_that_has_only_ascii(path: Path) -> None:
 
 APPEND = append_entries(term=4, prev=(5, 2), entries=log_of([1, 2])[1:], commit=3)
 EVENT_DESCRIPTIONS: list[tuple[Event, str]] = [
-    (RequestReceived(1, APPEND), 'AppendEntries from b: term 4, prev 5/2, 1 entry, commit 3'),
-    (RequestReceived(1, request_vote(term=4, last=(3, 2))), 'RequestVote from b: term 4, last 3/2'),
+    (
+        RequestReceived(1, APPEND),
+        'AppendEntries from b: term=4, number=1, prev_log_index=5, prev_log_term=2, '
+        'entries=(1 item), leader_commit=3',
+    ),
+    (
+        RequestReceived(1, request_vote(term=4, last=(3, 2))),
+        'RequestVote from b: term=4, last_log_index=3, last_log_term=2, configuration_term=1, '
+        'configuration_index=1',
+    ),
     (
         RequestReceived(1, request_pre_vote(term=4, last=(3, 2))),
-        'RequestPreVote from b: term 4, last 3/2',
+        'RequestPreVote from b: term=4, round=1, last_log_index=3, last_log_term=2, '
+        'configuration_term=1, configuration_index=1',
     ),
-    (RequestReceived(1, TimeoutNow(TO_A, 4)), 'TimeoutNow from b: term 4'),
-    (RequestReceived(1, Inquire(TO_A, 'x')), 'Inquire from b'),
-    (RequestReceived(1, Propose(TO_A, [command('x'), command('y')])), 'Propose from b: 2 commands'),
+    (RequestReceived(1, TimeoutNow(TO_A, 4)), 'TimeoutNow from b: term=4'),
+    (RequestReceived(1, Inquire(TO_A, 'x')), 'Inquire from b: request=x'),
+    (
+        RequestReceived(1, Propose(TO_A, [command('x'), command('y')])),
+        'Propose from b: payloads=(2 items)',
+    ),
     (RequestReceived(1, ReadIndex(route('a', 'a'))), 'ReadIndex from itself'),
     (
         RequestReceived(1, ChangeMembership(TO_A, 'x', [address('d'), address('e')], ['c'])),
-        'ChangeMembership from b: attach d, attach e, detach c',
+        'ChangeMembership from b: request=x, attach=[d e], detach=[c]',
     ),
-    (RequestReceived(1, TransferLeadership(TO_A)), 'TransferLeadership from b: to any voter'),
-    (RequestReceived(1, TransferLeadership(TO_A, 'c')), 'TransferLeadership from b: to c'),
+    (RequestReceived(1, TransferLeadership(TO_A)), 'TransferLeadership from b'),
+    (RequestReceived(1, TransferLeadership(TO_A, 'c')), 'TransferLeadership from b: target=c'),
     (
         ReplyReceived(APPEND, AppendEntriesReply(BACK, term=4, number=1, success=True)),
-        'a has all entries up to 6: term 4',
+        'AppendEntriesReply from a for AppendEntries up to 6: term=4, number=1, success=True',
     ),
     (
         ReplyReceived(
             APPEND,
             AppendEntriesReply(BACK, term=5, number=1, success=False, hint_index=3, hint_term=2),
         ),
-        'a rejected the entries: term 5, hint 3/2',
+        'AppendEntriesReply from a for AppendEntries up to 6: term=5, number=1, success=False, '
+        'hint_index=3, hint_term=2',
     ),
     (
         ReplyReceived(request_vote(term=4, last=(3, 2)), VoteReply(BACK, 4, True)),
-        'vote granted by a: term 4',
+        'VoteReply from a for RequestVote: term=4, granted=True',
     ),
     (
         ReplyReceived(request_pre_vote(term=4, last=(3, 2)), VoteReply(BACK, 3, False)),
-        'pre-vote refused by a: term 3',
+        'VoteReply from a for RequestPreVote: term=3, granted=False',
     ),
-    (ReplyReceived(Inquire(TO_A, 'x'), InquireReply(BACK, True)), 'a is empty'),
-    (ReplyReceived(Inquire(TO_A, 'x'), InquireReply(BACK, False)), 'a is not empty'),
-    (ReplyReceived(ReadIndex(TO_A), ReadIndexReply(BACK, 7)), 'a replied with read index 7'),
-    (ReplyReceived(TimeoutNow(TO_A, 4), Accepted(BACK)), 'a accepted TimeoutNow'),
-    (ReplyReceived(APPEND, Refused('busy')), 'a refused AppendEntries: busy'),
-    (ReplyReceived(APPEND, Refused('busy', 'why')), 'a refused AppendEntries: busy (why)'),
+    (
+        ReplyReceived(Inquire(TO_A, 'x'), InquireReply(BACK, True)),
+        'InquireReply from a for Inquire: is_empty=True',
+    ),
+    (
+        ReplyReceived(Inquire(TO_A, 'x'), InquireReply(BACK, False)),
+        'InquireReply from a for Inquire: is_empty=False',
+    ),
+    (
+        ReplyReceived(ReadIndex(TO_A), ReadIndexReply(BACK, 7)),
+        'ReadIndexReply from a for ReadIndex: index=7',
+    ),
+    (ReplyReceived(TimeoutNow(TO_A, 4), Accepted(BACK)), 'Accepted from a for TimeoutNow'),
+    (
+        ReplyReceived(APPEND, Refused('busy')),
+        'Refused from a for AppendEntries up to 6: reason=busy',
+    ),
+    (
+        ReplyReceived(APPEND, Refused('busy', 'why')),
+        'Refused from a for AppendEntries up to 6: reason=busy, detail=why',
+    ),
+    (
+        ReplyReceived(ReadIndex(TO_A), Refused('x' * 201)),
+        f'Refused from a for ReadIndex: reason={"x" * 200}…',
+    ),
     (RequestFailed(APPEND), 'AppendEntries to a failed'),
     (WriteCompleted(7), 'write 7 is durable'),
     (DeadlineReached(), 'deadline reached'),
