@@ -14,9 +14,9 @@ from urllib.parse import quote
 from msgspec import convert
 from yarl import URL
 
+from consensual.cli.cluster_status import is_same
 from consensual.cli.config import url_argument
 from consensual.cli.rest_client import (
-    ATTACH_LIMIT,
     DONE,
     FAILED,
     MISUSED,
@@ -25,8 +25,9 @@ from consensual.cli.rest_client import (
     Unreachable,
     add_options,
 )
-from consensual.cli.status import LAG_LIMIT, describe_transfer, is_same
+from consensual.cli.status import describe_transfer
 from consensual.cli.terminal import printable, printable_json
+from consensual.http.limits import ATTACH_LIMIT, MAX_LAG
 from consensual.raft import Verification
 
 TIMEOUT, CHANGE_TIMEOUT = 5.0, 30.0
@@ -63,7 +64,15 @@ def add_to(commands: Any) -> None:
         'compact its log.',
     )
     add_options(parser, snapshot, shown_timeout=COPY_TIMEOUT, limit=ATTACH_LIMIT)
-    _add_verify(commands)
+
+    parser = commands.add_parser(
+        'verify',
+        help='check that all members have the same state',
+        description='Compare the states of all members at one position of the log, and print which '
+        'members\nhave another state than the majority. Exit status 1 if some differ, or if no two '
+        'states\ncould be compared.',
+    )
+    add_options(parser, verify, shown_timeout=COPY_TIMEOUT, limit=ATTACH_LIMIT)
 
     parser = commands.add_parser(
         'upgrade',
@@ -103,17 +112,6 @@ def add_to(commands: Any) -> None:
         help="run a query on the node's local state, which may be out of date",
     )
     add_options(parser, call, shown_timeout=TIMEOUT)
-
-
-def _add_verify(commands: Any) -> None:
-    parser = commands.add_parser(
-        'verify',
-        help='check that all members have the same state',
-        description='Compare the states of all members at one position of the log, and print which '
-        'members\nhave another state than the majority. Exit status 1 if some differ, or if no two '
-        'states\ncould be compared.',
-    )
-    add_options(parser, verify, shown_timeout=COPY_TIMEOUT, limit=ATTACH_LIMIT)
 
 
 def _add_membership_commands(commands: Any) -> None:
@@ -353,7 +351,7 @@ async def warn_of_unapplied_entries(client: RestClient, options: argparse.Namesp
             'nodes is lost for good, see "Quorum lost" in docs/how-to/repair.md before you run '
             '"consensual solo"'
         )
-    elif unapplied <= LAG_LIMIT:  # some entries are always on their way
+    elif unapplied <= MAX_LAG:  # some entries are always on their way
         return
     if unapplied > 0:
         text = f'{status["url"]} has stored log entries that it has not applied yet ({unapplied})'

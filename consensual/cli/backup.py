@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import Any
 
 from consensual.cli.rest_client import (
-    ATTACH_LIMIT,
     DONE,
     FAILED,
     MISUSED,
@@ -19,6 +18,7 @@ from consensual.cli.rest_client import (
 )
 from consensual.cli.terminal import printable, progress
 from consensual.cli.text_input import path_argument
+from consensual.http.limits import ATTACH_LIMIT
 from consensual.raft.errors import StorageError
 
 TIMEOUT = 3600.0

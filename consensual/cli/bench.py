@@ -27,7 +27,7 @@ from consensual.raft import ConsensualError
 from consensual.raft.errors import OutcomeUnknown
 
 if TYPE_CHECKING:
-    from consensual.http import Client
+    pass
 
 CALLERS, SECONDS, SIZE = 64, 5.0, 100
 """Defaults of --callers, --seconds and --size."""
@@ -137,7 +137,9 @@ async def bench(rest_client: RestClient, options: argparse.Namespace) -> int:
                 if not measured.latencies:  # if no write has succeeded, there is nothing to read
                     break
         finally:
-            undeleted_count = await _delete(client, keys)
+            deletions = (client.execute('delete', {'key': key}) for key in keys)
+            results = await asyncio.gather(*deletions, return_exceptions=True)
+            undeleted_count = sum(isinstance(result, Exception) for result in results)
     _print_table(measurements, options)
     writes = measurements['writes']
     # A write with an unknown outcome may have been applied, or may be applied later.
@@ -193,13 +195,6 @@ async def _measure(
             print('\r\033[K', end='', file=sys.stderr, flush=True)  # erase the line
     latencies.sort()
     return Measurement(latencies, failures, clock() - start)
-
-
-async def _delete(client: 'Client', keys: list[str]) -> int:
-    """Delete the keys; return how many could not be deleted."""
-    calls = (client.execute('delete', {'key': key}) for key in keys)
-    results = await asyncio.gather(*calls, return_exceptions=True)
-    return sum(isinstance(result, Exception) for result in results)
 
 
 def _print_table(measurements: dict[str, Measurement], options: argparse.Namespace) -> None:

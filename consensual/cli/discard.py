@@ -6,7 +6,6 @@ receive all data from the cluster.
 """
 
 import argparse
-import asyncio
 import math
 from collections.abc import Iterator
 from contextlib import closing
@@ -16,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Optional
 
 from yarl import URL
 
+from consensual.cli.cluster_status import Status, wait_for_cluster
 from consensual.cli.config import url_argument
 from consensual.cli.rest_client import (
     DONE,
@@ -26,7 +26,6 @@ from consensual.cli.rest_client import (
     add_options,
     reason,
 )
-from consensual.cli.status import fetch_cluster
 from consensual.cli.terminal import printable
 from consensual.cli.text_input import path_argument
 from consensual.raft.driver.validation import id_of
@@ -39,18 +38,12 @@ if TYPE_CHECKING:
 TIMEOUT = 10.0
 """Default of --timeout: seconds to wait until a majority has all data."""
 
-STATUS_TIMEOUT, CHECK_INTERVAL = 3.0, 0.2
-"""Seconds to wait for the status of a member, and between two checks."""
-
 SUFFIXES = '-wal', '-shm', ''
 """Suffixes of the files to move, in this order.
 
 The database is moved last. Otherwise, a move that stopped halfway could leave only the write-ahead
 log, which SQLite deletes when the node starts again.
 """
-
-Status = dict[str, Any]
-"""The status of a member, or of the cluster: see `fetch_cluster`."""
 
 
 def add_to(actions: Any) -> None:
@@ -79,12 +72,19 @@ async def discard(client: RestClient, options: argparse.Namespace) -> int:
     hard_state = _read_hard_state(path)
     node_id = _id_of_node(path, hard_state, options.url)
     cluster_id = hard_state.cluster_id if hard_state is not None else ''
-    url = await _wait_until_replicated(
-        client, node_id, cluster_id, options.timeout or TIMEOUT, path
-    )
+    check = _DiscardCheck(node_id, cluster_id)
+    obstacle = await wait_for_cluster(client, check.update, options.timeout or TIMEOUT)
+    if obstacle:
+        raise RequestError(
+            f'the files of {node_id} must be kept: {obstacle}. Nothing was changed. Correct this '
+            'and run the command again. Until a majority has all data without this node, its files '
+            'may hold the only copy of acknowledged commands. If a majority is lost for good, keep '
+            f'{path} and see docs/how-to/repair.md',
+            FAILED,
+        )
     _read_hard_state(path)  # again: raises if a service manager has started the node meanwhile
     print(printable(_move_aside(path)))
-    if url:  # the configuration still has the old node as a voter; the leader will replace it
+    if url := check.url:  # the old node is still a voter; the leader will replace it
         print(printable(f'Start the node again with the same URL, {url}, and the same folder:'))
         print('the cluster adds it again automatically.')
     else:
@@ -175,38 +175,6 @@ def _id_of_node(path: Path, hard_state: 'Optional[HardState]', url: Optional[URL
             MISUSED,
         )
     return id_of(url)
-
-
-async def _wait_until_replicated(
-    client: RestClient, node_id: str, cluster_id: str, timeout: float, path: Path
-) -> str:
-    """Wait until a majority of the voters has all data without the node.
-
-    cluster_id: the cluster that the file is from; '' if unknown.
-    path: the file, for the error message.
-
-    Return the node's URL, or '' if it is not a voter. Raises `RequestError` after the timeout.
-    """
-    check = _DiscardCheck(node_id, cluster_id)
-    obstacle = 'not all members have replied yet'
-    try:
-        async with asyncio.timeout(timeout):
-            while True:
-                try:
-                    obstacle = check.update(await fetch_cluster(client, STATUS_TIMEOUT))
-                except RequestError as error:
-                    obstacle = str(error)
-                if not obstacle:
-                    return check.url
-                await asyncio.sleep(CHECK_INTERVAL)
-    except TimeoutError:
-        raise RequestError(
-            f'the files of {node_id} must be kept: {obstacle}. Nothing was changed. Correct this '
-            'and run the command again. Until a majority has all data without this node, its files '
-            'may hold the only copy of acknowledged commands. If a majority is lost for good, keep '
-            f'{path} and see docs/how-to/repair.md',
-            FAILED,
-        ) from None
 
 
 class _DiscardCheck:

@@ -25,7 +25,9 @@ from consensual.cli.config import (
 )
 from consensual.cli.terminal import printable
 from consensual.cli.text_input import path_argument
+from consensual.http.client_protocol import TIMEOUT_LIMIT
 from consensual.http.connection_errors import NoResponse, explain
+from consensual.http.limits import ATTACH_LIMIT as ATTACH_LIMIT  # noqa: PLC0414 - for `serve`
 from consensual.raft.errors import InvalidParameters
 from consensual.tls import client_context
 
@@ -49,10 +51,6 @@ GRACE = 2.0
 
 CONNECT_TIMEOUT = 3.0
 """Seconds to wait for a connection before the next node is tried."""
-
-TIMEOUT_LIMIT, ATTACH_LIMIT = 60.0, 86_400.0
-"""The largest --timeout, in seconds: of most commands, and of those that may wait until a node has
-received the whole state."""
 
 _STATUS_OF_HTTP = {
     401: FORBIDDEN,

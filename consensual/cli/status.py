@@ -1,6 +1,6 @@
-"""`status`: fetch the status of every member of a cluster, and print them as a table or as JSON.
+"""`status`: print the status of every member of a cluster, as a table or as JSON.
 
-See `rest_client` for sending requests.
+See `cluster_status` for how it is fetched, and for what --wait waits for.
 """
 
 import argparse
@@ -12,8 +12,16 @@ from typing import Any, Optional
 
 from yarl import URL
 
+from consensual.cli.cluster_status import (
+    TIMEOUT,
+    Status,
+    describe_obstacles,
+    fetch_cluster,
+    is_same,
+    wait_for_cluster,
+    why_not_healthy,
+)
 from consensual.cli.rest_client import (
-    ATTACH_LIMIT,
     DONE,
     FORBIDDEN,
     UNAVAILABLE,
@@ -22,6 +30,7 @@ from consensual.cli.rest_client import (
     add_options,
 )
 from consensual.cli.terminal import printable
+from consensual.http.limits import ATTACH_LIMIT
 
 HEAD = ('node', 'role', 'term', 'leader', 'last', 'commit', 'applied', 'snapshot', '')
 """The head of the table. The last column has notes and errors."""
@@ -30,17 +39,9 @@ INDEX_FIELDS = ('last_index', 'commit_index', 'applied_index', 'snapshot_index')
 """The fields of a node's status for the columns from 'last' to 'snapshot'."""
 
 NUMBER_COLUMNS = ('term', 'last', 'commit', 'applied', 'snapshot')
-TIMEOUT = 3.0
-"""Seconds to wait for the reply of a member; after that, the table shows an error for it."""
 
-WAIT_TIMEOUT, WAIT_INTERVAL = 30.0, 0.2
-"""Seconds that --wait waits by default, and between two checks."""
-
-LAG_LIMIT = 1000
-"""A member has caught up if it has at most this many committed entries left to apply.
-
-`GET /ready` uses the same limit.
-"""
+WAIT_TIMEOUT = 30.0
+"""Seconds that --wait waits by default."""
 
 INTERVAL = 2.0
 """Seconds between two tables of --watch."""
@@ -78,7 +79,15 @@ async def show(client: RestClient, options: argparse.Namespace) -> int:
     With --watch, print it repeatedly, and never return.
     """
     if options.wait is not None:
-        await wait_until_healthy(client, options.wait, options.timeout or WAIT_TIMEOUT)
+        timeout = options.timeout or WAIT_TIMEOUT
+        reason = await wait_for_cluster(
+            client,
+            lambda cluster: why_not_healthy(cluster, options.wait),
+            timeout,
+            final_status=FORBIDDEN,  # waiting does not help
+        )
+        if reason:
+            raise RequestError(f'timed out after {timeout:g} s: {reason}', UNAVAILABLE)
     while True:
         leader = None
         try:
@@ -97,105 +106,7 @@ async def show(client: RestClient, options: argparse.Namespace) -> int:
         await asyncio.sleep(INTERVAL)
 
 
-async def wait_until_healthy(client: RestClient, voters: int, timeout: float) -> None:
-    """Wait until the cluster is healthy and has that number of voters; see `why_not_healthy`.
-
-    timeout: seconds. After that time, raises `RequestError` with the reason. If the token is wrong,
-        raises it at once.
-    """
-    reason = 'not all members have replied yet'
-    try:
-        async with asyncio.timeout(timeout):
-            while True:
-                try:
-                    reason = why_not_healthy(await fetch_cluster(client, TIMEOUT), voters)
-                except RequestError as error:
-                    if error.status == FORBIDDEN:  # waiting does not help
-                        raise
-                    reason = str(error)
-                if not reason:
-                    return
-                await asyncio.sleep(WAIT_INTERVAL)
-    except TimeoutError:
-        raise RequestError(f'timed out after {timeout:g} s: {reason}', UNAVAILABLE) from None
-
-
-def why_not_healthy(cluster: dict[str, Any], voters: int) -> str:
-    """Return why the cluster is not healthy, or '' if it is.
-
-    It is healthy if it has that number of voters, no membership change is in progress, and all
-    members reply, follow the leader and have caught up.
-
-    cluster: as `fetch_cluster` returns it.
-    """
-    members = cluster['members']
-    waiting = [f'{each["url"]} {text}' for each in members if (text := _describe_obstacles(each))]
-    if waiting:
-        return waiting[0]
-    if cluster['leader'] is None:
-        return 'there is no leader'
-    if not cluster['stable']:
-        return 'a membership change is in progress'
-    if cluster['voters'] != voters:
-        return f'the number of voters is {cluster["voters"]}, not {voters}'
-    committed = max(status.get('commit_index', 0) for status in members)
-    for status in members:
-        if 'error' in status:
-            return str(status['error'])
-        if status['failure'] is not None:
-            return f'{status["url"]} has failed: {status["failure"]}'
-        if not is_same(status['leader'], cluster['leader']):
-            return f'{status["url"]} does not follow {cluster["leader"]}'
-        if committed - status['applied_index'] > LAG_LIMIT:
-            lag = committed - status['applied_index']
-            return f'{status["url"]} has {lag} committed entries left to apply'
-    return ''
-
-
-async def fetch_cluster(client: RestClient, timeout: float) -> dict[str, Any]:
-    """Return the status of the cluster and of each member.
-
-    client: for one or more nodes. The first of them that can be reached names the members; the
-        client then also sends requests to the other members.
-    timeout: seconds to wait for each reply. The status of a member that does not reply has only
-        the fields `url` and `error`.
-
-    Raises `RequestError` if none of the client's nodes can be reached.
-    """
-    first = await client.ask('GET', '/status', timeout=timeout)
-    # The members are the voters, and the learners, which do not vote yet. A node that is not in a
-    # cluster has neither: show only that node.
-    urls = [*dict.fromkeys([*first['voters'], *first['learners']])] or [first['url']]
-    statuses = await asyncio.gather(*(_status_of(client, url, first, timeout) for url in urls))
-    replies = [status for status in statuses if 'error' not in status]
-    # The first node may have an old configuration, with members that were detached since then or
-    # are in another cluster now. Their status does not show which node leads this cluster.
-    in_cluster = [status for status in replies if status['cluster_id'] == first['cluster_id']]
-    newest = max(
-        in_cluster or [first], key=lambda status: (status['term'], status['role'] == 'leader')
-    )
-    return {
-        'cluster_id': first['cluster_id'],
-        'leader': newest['leader'],
-        'stable': newest['stable'],
-        'voters': len(newest['voters']),
-        'members': statuses,
-    }
-
-
-async def _status_of(
-    client: RestClient, url: str, first: dict[str, Any], timeout: float
-) -> dict[str, Any]:
-    if is_same(url, first['url']):  # its status is known already
-        return first
-    try:
-        status: dict[str, Any] = await client.ask_one(URL(url), 'GET', '/status', timeout=timeout)
-    except RequestError as error:
-        return {'url': url, 'error': str(error)}
-    return status
-
-
-def table(cluster: dict[str, Any]) -> str:
+def table(cluster: Status) -> str:
     """Return the status of the cluster as a table: a summary, a head, and a line per member."""
     rows = [HEAD, *(_row(status, cluster) for status in cluster['members'])]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
@@ -204,7 +115,7 @@ def table(cluster: dict[str, Any]) -> str:
     return '\n'.join(lines)
 
 
-def _summary(cluster: dict[str, Any]) -> str:
+def _summary(cluster: Status) -> str:
     if cluster['cluster_id'] is None:
         return 'no cluster'
     change = '' if cluster['stable'] else ', membership change in progress'
@@ -220,11 +131,11 @@ def _summary(cluster: dict[str, Any]) -> str:
     return printable(f'cluster {cluster["cluster_id"]}, {leader}{change}{release}{differ}')
 
 
-def _row(status: dict[str, Any], cluster: dict[str, Any]) -> tuple[str, ...]:
+def _row(status: Status, cluster: Status) -> tuple[str, ...]:
     if 'error' in status:
         return (_host_and_port(status['url']), '?', *[''] * 6, printable(status['error']))
     indexes = (str(status[field]) for field in INDEX_FIELDS)
-    notes = [_note(status, cluster), _describe_obstacles(status), _version(status, cluster)]
+    notes = [_note(status, cluster), describe_obstacles(status), _version(status, cluster)]
     return (
         _host_and_port(status['url']),
         status['role'],
@@ -235,7 +146,7 @@ def _row(status: dict[str, Any], cluster: dict[str, Any]) -> tuple[str, ...]:
     )
 
 
-def _note(status: dict[str, Any], cluster: dict[str, Any]) -> str:
+def _note(status: Status, cluster: Status) -> str:
     if status['failure'] is not None:
         return str(status['failure'])
     if status['awaits_readmission']:
@@ -254,7 +165,7 @@ def _note(status: dict[str, Any], cluster: dict[str, Any]) -> str:
     return ', '.join(filter(None, ['learner' if is_learner else '', transfer]))
 
 
-def _version(status: dict[str, Any], cluster: dict[str, Any]) -> str:
+def _version(status: Status, cluster: Status) -> str:
     """Return the version of a node, if not all members have the same; otherwise ''.
 
     Versions before 0.5 do not report theirs.
@@ -263,20 +174,9 @@ def _version(status: dict[str, Any], cluster: dict[str, Any]) -> str:
     return '' if len(versions) == 1 else f'version {status.get("version", "before 0.5")}'
 
 
-def _describe_obstacles(status: dict[str, Any]) -> str:
-    """Return what a node waits for while its cluster forms; '' if it waits for nothing."""
-    obstacles = '; '.join(status.get('obstacles', ()))  # older versions do not have it
-    return f'waits: {obstacles}' if obstacles else ''
-
-
 def describe_transfer(progress: Optional[float]) -> str:
     """Return how much of a snapshot a node has received; '' if it receives none."""
     return '' if progress is None else f'receives a snapshot: {int(100 * progress)} %'
-
-
-def is_same(one: Optional[str], other: Optional[str]) -> bool:
-    """Return whether two URLs name the same node, with or without a slash at the end."""
-    return one is not None and other is not None and URL(one) == URL(other)
 
 
 def _host_and_port(url: Optional[str]) -> str:

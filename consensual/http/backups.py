@@ -11,7 +11,8 @@ from aiohttp import ClientResponse, web
 from msgspec.structs import replace
 
 from consensual import raft
-from consensual.http.requests import ATTACH_LIMIT, timeout_of
+from consensual.http.limits import ATTACH_LIMIT, SEND_TIMEOUT
+from consensual.http.requests import timeout_of
 from consensual.http.responses import access_denied
 from consensual.raft import Stored
 from consensual.raft.errors import Overloaded
@@ -21,9 +22,6 @@ READ_TIMEOUT = 30.0
 
 The client's timeout may be longer than that, because it includes the transfer.
 """
-
-SEND_TIMEOUT = 30.0
-"""Seconds after which the connection is closed if the client does not read."""
 
 CHUNK_SIZE = 1 << 18
 """Bytes that are sent at a time, so that the event loop is not blocked."""

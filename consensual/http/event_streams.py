@@ -12,15 +12,13 @@ from aiohttp import web
 
 from consensual import raft
 from consensual.http.accepted_connections import detect_loss
+from consensual.http.limits import SEND_TIMEOUT
 from consensual.http.responses import encode_result
 from consensual.raft.errors import NodeStopped, Overloaded
 
 HEARTBEAT = 15.0
 """Seconds after which a comment is sent if the status has not changed. Without comments, a proxy or
 a client could close the connection as idle."""
-
-SEND_TIMEOUT = 30.0
-"""Seconds after which a stream is closed if its client does not read."""
 
 STREAM_LIMIT = 64
 """Largest number of open streams."""

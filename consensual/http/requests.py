@@ -14,6 +14,7 @@ from yarl import URL
 
 from consensual import raft
 from consensual.http.client_protocol import TIMEOUT_LIMIT
+from consensual.http.limits import ATTACH_LIMIT as ATTACH_LIMIT  # noqa: PLC0414 - for `rest`
 from consensual.raft.driver.validation import hide_credentials
 from consensual.raft.errors import InvalidAddress, InvalidParameters, NotMember, TooLarge
 
@@ -22,9 +23,6 @@ BODY_LIMIT = 1 << 20
 
 URL_LIMIT = 64
 """Largest number of URLs in the body of one request."""
-
-ATTACH_LIMIT = 86_400.0
-"""Longest timeout for attaching nodes, in seconds. A new node first receives the whole state."""
 
 BODY_TIMEOUT = 10.0
 """Seconds within which the whole body must arrive."""

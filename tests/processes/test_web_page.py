@@ -14,7 +14,8 @@ from selenium.webdriver.common.by import By
 from selenium.webdriver.common.keys import Keys
 from yarl import URL
 
-from consensual.cli.status import fetch_cluster, table
+from consensual.cli.cluster_status import fetch_cluster
+from consensual.cli.status import table
 from tests.processes import namespaces
 from tests.processes.cluster import Process, free_urls, local_cluster, started_cluster
 from tests.processes.program import killed_at_the_end

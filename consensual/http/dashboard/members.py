@@ -6,11 +6,9 @@ from typing import Any, Optional
 from msgspec import Struct, to_builtins
 from yarl import URL
 
+from consensual.http.limits import MAX_LAG
 from consensual.raft import NodeMetrics, NodeStatus
 from consensual.raft.driver.member_reports import MemberReport
-
-LAG_LIMIT = 1000
-"""A member that lacks more entries than this is a problem."""
 
 SILENCE = 2.5
 """Seconds without a report after which a member is silent. A busy member may miss one report."""
@@ -145,8 +143,8 @@ def find_problems(status: NodeStatus, members: Mapping[str, Member]) -> list[str
             problems.append(f'{member.name} does not reply.')
         elif member.applied_index < member.snapshot_index:
             problems.append(f'{member.name} is restoring its state from a snapshot.')
-        elif member.membership == 'voter' and (member.lag or 0) > LAG_LIMIT:
-            problems.append(f'{member.name} is more than {LAG_LIMIT} entries behind the leader.')
+        elif member.membership == 'voter' and (member.lag or 0) > MAX_LAG:
+            problems.append(f'{member.name} is more than {MAX_LAG} entries behind the leader.')
         if member.disk_free is not None and member.disk_free < LOW_DISK:
             problems.append(f'The disk of {member.name} is almost full.')
     checks = [member.verification for member in members.values() if member.verification]

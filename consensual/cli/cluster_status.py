@@ -1,0 +1,137 @@
+"""Fetches the status of all members of a cluster, and decides whether the cluster is healthy.
+
+Each member is asked directly, by `GET /status`. So the answer does not depend on a majority, on the
+connections between the members, or on their release.
+"""
+
+import asyncio
+from collections.abc import Callable
+from typing import Any, Optional
+
+from yarl import URL
+
+from consensual.cli.rest_client import RequestError, RestClient
+from consensual.http.limits import MAX_LAG
+
+TIMEOUT = 3.0
+"""Seconds to wait for the status of a member; after that, it has an error in place of a status."""
+
+CHECK_INTERVAL = 0.2
+"""Seconds between two checks of `wait_for_cluster`."""
+
+Status = dict[str, Any]
+"""The status of a member, or of the cluster: see `fetch_cluster`."""
+
+
+async def fetch_cluster(client: RestClient, timeout: float) -> Status:
+    """Return the status of the cluster and of each member.
+
+    client: for one or more nodes. The first of them that can be reached names the members; the
+        client then also sends requests to the other members.
+    timeout: seconds to wait for each reply. The status of a member that does not reply has only
+        the fields `url` and `error`.
+
+    Raises `RequestError` if none of the client's nodes can be reached.
+    """
+    first = await client.ask('GET', '/status', timeout=timeout)
+    # The members are the voters, and the learners, which do not vote yet. A node that is not in a
+    # cluster has neither: show only that node.
+    urls = [*dict.fromkeys([*first['voters'], *first['learners']])] or [first['url']]
+    statuses = await asyncio.gather(*(_status_of(client, url, first, timeout) for url in urls))
+    replies = [status for status in statuses if 'error' not in status]
+    # The first node may have an old configuration, with members that were detached since then or
+    # are in another cluster now. Their status does not show which node leads this cluster.
+    in_cluster = [status for status in replies if status['cluster_id'] == first['cluster_id']]
+    newest = max(
+        in_cluster or [first], key=lambda status: (status['term'], status['role'] == 'leader')
+    )
+    return {
+        'cluster_id': first['cluster_id'],
+        'leader': newest['leader'],
+        'stable': newest['stable'],
+        'voters': len(newest['voters']),
+        'members': statuses,
+    }
+
+
+async def _status_of(client: RestClient, url: str, first: Status, timeout: float) -> Status:
+    if is_same(url, first['url']):  # its status is known already
+        return first
+    try:
+        status: Status = await client.ask_one(URL(url), 'GET', '/status', timeout=timeout)
+    except RequestError as error:
+        return {'url': url, 'error': str(error)}
+    return status
+
+
+async def wait_for_cluster(
+    client: RestClient,
+    why_not: Callable[[Status], str],
+    timeout: float,
+    *,
+    final_status: Optional[int] = None,
+) -> str:
+    """Fetch the status of the cluster until it is as wanted; return '' then.
+
+    why_not: returns why a status is not as wanted, or '' if it is.
+    timeout: seconds. After that time, returns the latest reason.
+    final_status: a `RequestError` with this exit status is raised. Others count as a reason.
+    """
+    reason = 'not all members have replied yet'
+    try:
+        async with asyncio.timeout(timeout):
+            while True:
+                try:
+                    reason = why_not(await fetch_cluster(client, TIMEOUT))
+                except RequestError as error:
+                    if error.status == final_status:
+                        raise
+                    reason = str(error)
+                if not reason:
+                    return ''
+                await asyncio.sleep(CHECK_INTERVAL)
+    except TimeoutError:
+        return reason
+
+
+def why_not_healthy(cluster: Status, voters: int) -> str:
+    """Return why the cluster is not healthy, or '' if it is.
+
+    It is healthy if it has that number of voters, no membership change is in progress, and all
+    members reply, follow the leader and have caught up.
+
+    cluster: as `fetch_cluster` returns it.
+    """
+    members = cluster['members']
+    waiting = [f'{each["url"]} {text}' for each in members if (text := describe_obstacles(each))]
+    if waiting:
+        return waiting[0]
+    if cluster['leader'] is None:
+        return 'there is no leader'
+    if not cluster['stable']:
+        return 'a membership change is in progress'
+    if cluster['voters'] != voters:
+        return f'the number of voters is {cluster["voters"]}, not {voters}'
+    committed = max(status.get('commit_index', 0) for status in members)
+    for status in members:
+        if 'error' in status:
+            return str(status['error'])
+        if status['failure'] is not None:
+            return f'{status["url"]} has failed: {status["failure"]}'
+        if not is_same(status['leader'], cluster['leader']):
+            return f'{status["url"]} does not follow {cluster["leader"]}'
+        if committed - status['applied_index'] > MAX_LAG:
+            lag = committed - status['applied_index']
+            return f'{status["url"]} has {lag} committed entries left to apply'
+    return ''
+
+
+def describe_obstacles(status: Status) -> str:
+    """Return what a node waits for while its cluster forms; '' if it waits for nothing."""
+    obstacles = '; '.join(status.get('obstacles', ()))  # older versions do not have it
+    return f'waits: {obstacles}' if obstacles else ''
+
+
+def is_same(one: Optional[str], other: Optional[str]) -> bool:
+    """Return whether two URLs name the same node, with or without a slash at the end."""
+    return one is not None and other is not None and URL(one) == URL(other)

@@ -1,0 +1,10 @@
+"""Limits that several routes of a node share, with each other or with the command line."""
+
+ATTACH_LIMIT = 86_400.0
+"""Longest timeout, in seconds, of a request that may wait until a whole state has been copied."""
+
+MAX_LAG = 1000
+"""A member has caught up if it is at most this many log entries behind."""
+
+SEND_TIMEOUT = 30.0
+"""Seconds after which a client that does not read a long response is disconnected."""
