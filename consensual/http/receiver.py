@@ -13,7 +13,7 @@ from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
 
 from consensual import raft
-from consensual.http.accepted_connections import AcceptedConnections, HTTPProtocol
+from consensual.http.accepted_connections import AcceptedConnections
 from consensual.http.access import Access, InsecureAddress, is_loopback, needs_certificate
 from consensual.http.client_server import ClientServer
 from consensual.http.handshake import HandshakeServer
@@ -23,6 +23,7 @@ from consensual.http.public_requests import answer_public_requests
 from consensual.http.responses import Handler, error_response
 from consensual.http.rest import Rest
 from consensual.http.sender import Sender
+from consensual.http.short_way import ShortWayProtocol, answer_repeated_requests
 from consensual.http.unread_answers import UnreadAnswers
 from consensual.raft import Receiver as _Receiver
 from consensual.raft.driver.ports import Endpoint
@@ -167,6 +168,7 @@ class Receiver(_Receiver):
         app.middlewares.insert(0, answer_public_requests)
         connections = AcceptedConnections()
         connections.install(app)
+        app.middlewares.insert(0, answer_repeated_requests)
         self._runner = runner = web.AppRunner(
             app, handler_cancellation=True, shutdown_timeout=SHUTDOWN_TIMEOUT
         )
@@ -174,7 +176,7 @@ class Receiver(_Receiver):
             await runner.setup()
             assert runner.server is not None  # noqa: S101 - `setup` has made it
             make_protocol = partial(
-                HTTPProtocol,
+                ShortWayProtocol,
                 connections,
                 runner.server,
                 access_log=None,

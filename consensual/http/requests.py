@@ -33,6 +33,9 @@ CLUSTER_HEADER = 'Consensual-Cluster'
 NO_BODY = object()
 """Returned by `read_json` for a request without a body. None stands for the JSON value `null`."""
 
+BODY = web.RequestKey('body', bytes)
+"""Where a request keeps what `read_body` returns. `short_way` puts the next body there."""
+
 _decode = msgspec.json.Decoder().decode
 
 
@@ -59,6 +62,15 @@ async def read_body(request: web.Request, limit: int = BODY_LIMIT) -> bytes:
 
     limit: the largest size, in bytes.
     """
+    body = request.get(BODY)
+    if body is None:
+        body = request[BODY] = await _receive_body(request, limit)
+    if len(body) > limit:
+        raise _too_large(limit)
+    return body
+
+
+async def _receive_body(request: web.Request, limit: int) -> bytes:
     if request.headers.get('Content-Encoding', 'identity') != 'identity':
         raise web.HTTPUnsupportedMediaType(
             reason='compressed bodies are not supported: send the body without compression'

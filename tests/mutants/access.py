@@ -4,6 +4,7 @@ from tests.mutants.mutant import Edit, Mutant
 
 HANDSHAKE, ACCESS_FILE, REST = '../http/handshake.py', '../http/access.py', '../http/rest.py'
 PUBLIC = '../http/public_requests.py'
+SHORT_WAY, SHORT_WAY_TESTS = '../http/short_way.py', 'tests/http/test_short_way.py'
 HANDSHAKE_TESTS, ACCESS_TESTS = 'tests/http/test_handshake.py', 'tests/http/test_access.py'
 
 ACCESS = (
@@ -124,5 +125,29 @@ ACCESS = (
             'tests/http/test_dashboard.py',
             'test_reading_the_files_does_not_authorise_a_connection',
         ),
+    ),
+    Mutant(
+        'short_way_ignores_what_aiohttp_has_got',
+        Edit(SHORT_WAY, 'self._passed != end + (request.content_length or 0)', 'False'),
+        'the short way takes data only at the beginning of a request',
+        0,
+        killed_by=(SHORT_WAY_TESTS, 'test_requests_have_the_same_outcome_in_both_ways'),
+    ),
+    Mutant(
+        'short_way_overtakes_a_waiting_request',
+        Edit(SHORT_WAY, '            or self._passed\n', '            or False\n'),
+        'responses have the order of their requests',
+        0,
+        killed_by=(
+            SHORT_WAY_TESTS,
+            'test_request_that_arrives_during_another_is_answered_after_it',
+        ),
+    ),
+    Mutant(
+        'short_way_writes_to_a_full_connection',
+        Edit(SHORT_WAY, 'or transport.get_write_buffer_size()', 'or False'),
+        'responses do not pile up for a client that does not read',
+        0,
+        killed_by=(SHORT_WAY_TESTS, 'test_answers_do_not_pile_up_for_a_client_that_does_not_read'),
     ),
 )

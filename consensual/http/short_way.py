@@ -1,0 +1,210 @@
+"""Repeated requests on a connection, which are read and answered without aiohttp.
+
+A client that sends many requests sends the same head each time, except for its `Content-Length`.
+aiohttp parses and routes the first of them. If that succeeds, the connection remembers the head
+and aiohttp's request. A later request with the same head is only a new body: it is passed to the
+same middlewares and the same handler, which check it as any other. So this module parses no header
+but the length, and knows nothing about hosts, tokens, limits or errors.
+
+This happens in a loop in the outermost middleware. For aiohttp, the loop is one request that takes
+long. So aiohttp cancels it if the connection is lost, waits for it in a shutdown, and makes other
+requests wait for it. The loop ends at anything unusual, and leaves that to aiohttp: another head, a
+large or slow request, pipelining, an error, a large response, or a client that does not read.
+"""
+
+import re
+from asyncio import Future, TimerHandle, get_running_loop
+from contextlib import suppress
+from email.utils import formatdate
+from functools import lru_cache
+from time import time
+from typing import Any, Optional
+
+from aiohttp import HttpVersion11, web
+
+from consensual.http.accepted_connections import END_OF_HEADERS, HTTPProtocol
+from consensual.http.requests import BODY
+from consensual.http.responses import Handler
+from consensual.http.unread_answers import PIECE
+
+HEAD_LIMIT, HEAD_COUNT = 1 << 13, 8
+"""Bytes of a head that a connection remembers at most, and the number of such heads."""
+
+WAIT_TIME = 0.5
+"""Seconds after which the loop ends if no whole request has arrived, at least; at most twice as
+many. The timeouts of aiohttp begin after that."""
+
+_LENGTH = re.compile(rb'\r\n[Cc]ontent-[Ll]ength: (0|[1-9][0-9]{0,8})\r\n')
+_UNUSUAL = 'Content-Encoding', 'Expect', 'Transfer-Encoding', 'Upgrade'
+_RESPONSE = b'HTTP/1.1 200 OK\r\nContent-Type: %b\r\nContent-Length: %d\r\nDate: %b\r\n\r\n%b'
+
+Head = tuple[bytes, bytes]
+"""The bytes of a head before the digits of its `Content-Length`, and those after them."""
+
+Call = tuple[web.Request, Handler]
+"""A request that aiohttp has read, and its handler with all other middlewares."""
+
+
+class _Sent(web.StreamResponse):
+    """Tells aiohttp that the response was sent already, and that the connection stays open."""
+
+    keep_alive = True
+
+    async def prepare(self, request: web.BaseRequest) -> None:
+        """Send no head."""
+
+    async def write_eof(self, data: bytes = b'') -> None:
+        """Send no body."""
+
+
+@web.middleware
+async def answer_repeated_requests(request: web.Request, handler: Handler) -> web.StreamResponse:
+    """Handle a request, and then those that repeat a head. Add this in front of all middlewares."""
+    protocol = request.protocol
+    assert isinstance(protocol, ShortWayProtocol)  # noqa: S101 - the server has no other one
+    return await protocol.serve(request, handler)
+
+
+class ShortWayProtocol(HTTPProtocol):
+    """Receives the requests on one connection, and passes to aiohttp those that are not repeated.
+
+    The loop may take data only if aiohttp has no part of a request. So `_passed` counts the bytes
+    that aiohttp has got since the end of its previous request, and `_start` has the first of them.
+    If they are not exactly one request, as after pipelining, `_passed` never becomes 0 again.
+
+    `_next`: the loop waits for this future. `_received` has what has arrived meanwhile.
+    """
+
+    __slots__ = '_calls', '_is_closing', '_next', '_passed', '_received', '_start', '_timer'
+
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        super().__init__(*arguments, **options)
+        self._calls: dict[Head, Call] = {}
+        self._passed = 0
+        self._start = self._received = b''
+        self._next: Optional[Future[Optional[Call]]] = None
+        self._timer: Optional[TimerHandle] = None
+        self._is_closing = False
+
+    async def serve(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+        """Handle a request, and the repeated ones after it. Return the response to the last one."""
+        try:
+            response = await handler(request)
+        finally:
+            head = self._end_request(request)
+        if head is None or not self._send(response):
+            return response
+        if len(self._calls) < HEAD_COUNT:
+            self._calls[head] = request, handler
+        # asyncio allocates 256 KiB for each read. The C library gets such a block from the system
+        # each time, which takes longer than the read. The transports of uvloop have no such size.
+        with suppress(AttributeError):
+            self.transport.max_size = PIECE  # type: ignore[union-attr]
+        loop = get_running_loop()
+        self._timer = loop.call_later(WAIT_TIME, self._check_progress, None)
+        try:
+            while True:
+                request[BODY] = b''  # a remembered request would keep it in memory
+                self._next = loop.create_future()
+                if (call := await self._next) is None:
+                    return _Sent()
+                request, handler = call
+                response = await handler(request)
+                if not self._send(response):
+                    return response
+        finally:
+            request[BODY] = b''
+            self._timer.cancel()
+
+    def _end_request(self, request: web.Request) -> Optional[Head]:
+        """Count from 0 again if aiohttp has got only this request. Return its head if usual."""
+        end = self._start.find(END_OF_HEADERS) + len(END_OF_HEADERS)
+        head = self._start[:end]
+        if (
+            not request.content.is_eof()
+            or 'Transfer-Encoding' in request.headers
+            or self._passed != end + (request.content_length or 0)
+            # Otherwise aiohttp has found other lines, and perhaps another end of the head.
+            or not head.count(b'\n') == head.count(b'\r\n') == len(request.raw_headers) + 2
+        ):
+            return None
+        self._passed, self._start = 0, b''
+        length = _LENGTH.search(head)
+        is_usual = (
+            BODY in request  # the handler has called `read_body`, so it can get another body
+            and request.method == 'POST'
+            and request.version == HttpVersion11
+            and request.keep_alive
+            and not any(name in request.headers for name in _UNUSUAL)
+        )
+        return (head[: length.start(1)], head[length.end(1) :]) if length and is_usual else None
+
+    def _send(self, response: web.StreamResponse) -> bool:
+        """Send a response, unless anything is unusual. Return whether it was sent."""
+        transport = self.transport
+        body = response.body if type(response) is web.Response else None
+        if (
+            type(body) is not bytes  # a stream, or a large body that `UnreadAnswers` counts
+            or response.status != 200
+            or len(response.headers) != 1
+            or self._passed
+            or self._is_closing
+            or transport is None
+            or transport.is_closing()
+            or transport.get_write_buffer_size()
+        ):
+            return False
+        kind = response.headers['Content-Type'].encode()
+        transport.write(_RESPONSE % (kind, len(body), _format_date(int(time())), body))
+        return True
+
+    def data_received(self, data: bytes) -> None:
+        """Pass a repeated request to the loop if it waits, and everything else to aiohttp."""
+        if self._next is None or self._next.done():
+            return self._pass_on(data)
+        self._received = data = self._received + data
+        end = data.find(END_OF_HEADERS, 0, HEAD_LIMIT) + len(END_OF_HEADERS)
+        if (length := _LENGTH.search(data, 0, end)) is None:
+            return self._end_loop()
+        call = self._calls.get((data[: length.start(1)], data[length.end(1) : end]))
+        size = int(length[1])
+        if call is None or size > PIECE or len(data) > end + size:
+            return self._end_loop()
+        if len(data) == end + size:  # some clients send the body separately
+            self._received, call[0][BODY] = b'', data[end:]
+            self._next.set_result(call)
+        return None
+
+    def _pass_on(self, data: bytes) -> None:
+        self._passed += len(data)
+        self._start += data[: HEAD_LIMIT - len(self._start)]
+        super().data_received(data)
+
+    def _check_progress(self, earlier: Optional[Future[Optional[Call]]]) -> None:
+        """End the loop if it still waits for the same request as in the previous call."""
+        if self._next is earlier:
+            self._end_loop()
+        self._timer = get_running_loop().call_later(WAIT_TIME, self._check_progress, self._next)
+
+    def _end_loop(self) -> None:
+        """End the loop if it waits for a request, and pass what has arrived to aiohttp."""
+        if self._next is not None and not self._next.done():
+            self._next.set_result(None)
+            data, self._received = self._received, b''
+            self._pass_on(data)
+
+    def close(self) -> None:
+        """Close the connection after the request in progress. aiohttp calls this in a shutdown."""
+        self._is_closing = True
+        self._end_loop()
+        super().close()
+
+    def connection_lost(self, exc: Optional[BaseException]) -> None:
+        """Cancel the request in progress."""
+        self._calls.clear()  # they refer to this object, and would wait for the garbage collector
+        super().connection_lost(exc)
+
+
+@lru_cache(1)
+def _format_date(seconds: int) -> bytes:
+    return formatdate(seconds, usegmt=True).encode()
