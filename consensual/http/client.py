@@ -331,7 +331,7 @@ class Client(Locks):
         while self._waiting:
             if self._waiting[0].future.done():
                 self._waiting.popleft()
-            elif (connection := self._leader_tracker.connection) is None or self._sent.is_full:
+            elif (connection := self._leader_tracker.request()) is None or self._sent.is_full:
                 return
             else:
                 self._send(self._waiting.popleft(), connection)

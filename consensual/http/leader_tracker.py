@@ -28,6 +28,12 @@ client keeps a silent connection until it has another one.
 NO_LEADER_TIMEOUT = 0.7
 """Seconds after which the client leaves a node that knows no leader."""
 
+IDLE_DELAYS = 1.0, 3.0
+"""Shortest and longest time, in seconds, after which a client without calls replaces a connection.
+
+When a leader fails, all clients lose their connections. The other nodes then need their time for
+the election, and for the clients that have calls."""
+
 
 class _NodeHealth:
     """Connection failures of one node.
@@ -83,6 +89,7 @@ class LeaderTracker:
         self._skips_last_url = False
         self._has_update = Event()
         self._must_leave = False
+        self._is_needed = False  # a call waits for a connection
         self.cluster = ''
         self.ended_session = 0
         self._disconnected_since: Optional[float] = None
@@ -95,6 +102,13 @@ class LeaderTracker:
         """The connection for calls, or None if there is none at the moment."""
         connection = self._connection
         return connection if connection is not None and connection.is_open else None
+
+    def request(self) -> Optional[ClientConnection]:
+        """Return the connection for a call. If there is none, look for one without a delay."""
+        if (connection := self.connection) is None and not self._is_needed:
+            self._is_needed = True
+            self._has_update.set()
+        return connection
 
     @property
     def connection_errors(self) -> str:
@@ -137,6 +151,7 @@ class LeaderTracker:
                 await self._find_node()
                 await self._follow_leader()
                 await self._leave_node()
+                await self._wait_while_idle()
         finally:
             await self._end_attempts()
             if self._connection is not None:
@@ -266,7 +281,7 @@ class LeaderTracker:
                 await old.disconnect()
         finally:  # if this task is cancelled, `run` closes the new connection
             self._connection = connection
-        self._must_leave = False
+        self._must_leave = self._is_needed = False  # the client repeats `request` for its calls
         self._on_connection_change()
 
     async def _follow_leader(self) -> None:
@@ -313,6 +328,15 @@ class LeaderTracker:
             self._back_off(self._nodes[last.url])
             if self._must_leave or not last.is_silent:
                 await self._switch_to(None)
+
+    async def _wait_while_idle(self) -> None:
+        """If there is no connection, wait until the client has a call, or for `IDLE_DELAYS`."""
+        loop = get_running_loop()
+        end = loop.time() + self._random.uniform(*IDLE_DELAYS)
+        while self._connection is None and not self._is_needed:
+            self._has_update.clear()
+            if not await self._wait_for_update(end - loop.time()):
+                break
 
     def _leader_of(self, connection: ClientConnection) -> Optional[URL]:
         """Return the URL of the leader, or None if it is unknown or must not be used.

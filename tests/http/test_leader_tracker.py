@@ -13,7 +13,7 @@ import pytest
 from yarl import URL
 
 from consensual.http.client_connection import Unreachable
-from consensual.http.leader_tracker import PATIENCE, LeaderTracker
+from consensual.http.leader_tracker import IDLE_DELAYS, PATIENCE, LeaderTracker
 
 pytestmark = [
     pytest.mark.asyncio(loop_factories=['asyncio']),  # uvloop has no virtual time
@@ -45,12 +45,14 @@ class Nodes:
 
     begun: the nodes to which connections were begun, with the times.
     opened: the connections.
+    has_calls: whether the client has calls.
     """
 
     def __init__(self, delays: Mapping[URL, Optional[float]], leader: Optional[URL] = None) -> None:
         self.delays, self.leader = delays, leader
         self.begun: list[tuple[URL, float]] = []
         self.opened: list[FakeConnection] = []
+        self.has_calls = True
         self._begin = asyncio.get_running_loop().time()
 
     @property
@@ -72,7 +74,12 @@ class Nodes:
     async def tracked(self) -> AsyncIterator[LeaderTracker]:
         """Yield a running tracker. In the end, check that it has closed all connections."""
         seeds = sorted(self.delays)
-        tracker = LeaderTracker(seeds, self.connect, lambda: None, _Unshuffled())
+
+        def send_calls() -> None:
+            if self.has_calls:
+                tracker.request()
+
+        tracker = LeaderTracker(seeds, self.connect, send_calls, _Unshuffled(0))
         running = asyncio.create_task(tracker.run())
         try:
             yield tracker
@@ -179,3 +186,41 @@ async def test_silent_connection_that_is_lost_is_replaced() -> None:
         tracker.wake()
         await asyncio.sleep(4)
         assert tracker.connection is nodes.opened[1]
+
+
+async def lose_connection(nodes: Nodes, tracker: LeaderTracker) -> float:
+    """End the connection to the first node, and return the time."""
+    await until_connected(tracker, A)
+    await nodes.opened[0].close()
+    tracker.wake()
+    return nodes.time
+
+
+async def test_client_with_calls_replaces_a_lost_connection_at_once() -> None:
+    nodes = Nodes({A: 0.0, B: 0.0})
+    async with nodes.tracked() as tracker:
+        lost_at = await lose_connection(nodes, tracker)
+        await until_connected(tracker, B)
+        assert nodes.begun == [(A, 0), (B, lost_at)]
+
+
+async def test_client_without_calls_replaces_a_lost_connection_later() -> None:
+    """After a failover, a thousand such clients would delay the election and the first write."""
+    nodes = Nodes({A: 0.0, B: 0.0})
+    nodes.has_calls = False
+    async with nodes.tracked() as tracker:
+        lost_at = await lose_connection(nodes, tracker)
+        await until_connected(tracker, B)
+        assert IDLE_DELAYS[0] <= nodes.begun[1][1] - lost_at <= IDLE_DELAYS[1]
+
+
+async def test_call_ends_the_delay_after_a_lost_connection() -> None:
+    nodes = Nodes({A: 0.0, B: 0.0})
+    nodes.has_calls = False
+    async with nodes.tracked() as tracker:
+        await lose_connection(nodes, tracker)
+        await asyncio.sleep(IDLE_DELAYS[0] / 2)
+        called_at = nodes.time
+        assert tracker.request() is None
+        await until_connected(tracker, B)
+        assert nodes.begun == [(A, 0), (B, called_at)]
