@@ -3,6 +3,7 @@
 Does not read a clock: callers pass the time.
 """
 
+from collections.abc import Generator
 from heapq import heapify, heappop, heappush
 from math import inf
 from typing import Optional
@@ -12,6 +13,9 @@ OUTDATED_AT_LEAST = 1024
 
 So many outdated items are also removed one by one. For more, a new heap takes less time."""
 
+STEP = 1024
+"""Keys in one step of `ExpiryTimes.build`."""
+
 
 class ExpiryTimes:
     """The expiry times of keys, in seconds. Keys that never expire are not in it.
@@ -19,10 +23,9 @@ class ExpiryTimes:
     instants: the expiry time of each key. Change it only with the methods. A dict that is passed is
         not copied.
 
-    A heap finds the earliest expiry times. It is built when it is needed first, so that a large
-    snapshot is restored quickly. A changed or removed expiry time stays in the heap as an outdated
-    item. This item is dropped when it becomes the earliest one, or when the heap is rebuilt because
-    it has too many of them.
+    A heap finds the earliest expiry times. It is built by `build`, or when it is needed first. A
+    changed or removed expiry time stays in the heap as an outdated item. This item is dropped when
+    it becomes the earliest one, or when the heap is rebuilt because it has too many of them.
     """
 
     __slots__ = '_heap', '_outdated', 'instants'
@@ -31,6 +34,18 @@ class ExpiryTimes:
         self.instants = {} if instants is None else instants
         self._heap: Optional[list[tuple[float, str]]] = None
         self._outdated = 0  # the number of outdated items in the heap
+
+    @classmethod
+    def build(cls, instants: dict[str, float]) -> Generator[None, None, 'ExpiryTimes']:
+        """Make the heap for many keys in short steps, so that no command has to."""
+        heap: list[tuple[float, str]] = []
+        for key, instant in instants.items():
+            heappush(heap, (instant, key))
+            if not len(heap) % STEP:
+                yield
+        result = cls(instants)
+        result._heap = heap
+        return result
 
     def __repr__(self) -> str:
         return f'ExpiryTimes({len(self.instants)} keys, {len(self._heap or ())} items in the heap)'

@@ -360,14 +360,16 @@ class Store:
             if not number % STEP:
                 yield
         order = yield from SortedKeys.build(records)
+        key_ends = yield from ExpiryTimes.build(value['key_ends'])
+        lease_ends = yield from ExpiryTimes.build(value['lease_ends'])
         history = ChangeHistory.restore(value['history'])
         yield
         self.time, self.revision = value['time'], value['revision']
         self._counts_revisions = value['is_numbering']
         self.records, self._order = records, order
-        self._key_ends = ExpiryTimes(value['key_ends'])
+        self._key_ends = key_ends
         self._leases, self._lease_keys = value['leases'], lease_keys
-        self._lease_ends = ExpiryTimes(value['lease_ends'])
+        self._lease_ends = lease_ends
         self._history = history
         self.on_change()
 

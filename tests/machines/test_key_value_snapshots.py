@@ -1,6 +1,7 @@
 """Snapshots of `KeyValueStore`: a restored store continues like the original one."""
 
 import json
+import tracemalloc
 from random import Random
 from typing import Any
 
@@ -114,3 +115,18 @@ def test_invalid_snapshot_is_rejected_and_changes_nothing(value: Any) -> None:
     with pytest.raises(InvalidParameters, match='invalid snapshot'):
         store.machine.restore(value)
     assert store.machine.snapshot() == before
+
+
+def test_first_command_after_a_restore_does_no_work_for_each_key_that_expires() -> None:
+    """Restoring has pauses for heartbeats, and a command has none. Memory stands for the work."""
+    store, keys = DrivenMachine(KeyValueStore()), 5000
+    for number in range(keys):
+        store.put(key=f'{number}', value=1, ttl=60)
+    restored = store.copy(KeyValueStore())
+    tracemalloc.start()
+    try:
+        restored.delete(key='missing')
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak < 8 * keys
