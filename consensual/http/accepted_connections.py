@@ -98,8 +98,12 @@ class AcceptedConnections:
         """Count a part of unfinished headers. If there are too many, close the largest ones."""
         self._unfinished[protocol] = self._unfinished.get(protocol, 0) + size
         self._total += size
-        while self._total > HEADERS_LIMIT:
-            largest = max(self._unfinished, key=self._unfinished.__getitem__)
+        if self._total <= HEADERS_LIMIT:
+            return
+        # Make room for more than the next part, because sorting many connections takes long.
+        for largest in sorted(self._unfinished, key=self._unfinished.__getitem__, reverse=True):
+            if self._total <= HEADERS_LIMIT - HEADERS_LIMIT // 16:
+                break
             self.forget(largest)
             if largest.transport is not None:
                 largest.transport.abort()

@@ -50,6 +50,9 @@ ones, so their clients try again after a second."""
 BATCH = 16
 """Connections that are accepted before other tasks of the event loop get a turn."""
 
+PURGE = UNAUTHORISED_LIMIT
+"""Connections that are checked at most for each new one, to find those that are closed."""
+
 ACCEPT_PAUSE = 0.05
 """Seconds until the next attempt after the system failed to accept a connection."""
 
@@ -73,12 +76,15 @@ class _Connections(OrderedDict[BaseProtocol, socket]):
         super().__init__()
         self.limit = limit
         self._purge_at = min(64, limit)  # when there are so many, remove the closed ones
+        self._unchecked: list[BaseProtocol] = []  # the next calls of `is_full` go on with these
 
     def is_full(self) -> bool:
         """Return whether the limit is reached. Sometimes removes closed connections first."""
-        if len(self) >= self._purge_at:
-            for protocol, connection in list(self.items()):
-                if connection.fileno() < 0:  # it is closed
+        if self._unchecked or len(self) >= self._purge_at:
+            unchecked = self._unchecked or list(self)
+            self._unchecked = unchecked[PURGE:]
+            for protocol in unchecked[:PURGE]:
+                if protocol in self and self[protocol].fileno() < 0:  # it is closed
                     del self[protocol]
             self._purge_at = min(max(64, 2 * len(self)), self.limit)
         return len(self) >= self.limit

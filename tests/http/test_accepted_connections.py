@@ -4,6 +4,7 @@ import asyncio
 import json
 import sys
 from pathlib import Path
+from typing import Any
 
 import pytest
 from aiohttp import ClientSession, web
@@ -108,3 +109,27 @@ async def test_connections_with_many_unfinished_headers_are_closed(
                 node.url, headers={'x': 'x' * 8000, 'y': 'y' * 8000}, data='z' * 200_000
             ) as response:
                 assert response.status == 404
+
+
+class CountedProtocol:
+    """Stands for a connection. All of them count how often they are looked up."""
+
+    transport = None
+    lookups = 0
+
+    def __hash__(self) -> int:
+        CountedProtocol.lookups += 1
+        return id(self)
+
+
+async def test_headers_above_the_limit_cause_no_search_for_each_part() -> None:
+    """With thousands of connections, that would block the event loop for seconds."""
+    connections, number = accepted_connections.AcceptedConnections(), 2000
+    protocols: list[Any] = [CountedProtocol() for _ in range(number)]
+    size = accepted_connections.HEADERS_LIMIT // number
+    for protocol in protocols:
+        connections.count(protocol, size)
+    CountedProtocol.lookups = 0
+    for protocol in protocols[-100:]:
+        connections.count(protocol, size)
+    assert CountedProtocol.lookups < 2 * number

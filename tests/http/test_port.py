@@ -135,6 +135,33 @@ async def test_clients_above_the_limit_are_refused_but_peers_are_not() -> None:
             assert response.status == 200
 
 
+@pytest.mark.parametrize('closed', [0, CLIENT_LIMIT - 1])
+async def test_closed_client_is_found_although_only_some_are_checked_for_each_new_one(
+    closed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Checking 30,000 connections for each refused client would block the event loop."""
+    monkeypatch.setattr(port, 'PURGE', UNAUTHORISED_LIMIT)
+    request = b'GET / HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer sesame\r\n\r\n'
+    async with served() as (url, _):
+        opened: list[Any] = []
+
+        async def is_accepted() -> bool:
+            opened.extend(await connect(url, 1))
+            reader, writer = opened[-1]
+            writer.write(request)
+            return b' 200 ' in await reader.readline()
+
+        assert all([await is_accepted() for _ in range(CLIENT_LIMIT)])
+        assert not await is_accepted()
+        reader, writer = opened[closed]
+        writer.write_eof()
+        await reader.read()  # returns when the port has closed its end
+        answers = [await is_accepted() for _ in range(2 * CLIENT_LIMIT // UNAUTHORISED_LIMIT)]
+        assert answers.count(True) == 1
+        for _, writer in opened:
+            writer.close()
+
+
 async def test_connections_without_a_tls_handshake_are_closed_above_the_limit() -> None:
     """While they are open, other connections are served."""
     authority = trustme.CA()
