@@ -1,4 +1,4 @@
-"""`python -m benchmarks crowds`: many clients, watchers or locks, and then a failover.
+"""`python -m benchmarks crowds`: many clients, watchers, locks or commands, and then a failover.
 
 Each run has a cluster of its own: three `consensual serve` processes on 127.0.0.1. When the crowd
 is in place, commands are sent, and the files and the memory of the nodes must not grow with them.
@@ -79,7 +79,7 @@ class Node:
 class Crowd:
     """A cluster, its clients, and what was measured.
 
-    size: the number of clients, watchers or locks.
+    size: the number of clients, watchers, locks or commands.
     commands: how many commands are sent when they are in place.
     """
 
@@ -131,6 +131,7 @@ class Crowd:
         killed = next(
             node for node in self.nodes if node.url.rstrip('/') == str(leader).rstrip('/')
         )
+        self.figures['load'] = os.getloadavg()[0]
         self.killed_at = monotonic()
         killed.process.kill()
         await client.execute('put', {'key': 'failover', 'value': 1})
@@ -232,8 +233,17 @@ async def locks(crowd: Crowd) -> None:
         crowd.figures['all'] = monotonic() - crowd.killed_at
 
 
+async def commands(crowd: Crowd) -> None:
+    """2,000,000 commands of one client, for which files and memory must stay level."""
+    crowd.commands = crowd.size
+    async with crowd.client() as client:
+        await crowd.send_commands(client)
+        await crowd.fail_over(client)
+
+
 RUNS = {'watchers': (watchers, 10_000), 'clients': (clients, 1000)}
 RUNS |= {'sequence': (sequence, 5000), 'locks': (locks, 10_000)}
+RUNS |= {'commands': (commands, 2_000_000)}
 
 
 @asynccontextmanager
@@ -273,7 +283,7 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument('--only', choices=RUNS, help='do only this run')
     parser.add_argument('--share', type=float, default=1.0, help='of the usual size; default 1')
     parser.add_argument(
-        '--commands', type=int, default=60_000, metavar='N', help='commands per run; default 60000'
+        '--commands', type=int, default=60_000, metavar='N', help='beside a crowd; default 60000'
     )
     parser.add_argument(
         '--directory', type=realpath, default='.', help='directory for files; default: current'

@@ -23,6 +23,6 @@ def test_crowds_are_served_before_and_after_a_failover(tmp_path: Path) -> None:
         timeout=240,
         check=False,
     )
-    for crowd in ('100 watchers', '10 clients', '50 sequence', '100 locks'):
+    for crowd in ('100 watchers', '10 clients', '50 sequence', '100 locks', '20000 commands'):
         assert f'{crowd}: ' in result.stdout, result.stderr
     assert 'MB after half' not in result.stdout
