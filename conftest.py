@@ -1,8 +1,12 @@
 """Loads the fixtures of the package if it is not installed, and sets up Hypothesis."""
 
+import os
 from importlib.metadata import entry_points
 
 from hypothesis import HealthCheck, settings
+
+# Many tests fork, and no child uses gRPC. See `consensual.cli.ports`.
+os.environ.setdefault('GRPC_ENABLE_FORK_SUPPORT', '0')
 
 is_installed = bool(entry_points(group='pytest11', name='consensual'))
 pytest_plugins = [] if is_installed else ['consensual.testing.plugin']

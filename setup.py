@@ -48,6 +48,7 @@ setup(
         'consensual': ['py.typed'],
         'consensual.cli.demo': ['*.txt'],
         'consensual.cli.demo.web': ['page/*'],
+        'consensual.grpc': ['protos/*'],
         'consensual.http.dashboard': ['page/*', 'shared/*'],
     },
     entry_points={
@@ -58,6 +59,12 @@ setup(
     install_requires=(here / 'requirements.txt').read_text().split(),
     extras_require={
         'http': ['aiohttp>=3.14.4', 'prometheus-client>=0.20'],
+        'grpc': [
+            'aiohttp>=3.14.4',
+            'prometheus-client>=0.20',
+            'grpcio>=1.71.0',
+            'protobuf>=5.26.1',
+        ],
         'demo': ['aiohttp>=3.14.4', 'rich>=13'],
     },
 )

@@ -7,8 +7,6 @@ An operator may change the cluster, a client may send commands and queries, and 
 node. Each can have its own token.
 """
 
-import importlib
-import inspect
 import os
 import re
 import socket
@@ -184,6 +182,13 @@ class Config:
     bind: Optional[str] = setting(
         TEXT, 'address to listen on (default: host and port of --url)', 'HOST:PORT', default=None
     )
+    grpc: Optional[str] = setting(
+        TEXT,
+        "also serve etcd's gRPC API at this address, with the same tokens and TLS. Needs the extra "
+        '`grpc`',
+        'HOST:PORT',
+        default=None,
+    )
     peers: tuple[URL, ...] = setting(
         NODE_URLS,
         'form a cluster of these nodes, with this one among them: the same list on every node. A '
@@ -300,7 +305,11 @@ class Config:
             raise ConfigError(
                 f'heartbeat must be a number of seconds above 0, not {self.heartbeat}'
             )
-        self.address()  # raises if `bind` is invalid
+        address, grpc_address = self.address(), self.grpc_address()  # they raise if invalid
+        if grpc_address is not None and grpc_address[1] in (0, address[1]):
+            raise ConfigError(
+                f'grpc needs a port of its own, such as 2379, and cannot use {grpc_address[1]}'
+            )
 
     @property
     def tls(self) -> Optional[TLS]:
@@ -313,11 +322,11 @@ class Config:
         """Return the host and port to listen on. Raises `ConfigError`."""
         if self.bind is None:
             return self.url.host or '', self.url.port or 0
-        # The host may be empty, for all addresses; an IPv6 address must be in brackets.
-        match = re.fullmatch(r'(\[[^\]]+\]|[^\[\]:]*):(\d{1,5})', self.bind)
-        if match is None or int(match[2]) > 65535:
-            raise ConfigError(f'bind must be HOST:PORT, such as 0.0.0.0:8000, not {self.bind!r}')
-        return match[1].strip('[]'), int(match[2])
+        return _host_and_port('bind', self.bind, '0.0.0.0:8000')
+
+    def grpc_address(self) -> Optional[tuple[str, int]]:
+        """Return the host and port for gRPC; None without gRPC. Raises `ConfigError`."""
+        return None if self.grpc is None else _host_and_port('grpc', self.grpc, '127.0.0.1:2379')
 
     def check_urls(self) -> None:
         """Raise `ConfigError` if this node or a peer has a URL at which others cannot reach it.
@@ -351,6 +360,15 @@ class Config:
             read_token(self.operator_token_file, OPERATOR_TOKEN_VARIABLE),
             read_token(self.peer_token_file, PEER_TOKEN_VARIABLE),
         )
+
+
+def _host_and_port(name: str, text: str, example: str) -> tuple[str, int]:
+    """Return the address in the setting with that name. Raises `ConfigError`."""
+    # The host may be empty, for all addresses; an IPv6 address must be in brackets.
+    match = re.fullmatch(r'(\[[^\]]+\]|[^\[\]:]*):(\d{1,5})', text)
+    if match is None or int(match[2]) > 65535:
+        raise ConfigError(f'{name} must be HOST:PORT, such as {example}, not {text!r}')
+    return match[1].strip('[]'), int(match[2])
 
 
 def read_token(path: Optional[Path], variable: str) -> Optional[str]:
@@ -453,45 +471,3 @@ def _describe(error: tomllib.TOMLDecodeError, text: str) -> str:
         return f'{error}; {BACKSLASH_ADVICE}'
     character = find_untyped(line)
     return str(error) if character is None else f'{error}; there is {advice_on(character)}'
-
-
-def load_state_machine(name: str) -> Any:
-    """Return a new state machine from the factory `MODULE:FACTORY`. Raises `ConfigError`.
-
-    If the factory returns an object with commands, as for `Cluster`, this is its `ObjectMachine`.
-
-    Does not catch exceptions of the factory itself.
-    """
-    module_name, _, factory_name = name.partition(':')
-    if not module_name or not factory_name:
-        raise ConfigError(f'state-machine must be MODULE:FACTORY, not {name!r}')
-    try:
-        found: Any = importlib.import_module(module_name)
-    except ImportError as error:
-        raise ConfigError(
-            f'cannot import {module_name} for state-machine: {error}; is its folder in PYTHONPATH?'
-        ) from error
-    for part in factory_name.split('.'):  # the factory may be an attribute of a class
-        found = getattr(found, part, None)
-    if not callable(found):
-        raise ConfigError(f'state-machine: {module_name} has no class or function {factory_name!r}')
-    try:
-        inspect.signature(found).bind()
-    except TypeError as error:
-        raise ConfigError(
-            f'state-machine {name} must be callable without arguments: {error}'
-        ) from None
-    except ValueError:  # a builtin without a signature
-        pass
-    made = found()
-    if hasattr(made, 'processors'):
-        return made
-    from consensual.objects.machine import ObjectMachine  # noqa: PLC0415 - rarely needed
-
-    try:
-        return ObjectMachine(made)
-    except (TypeError, ValueError) as error:
-        raise ConfigError(
-            f'state-machine {name} cannot be replicated: {error}. If it is a state machine, '
-            'it needs `processors`'
-        ) from error

@@ -5,7 +5,6 @@ See `config` for the settings, and `consensual.http` for the network.
 
 import argparse
 import asyncio
-import errno
 import gc
 import logging
 import signal
@@ -21,10 +20,10 @@ from consensual.cli.config import (
     Secrets,
     add_flags,
     config_of,
-    load_state_machine,
 )
 from consensual.cli.file_limit import raise_file_limit
 from consensual.cli.logs import set_up_logging
+from consensual.cli.ports import Ports, load_grpc
 from consensual.cli.reminders import remind_while_unavailable
 from consensual.cli.rest_client import (
     ATTACH_LIMIT,
@@ -36,6 +35,7 @@ from consensual.cli.rest_client import (
     RestClient,
     reason,
 )
+from consensual.cli.state_machine import load_state_machine
 from consensual.cli.text_input import path_argument
 from consensual.objects.cluster import file_name
 from consensual.raft import Node, Stored
@@ -46,8 +46,6 @@ from consensual.raft.errors import ConsensualError, StorageError
 
 if TYPE_CHECKING:
     from yarl import URL
-
-    from consensual.http import Receiver
 
 DATABASE_NAME = 'node.db'
 """Name of the database file in the data folder."""
@@ -111,6 +109,8 @@ def run(options: argparse.Namespace) -> int:
         if not find_database(config).exists():
             config.check_urls()
         secrets = config.secrets()
+        if config.grpc is not None:
+            load_grpc()  # before the state machine, which may import grpcio, too
         machine = load_state_machine(config.state_machine)
     except ConfigError as error:
         print(f'serve: {error}', file=sys.stderr)
@@ -155,7 +155,7 @@ async def serve(config: Config, secrets: Secrets, machine: Any) -> int:
         changes=config.changes,
         hold=config.hold,
     )
-    receiver = _make_receiver(node, config, secrets)
+    ports = Ports(node, config, secrets)
     async with sender, node:
         backup = await _read_backup(config) if _is_empty(node) else None
         if config.restore is not None and not _is_empty(node):
@@ -164,10 +164,12 @@ async def serve(config: Config, secrets: Secrets, machine: Any) -> int:
         # garbage collector would look at all of them again and again, and stop the loop meanwhile.
         gc.collect()
         gc.freeze()
-        await _listen(receiver, config)
+        await ports.open()
         is_started.set()
         host, port = config.address()
         logger.info('serving %s on %s:%s, data in %s', config.url, host, port, config.data_dir)
+        if config.grpc is not None:
+            logger.info("serving etcd's gRPC API on %s", config.grpc)
         joining = asyncio.create_task(
             _join_or_create_cluster(node, config, secrets, outgoing_tls, backup)
         )
@@ -181,7 +183,7 @@ async def serve(config: Config, secrets: Secrets, machine: Any) -> int:
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
-            await _shut_down(node, receiver)
+            await _shut_down(node, ports)
     failure = node.status.failure
     if failure is not None:
         logger.error('%s has failed: %s', config.url, failure)
@@ -238,44 +240,6 @@ def _make_folder(path: Path) -> None:
         ) from error
 
 
-def _make_receiver(node: Node, config: Config, secrets: Secrets) -> 'Receiver':
-    from consensual.http import InsecureAddress, Receiver  # noqa: PLC0415 - as in `serve`
-
-    host, port = config.address()
-    try:
-        return Receiver(
-            node,
-            host=host,
-            port=port,
-            ssl=config.tls.server_context() if config.tls else None,
-            peer_token=secrets.peer,
-            client_token=secrets.client,
-            operator_token=secrets.operator,
-            allowed_hosts=config.allow_host,
-            insecure=config.insecure,
-        )
-    except InsecureAddress as error:
-        raise ConfigError(
-            f'refusing to listen on {host or "all addresses"} without tokens or mutual TLS: set '
-            'peer-token-file and token-file, or use mutual TLS (tls-ca). Set insecure only if the '
-            'network is protected in another way'
-        ) from error
-
-
-async def _listen(receiver: 'Receiver', config: Config) -> None:
-    try:
-        await receiver.start()
-    except OSError as error:
-        host, port = config.address()
-        advice = 'set bind to an address of this machine, and to a port that this process may use'
-        if error.errno == errno.EADDRINUSE:
-            # A node with data keeps its URL, so it needs this port.
-            advice = (
-                'stop the process that uses this port. Only for a new node, choose another port'
-            )
-        raise ConfigError(f'cannot listen on {host}:{port}: {reason(error)}; {advice}') from error
-
-
 def _set_on_signals(shutdown: asyncio.Event, is_started: asyncio.Event) -> None:
     """Set `shutdown` on the first SIGTERM or SIGINT. A second signal ends the process at once.
 
@@ -312,7 +276,7 @@ async def _wait_until_stopped(node: Node) -> None:
         pass
 
 
-async def _shut_down(node: Node, receiver: 'Receiver') -> None:
+async def _shut_down(node: Node, ports: Ports) -> None:
     """Transfer leadership, finish the requests in progress, then stop the node.
 
     With a new leader, requests in progress can still succeed.
@@ -321,11 +285,11 @@ async def _shut_down(node: Node, receiver: 'Receiver') -> None:
     end, status = loop.time() + DRAIN_TIMEOUT, node.status
     if status.role == 'leader' and len(status.voters) > 1:
         await node.transfer_leadership()  # if it fails, `stop` tries again and logs the reason
-    await receiver.drain(max(end - loop.time(), MIN_DRAIN_TIMEOUT))
+    await ports.drain(max(end - loop.time(), MIN_DRAIN_TIMEOUT))
     await node.stop()
     with suppress(TimeoutError):  # the end of the process closes the rest
         async with asyncio.timeout(CLOSE_TIMEOUT):
-            await receiver.stop()
+            await ports.close()
 
 
 async def _join_or_create_cluster(

@@ -96,10 +96,12 @@ class Access:
         self.check_host(request)
         _check_token(request, self._client_tokens, 'client')
 
-    def accepts(self, header: Optional[str]) -> bool:
+    def accepts(self, header: Optional[str], *, as_operator: bool = False) -> bool:
         """Return whether a client may make requests with that `Authorization` header.
 
         The token may have no `Bearer` before it, which is how clients of etcd send it.
+
+        as_operator: whether the request needs the operator token.
         """
         if not self._client_tokens:
             return True
@@ -107,7 +109,8 @@ class Access:
         if given[:7].lower() == 'bearer ':
             given = given[7:].strip()
         # Compare with every token, so that the time does not show which one matches.
-        matches = [equals_secret(given, token.decode()) for token in self._client_tokens]
+        tokens = self._operator_tokens if as_operator else self._client_tokens
+        matches = [equals_secret(given, token.decode()) for token in tokens]
         return any(matches)
 
     def make_session(self, request: web.BaseRequest) -> str:

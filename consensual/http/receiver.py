@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
 from functools import partial
 from logging import LogRecord, getLogger
-from typing import Any, Optional, Self
+from typing import TYPE_CHECKING, Any, Optional, Self
 
 from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
@@ -28,6 +28,9 @@ from consensual.http.unread_answers import UnreadAnswers
 from consensual.raft import Receiver as _Receiver
 from consensual.raft.driver.ports import Endpoint
 from consensual.raft.errors import InvalidParameters, NodeStopped
+
+if TYPE_CHECKING:
+    from consensual.http.etcd import EtcdApi
 
 SHUTDOWN_TIMEOUT = 2.0
 """Seconds to wait for requests in progress when the receiver stops."""
@@ -102,6 +105,7 @@ class Receiver(_Receiver):
                 'client_token, or an SSLContext that requires certificates. Only if the network is '
                 'protected in another way, set insecure=True'
             )
+        self.etcd: Optional[EtcdApi] = None  # set by `install`; the gRPC port shares it
         self._runner: Optional[web.AppRunner] = None
         self._port = Port(self._host, port if port is not None else (url.port or 0), ssl)
         # Called by `drain`. Each refuses new requests of one kind, and finishes those in progress.
@@ -144,7 +148,7 @@ class Receiver(_Receiver):
             from consensual.http.etcd import EtcdApi  # noqa: PLC0415 - not before it is needed
 
             if EtcdApi.is_possible(self._node):
-                etcd = EtcdApi(self._node, self._access, unread=unread)
+                self.etcd = etcd = EtcdApi(self._node, self._access, unread=unread)
                 etcd.install(app)
                 self._drains.append(etcd.drain)
             Rest(self._node, self._access, unread=unread).install(app)

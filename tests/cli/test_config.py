@@ -11,10 +11,10 @@ from consensual.cli.config import (
     ConfigError,
     config_of,
     duration,
-    load_state_machine,
     node_url,
     read_token,
 )
+from consensual.cli.state_machine import load_state_machine
 from consensual.machines import KeyValueStore, Lock
 from consensual.raft.errors import InvalidParameters
 from consensual.tls import TLS, client_context

@@ -23,6 +23,7 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument(
         '--url', help='compare this server (default: `consensual serve` is started)'
     )
+    parser.add_argument('--grpc', action='store_true', help='use gRPC (default: JSON)')
     parser.add_argument(
         '--sequences', type=int, default=10_000, help='number of sequences (default: 10000)'
     )
@@ -44,9 +45,10 @@ def main(arguments: Sequence[str]) -> int:
     options = parser.parse_args(arguments)
     first_seed = random.randrange(2**32) if options.seed is None else options.seed
     print(f'seed {first_seed}', flush=True)
+    scheme = 'grpc' if options.grpc else 'http'
     with ExitStack() as stack:
-        urls = [stack.enter_context(running_etcd())]
-        urls.append(options.url or stack.enter_context(running_consensual()))
+        urls = [stack.enter_context(running_etcd(scheme))]
+        urls.append(options.url or stack.enter_context(running_consensual(scheme)))
         servers = [Server(url) for url in urls]
         for server in servers:
             stack.callback(server.close)

@@ -4,9 +4,10 @@ import base64
 import binascii
 import time
 from collections.abc import Mapping, Sequence
-from typing import Any
+from typing import Any, Union
 
 from tests.etcd.connection import Answer, Connection
+from tests.etcd.grpc_connection import GrpcConnection
 from tests.etcd.sequences import LEASES, Body, Expiry, Request, Step, Watch
 
 EVERYTHING = {'key': b'\0', 'range_end': b'\0'}
@@ -25,6 +26,7 @@ DELAY = 60
 IDS = {'cluster_id', 'member_id', 'raft_term'}
 
 REVISIONS = {
+    'rev',
     'revision',
     'create_revision',
     'mod_revision',
@@ -40,15 +42,15 @@ REVISIONS = {
 class Server:
     """A server that runs one sequence after another, each from an empty store.
 
-    :param url: the URL of the server, without /v3
+    :param url: the URL of the server, without /v3; or `grpc://HOST:PORT`
     :param timeout: seconds to wait for each answer
     """
 
     def __init__(self, url: str, timeout: float = 5) -> None:
         self._url = url
         self._timeout = timeout
-        self._connection = Connection(url, timeout)
-        self._watch = Connection(url, timeout)
+        self._connection = connect(url, timeout)
+        self._watch = connect(url, timeout)
         self._leases = {str(lease) for lease in LEASES}
         self._base = 1
         last = _revision(self._ask(Request('kv/put', {'key': LAST})))
@@ -113,7 +115,7 @@ class Server:
 
     def _watch_once(self, requests: Sequence[Mapping[str, Any]], messages: int) -> Answer:
         """Return the status of a new watch and its first messages."""
-        connection = Connection(self._url, self._timeout)
+        connection = connect(self._url, self._timeout)
         try:
             connection.send([('watch', *(to_json(request, self._base) for request in requests))])
             status = connection.read_head()
@@ -132,6 +134,11 @@ class Server:
             if events and _modified(events[-1]) >= last:
                 return [event for event in events if first < _modified(event) <= last]
         return [{'error': 'the watch of all keys has ended, or has never begun'}]
+
+
+def connect(url: str, timeout: float) -> Union[Connection, GrpcConnection]:
+    """Return a connection for the protocol in a URL."""
+    return (GrpcConnection if url.startswith('grpc:') else Connection)(url, timeout)
 
 
 def _modified(event: Body) -> int:
@@ -189,7 +196,9 @@ def _from_text(value: str, base: int, name: str) -> Any:
     match name:
         case 'ID' | 'lease' if value.isdecimal() and int(value) > 99:
             return 'generated'
-        case 'error' | 'message' if not value.startswith('etcdserver: '):
+        case 'error' | 'message' if not value.startswith(
+            ('etcdserver: ', 'election: ', '"leader" ')
+        ):
             return 'any'  # of Go's JSON decoder
         case 'key' | 'value' | 'keys':
             try:

@@ -20,8 +20,8 @@ TIMEOUT = 30.0
 
 
 @contextmanager
-def running_etcd() -> Iterator[str]:
-    """Start etcd with an empty store, yield its URL, and end it."""
+def running_etcd(scheme: str = 'http') -> Iterator[str]:
+    """Start etcd with an empty store, yield its URL, and end it. The scheme may be 'grpc'."""
     clients, peers = (f'http://127.0.0.1:{free_url().port}' for _ in range(2))
     command = [
         *(ETCD or 'etcd', '--name', 'compared'),
@@ -30,15 +30,18 @@ def running_etcd() -> Iterator[str]:
         *('--initial-cluster', f'compared={peers}'),
     ]
     with _running(command, clients):
-        yield clients
+        yield clients.replace('http', scheme, 1)
 
 
 @contextmanager
-def running_consensual() -> Iterator[str]:
+def running_consensual(scheme: str = 'http') -> Iterator[str]:
     """Start `consensual serve` with an empty store, yield its URL, and end it."""
     url = f'http://127.0.0.1:{free_url().port}'
-    with _running([sys.executable, '-m', 'consensual', 'serve', '--solo', '--url', url], url):
-        yield url
+    command = [sys.executable, '-m', 'consensual', 'serve', '--solo', '--url', url]
+    address = f'127.0.0.1:{free_url().port}'
+    # The node creates its cluster after both ports are open, so it is ready at both.
+    with _running([*command, '--grpc', address] if scheme == 'grpc' else command, url):
+        yield f'grpc://{address}' if scheme == 'grpc' else url
 
 
 @contextmanager

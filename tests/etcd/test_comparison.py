@@ -1,14 +1,39 @@
 """The comparison with etcd finds differences, and finds none between consensual and etcd."""
 
 from collections.abc import Sequence
+from contextlib import closing
 
 import pytest
 from hypothesis import settings
 
-from tests.etcd.comparison import find_difference
+from tests.etcd.comparison import compare, find_difference
+from tests.etcd.examples import WATCHES
 from tests.etcd.sequences import Request, Step
 from tests.etcd.server import Answers, Server
 from tests.etcd.stores import ETCD, running_consensual, running_etcd
+
+LEADER = {'name': b'e', 'key': b'e/1a', 'rev': 4, 'lease': 26}
+
+ELECTIONS = [
+    Request('lease/grant', {'ID': 26, 'TTL': 1000}),
+    Request('lock/lock', {'name': b'l', 'lease': 99}),
+    Request('lock/lock', {'name': b'l', 'lease': 26}),
+    Request('lock/unlock', {}),
+    Request('lock/unlock', {'key': b'l/1a'}),
+    Request('lock/unlock', {'key': b'l/1a'}),
+    Request('election/leader', {'name': b'e'}),
+    Request('election/campaign', {'name': b'e', 'lease': 99}),
+    Request('election/campaign', {'name': b'e', 'lease': 26, 'value': b'1'}),
+    Request('election/proclaim', {'value': b'2'}),
+    Request('election/proclaim', {'leader': {**LEADER, 'rev': 3}, 'value': b'2'}),
+    Request('election/proclaim', {'leader': LEADER, 'value': b'2'}),
+    Request('election/leader', {'name': b'e'}),
+    Request('election/resign', {}),
+    Request('election/resign', {'leader': {**LEADER, 'rev': 3}}),
+    Request('election/resign', {'leader': LEADER}),
+    Request('election/leader', {'name': b'e'}),
+]
+"""Requests that do not have to wait."""
 
 
 class WithoutPrevious(Server):
@@ -33,6 +58,29 @@ def test_consensual_gives_the_answers_of_etcd(consensual: Server) -> None:
         difference = find_difference(etcd, consensual, count=settings().max_examples)
         etcd.close()
     assert difference is None
+
+
+@pytest.mark.more
+@pytest.mark.skipif(ETCD is None, reason='etcd is not installed')
+def test_consensual_gives_the_answers_of_etcd_by_grpc() -> None:
+    with running_etcd('grpc') as etcd_url, running_consensual('grpc') as url:
+        etcd, other = Server(etcd_url, timeout=30), Server(url, timeout=30)
+        try:
+            assert find_difference(etcd, other, count=settings().max_examples) is None
+            for name, steps in WATCHES.items():
+                if name != 'a watch of an unknown filter':  # protobuf cannot encode its name
+                    compare(steps, etcd, other)
+            compare(ELECTIONS, etcd, other)
+        finally:
+            etcd.close()
+            other.close()
+
+
+@pytest.mark.more
+@pytest.mark.skipif(ETCD is None, reason='etcd is not installed')
+def test_locks_and_elections_by_json_have_the_answers_of_etcd(consensual: Server) -> None:
+    with running_etcd() as url, closing(Server(url, timeout=30)) as etcd:
+        compare(ELECTIONS, etcd, consensual)
 
 
 @pytest.mark.more

@@ -190,9 +190,9 @@ async def test_unsupported_request_has_an_error_that_says_so() -> None:
         Stores('a') as cluster,
         served(cluster['a']) as client,
     ):
-        assert await ask(client, 'lock/lock', {'name': A}) == (
+        assert await ask(client, 'maintenance/hash', {}) == (
             501,
-            error(12, 'etcdserver: /v3/lock/lock is not supported'),
+            error(12, 'etcdserver: /v3/maintenance/hash is not supported'),
         )
 
 

@@ -1,14 +1,17 @@
-"""The routes of etcd's JSON API, for a node whose state machine is a `KeyValueStore`.
+"""The requests of etcd's API and their routes in JSON, for a node with a `KeyValueStore`.
 
 Each request becomes a command or a query of the state machine; see `machines.transactions` for the
 rules of etcd. Reads are linearizable unless a client asks for a `serializable` one.
+
+`consensual.grpc` calls the same functions.
 """
 
 from asyncio import get_running_loop
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from hashlib import blake2b
-from typing import TYPE_CHECKING, Any, Optional
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Any, Optional, TypeVar
 
 import msgspec
 from aiohttp import web
@@ -16,11 +19,16 @@ from aiohttp import web
 from consensual import raft
 from consensual.http.access import Access, refuse_foreign_page
 from consensual.http.etcd import requests, responses
+from consensual.http.etcd.backups import BackupFiles
+from consensual.http.etcd.cluster import VERSION, check_alarm_request, id_of, members_of, status_of
+from consensual.http.etcd.elections import Elections
 from consensual.http.etcd.errors import (
     FAILED_PRECONDITION,
     INVALID,
     OUT_OF_RANGE,
+    PERMISSION_DENIED,
     STATUSES,
+    STOPPED,
     STORE_ERRORS,
     UNAUTHENTICATED,
     UNIMPLEMENTED,
@@ -29,6 +37,7 @@ from consensual.http.etcd.errors import (
     invalid,
 )
 from consensual.http.etcd.requests import flag, integer, message_reader
+from consensual.http.etcd.streams import JsonStream, OpenRequests, Send, Stream
 from consensual.http.etcd.watch import WatchStreams
 from consensual.http.public_requests import mark_as_public
 from consensual.http.requests import read_body
@@ -49,10 +58,12 @@ from consensual.raft.errors import ConsensualError
 if TYPE_CHECKING:
     from consensual.raft.node import Consistency
 
-VERSION = '3.4.0'
-"""The version of etcd whose API this is, as `GET /version` reports it."""
+T = TypeVar('T')
 
 PREFIXES = '/v3', '/v3beta'
+
+LOGIN, BACKUP = '/auth/authenticate', '/maintenance/snapshot'
+"""The request that needs no token, and the one that needs the operator token."""
 
 SHORTEST_TTL = 2
 """Shortest time to live of a lease, in seconds. A shorter one is raised to this."""
@@ -84,10 +95,15 @@ _encode = msgspec.json.Encoder().encode
 
 
 class EtcdApi:
-    """etcd's JSON API for one node.
+    """etcd's API for one node.
 
     access: checks the requests. A client sends its token with or without `Bearer`.
     unread: counts the answers that clients have not read yet. Other routes of the node share it.
+
+    calls, streams: the functions for all requests, by path without a prefix. They do not check the
+        token. They raise `EtcdError` and `ConsensualError`.
+    open_requests: those that may wait without a time limit. `drain` ends them.
+    grpc_port: where the node serves gRPC, or None. `GET /version` tells it to other members.
     """
 
     def __init__(
@@ -95,25 +111,17 @@ class EtcdApi:
     ) -> None:
         self._node = node
         self._access = access
-        self._unread = UnreadAnswers() if unread is None else unread
-        self._watches = WatchStreams(node, self.header, self.until_current, self._unread)
+        self.unread = UnreadAnswers() if unread is None else unread
+        self.open_requests = OpenRequests(STOPPED)
+        self.grpc_port: Optional[int] = None
+        self._elections = Elections(node, self.header, self._read, self._apply)
+        self._backups = BackupFiles(node)
         self._ids: Mapping[str, str] = {}  # of the cluster and this member, once it is in a cluster
         self._current_in: Optional[str] = None  # the cluster whose state this node has
         self._current_index = 0  # the applied index of the latest read of this state
         # Converts one large result at a time, because more threads would slow down the event loop.
         self._converter = ThreadPoolExecutor(1, 'etcd response')
-
-    def __repr__(self) -> str:
-        return f'EtcdApi({self._node!r})'
-
-    @staticmethod
-    def is_possible(node: 'raft.Node') -> bool:
-        """Return whether the node's state machine has what the API needs."""
-        return {'transaction', 'grant'} <= node.processors.keys() and 'events' in node.queries
-
-    def install(self, app: web.Application) -> None:
-        """Add the routes to an application that is not running yet."""
-        calls: Mapping[str, Call] = {
+        self.calls: Mapping[str, Call] = {
             '/kv/range': self._range,
             '/kv/put': self._put,
             '/kv/deleterange': self._delete,
@@ -129,32 +137,74 @@ class EtcdApi:
             '/lease/keepalive': self._keep_alive,
             '/cluster/member/list': self._members,
             '/maintenance/status': self._status,
+            '/maintenance/alarm': self._alarms,
+            '/lock/lock': partial(self._wait, self._elections.lock),
+            '/lock/unlock': self._elections.unlock,
+            '/election/campaign': partial(self._wait, self._elections.campaign),
+            '/election/proclaim': self._elections.proclaim,
+            '/election/leader': self._elections.leader,
+            '/election/resign': self._elections.resign,
+            LOGIN: self._authenticate,
         }
+        watches = WatchStreams(node, self.header, self.until_current)
+        self.streams: Mapping[str, Stream] = {
+            '/watch': partial(self._stream, watches.serve),
+            '/election/observe': partial(self._stream, self._elections.observe),
+            BACKUP: partial(self._stream, self._backups.serve),
+        }
+
+    def __repr__(self) -> str:
+        return f'EtcdApi({self._node!r})'
+
+    @staticmethod
+    def is_possible(node: 'raft.Node') -> bool:
+        """Return whether the node's state machine has what the API needs."""
+        return {'transaction', 'grant'} <= node.processors.keys() and 'events' in node.queries
+
+    def install(self, app: web.Application) -> None:
+        """Add the routes to an application that is not running yet."""
+        handlers = {path: self._wrap(self._answering(call)) for path, call in self.calls.items()}
+        handlers[LOGIN] = self._wrap_public(self._answering(self._authenticate, LOGIN_LIMIT))
+        for path, stream in self.streams.items():
+            handlers[path] = self._wrap(self._streaming(stream), path)
         for prefix in PREFIXES:
-            for path, call in calls.items():
-                app.router.add_post(prefix + path, self._wrap(self._answering(call)))
-            app.router.add_post(f'{prefix}/watch', self._wrap(self._watches.serve))
-            app.router.add_post(
-                f'{prefix}/auth/authenticate',
-                self._wrap_public(self._answering(self._authenticate, LOGIN_LIMIT)),
-            )
+            for path, handler in handlers.items():
+                app.router.add_post(prefix + path, handler)
             app.router.add_post(prefix + '/{path:.+}', self._wrap(_refuse_unsupported))
         app.router.add_get('/version', self._wrap_public(self._version))
-        app.on_shutdown.append(self._shut_down)
+        app.on_shutdown.append(lambda _: self.close())
 
-    async def _shut_down(self, _: web.Application) -> None:
+    async def close(self) -> None:
+        """End all requests that wait, and all work in the background."""
         await self.drain(0)
+        self._elections.close()
+        self._backups.close()
         self._converter.shutdown(wait=False, cancel_futures=True)
 
-    async def drain(self, _: float) -> None:
-        """End all watches, so that their clients change to another member."""
-        self._watches.close()
+    async def drain(self, timeout: float) -> None:
+        """End all watches and other requests that wait, so that their clients change the member.
+
+        timeout: seconds to wait until the clients that waited for a lock have left its queue.
+        """
+        self.open_requests.close()
+        await self._elections.drain(timeout)
+
+    async def _wait(self, call: Call, value: Any) -> dict[str, Any]:
+        async with self.open_requests.until_closed():
+            return await call(value)
+
+    async def _stream(self, stream: Stream, values: AsyncIterator[Any], send: Send) -> None:
+        async with self.open_requests.until_closed():
+            await stream(values, send)
+
+    def _streaming(self, stream: Stream) -> Handler:
+        return lambda request: JsonStream(request, self.unread).serve(stream)
 
     def _wrap_public(self, handler: Handler) -> Handler:
         """Return a handler for requests that need no token."""
         return mark_as_public(self._wrap(handler, needs_token=False))
 
-    def _wrap(self, handler: Handler, *, needs_token: bool = True) -> Handler:
+    def _wrap(self, handler: Handler, path: str = '', *, needs_token: bool = True) -> Handler:
         """Return a handler that checks the request first, and answers errors as etcd does."""
 
         async def handle(request: web.Request) -> web.StreamResponse:
@@ -162,8 +212,8 @@ class EtcdApi:
                 self._access.check_host(request)
                 refuse_foreign_page(request)
                 if needs_token:
-                    self._check_token(request)
-                return self._unread.send(request, await handler(request))
+                    self.check_token(request.headers.get('Authorization'), path)
+                return self.unread.send(request, await handler(request))
             except (EtcdError, ConsensualError) as error:
                 return error_response(error)
             except RecursionError:
@@ -171,12 +221,18 @@ class EtcdApi:
 
         return handle
 
-    def _check_token(self, request: web.Request) -> None:
-        header = request.headers.get('Authorization')
+    def check_token(self, header: Optional[str], path: str) -> None:
+        """Raise `EtcdError` unless a client with that token may make a request.
+
+        header: the token, with or without `Bearer`; None if the client has sent none.
+        path: of the request, without a prefix.
+        """
         if not self._access.accepts(header):
             if header is None:
                 raise invalid('user name is empty')  # the client then sends its name and password
             raise EtcdError(UNAUTHENTICATED, 'etcdserver: invalid auth token')
+        if path == BACKUP and not self._access.accepts(header, as_operator=True):
+            raise EtcdError(PERMISSION_DENIED, 'etcdserver: permission denied')
 
     def _answering(self, call: Call, limit: int = ENCODED_LIMIT) -> Handler:
         """Return a handler that passes the JSON value of a request to `call`.
@@ -198,8 +254,8 @@ class EtcdApi:
         """Return the header of a response. A revision of 0 is left out."""
         if not self._ids and (status := self._node.status).cluster_id:
             self._ids = {
-                'cluster_id': _id_of(status.cluster_id),
-                'member_id': _id_of(status.id),
+                'cluster_id': id_of(status.cluster_id),
+                'member_id': id_of(status.id),
             }
         header = {**self._ids}
         if revision:
@@ -239,7 +295,7 @@ class EtcdApi:
             request = msgspec.structs.replace(request, revision=0)
         result = await self._read(Transaction(success=(request,)), is_local=is_serializable)
         response = result['responses'][0]
-        with self._unread.reserve(_size_of(response)):
+        with self.unread.reserve(_size_of(response)):
             fields = await self._convert(responses.operation_result, request, response)
         return {'header': self.header(result['revision']), **fields}
 
@@ -289,7 +345,7 @@ class EtcdApi:
         request = requests.read_transaction(value)
         if request.is_read_only:
             result = await self._read(request)
-            with self._unread.reserve(_size_of(result)):
+            with self.unread.reserve(_size_of(result)):
                 fields = await self._convert(responses.transaction_result, request, result)
         else:  # it was applied, so do not refuse it now; its result is small
             result = await self._apply(request)
@@ -305,9 +361,12 @@ class EtcdApi:
         """Return `function(request, result)`. If the result is large, a thread calls it."""
         keys, characters = _measure(result)
         if keys > MANY_KEYS or characters > LARGE_RESPONSE:
-            loop = get_running_loop()
-            return await loop.run_in_executor(self._converter, function, request, result)
+            return await self.convert(function, request, result)
         return function(request, result)
+
+    async def convert(self, function: Callable[..., T], *arguments: Any) -> T:
+        """Call a function in the thread that makes large responses; return its result."""
+        return await get_running_loop().run_in_executor(self._converter, function, *arguments)
 
     async def _compact(self, value: Any) -> dict[str, Any]:
         revision = _compaction_message(value).get('revision', 0)
@@ -359,33 +418,21 @@ class EtcdApi:
 
     async def _members(self, _: Any) -> dict[str, Any]:
         await self.until_current()
-        status = self._node.status
-        members = [
-            {
-                'ID': _id_of(f'{url.host}:{url.port}'),
-                'name': f'{url.host}:{url.port}',
-                'peerURLs': [str(url).removesuffix('/')],
-                'clientURLs': [str(url).removesuffix('/')],
-            }
-            | ({'isLearner': True} if url in status.learners else {})
-            for url in (*status.voters, *status.learners)
-        ]
-        return {'header': self.header(0), 'members': members}
+        return {'header': self.header(0), 'members': members_of(self._node)}
 
     async def _status(self, _: Any) -> dict[str, Any]:
-        status = self._node.status
-        leader = status.leader
-        return {
-            'header': self.header(0),
-            'version': VERSION,
-            'leader': '0' if leader is None else _id_of(f'{leader.host}:{leader.port}'),
-            'raftIndex': str(status.commit_index),
-            'raftTerm': str(status.term),
-            'raftAppliedIndex': str(status.applied_index),
-        }
+        revision = 0
+        with suppress(ConsensualError):  # a node that cannot be read has a status, too
+            revision = (await self._node.query('changes', {}, consistency='local'))['revision']
+        return {'header': self.header(revision), **status_of(self._node)}
+
+    async def _alarms(self, value: Any) -> dict[str, Any]:
+        check_alarm_request(value)
+        return {'header': self.header((await self._read(Transaction()))['revision'])}
 
     async def _version(self, _: web.Request) -> web.StreamResponse:
-        return _response({'etcdserver': VERSION, 'etcdcluster': VERSION})
+        port = {} if self.grpc_port is None else {'grpc_port': self.grpc_port}
+        return _response({'etcdserver': VERSION, 'etcdcluster': VERSION, **port})
 
     async def _authenticate(self, value: Any) -> dict[str, Any]:
         """Return the client token, if it is the password. The name does not matter."""
@@ -418,11 +465,6 @@ def _size_of(result: Mapping[str, Any]) -> int:
     """Return about how many bytes the response with a result will have."""
     keys, characters = _measure(result)
     return KEY_SIZE * keys + characters * 4 // 3  # values are sent as base64
-
-
-def _id_of(name: str) -> str:
-    """Return the id for a name: a number of 64 bits as text, as etcd has them."""
-    return str(int.from_bytes(blake2b(name.encode(), digest_size=8).digest()))
 
 
 def _response(value: Any, status: int = 200) -> web.Response:

@@ -8,12 +8,16 @@ from consensual.raft import errors
 from consensual.raft.errors import ConsensualError
 
 UNKNOWN, INVALID, NOT_FOUND, EXHAUSTED, FAILED_PRECONDITION = 2, 3, 5, 8, 9
-OUT_OF_RANGE, UNIMPLEMENTED, UNAVAILABLE, UNAUTHENTICATED = 11, 12, 14, 16
+OUT_OF_RANGE, UNIMPLEMENTED, INTERNAL, UNAVAILABLE = 11, 12, 13, 14
+PERMISSION_DENIED, UNAUTHENTICATED = 7, 16
 """Codes of gRPC."""
+
+NO_LEADER, STOPPED = 'etcdserver: no leader', 'etcdserver: server stopped'
 
 STATUSES: Mapping[int, int] = {
     INVALID: 400,
     NOT_FOUND: 404,
+    PERMISSION_DENIED: 403,
     EXHAUSTED: 429,
     FAILED_PRECONDITION: 412,
     OUT_OF_RANGE: 400,
@@ -63,7 +67,7 @@ def error_of(error: ConsensualError) -> EtcdError:
         case errors.OutcomeUnknown():
             return EtcdError(UNAVAILABLE, 'etcdserver: request timed out')
         case errors.ClusterError():
-            return EtcdError(UNAVAILABLE, 'etcdserver: no leader')
+            return EtcdError(UNAVAILABLE, NO_LEADER)
         case errors.NodeStopped():
-            return EtcdError(UNAVAILABLE, 'etcdserver: server stopped')
+            return EtcdError(UNAVAILABLE, STOPPED)
     return EtcdError(UNKNOWN, f'etcdserver: {error}')

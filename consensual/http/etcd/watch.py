@@ -1,20 +1,16 @@
-"""`POST /v3/watch`: a stream of changes, with one or more watches of a client.
+"""A stream of changes, with one or more watches of a client.
 
-The request's body is a stream of JSON objects, each of which creates or cancels a watch, and so is
-the response's body.
+Each request on the stream creates or cancels a watch, or asks for its progress. After a failure,
+the client continues at another member, from the last revision that it was told. So a revision in a
+message must be exact: with a greater one the client would miss changes, and with a smaller one it
+would get changes twice.
 """
 
-from asyncio import Lock, Task, create_task, sleep, wait
-from asyncio import timeout as time_limit
+from asyncio import Future, Lock, Task, create_task, get_running_loop, sleep, wait
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from json import JSONDecoder
 from typing import Any, Optional, Union
 
-import msgspec
-from aiohttp import web
-
 from consensual import raft
-from consensual.http.accepted_connections import detect_loss
 from consensual.http.etcd import responses
 from consensual.http.etcd.errors import UNKNOWN, EtcdError
 from consensual.http.etcd.requests import (
@@ -25,19 +21,23 @@ from consensual.http.etcd.requests import (
     list_of,
     message_reader,
 )
-from consensual.http.unread_answers import UnreadAnswers
+from consensual.http.etcd.streams import Send
 from consensual.machines.history import Change
 from consensual.machines.transactions import Keys
 from consensual.machines.watches import POLL_TIME, WATCH_LIMIT
 
-MESSAGE_LIMIT = 1 << 16
-"""Maximum size of a request in the body, in bytes."""
+PROGRESS_INTERVAL = 5.0
+"""Seconds without a change after which a watch with `progress_notify` is told the revision."""
 
-SEND_TIMEOUT = 30.0
-"""Seconds after which a client that does not read is disconnected."""
+PROGRESS_DELAY = 0.05
+"""Seconds until a progress request is tried again, if no revision is true for all watches."""
 
 ALL = -1
 """The watch id in messages that concern the whole stream, as in etcd."""
+
+Found = Union[tuple[list[Change], int], int]
+"""Changes, and the revision up to which they are complete. If some changes are not kept any more,
+only the revision of the compaction."""
 
 _create_message = message_reader(
     key=characters,
@@ -53,8 +53,17 @@ _request_message = message_reader(
     cancel_request=message_reader(watch_id=integer),
     progress_request=message_reader(),
 )
-_encode = msgspec.json.Encoder().encode
-_decode_first = JSONDecoder().raw_decode
+
+
+async def find_changes(node: 'raft.Node', keys: Keys, since: int, seconds: float = 0) -> Found:
+    """Return the next changes of some keys after a revision, from the node's own state.
+
+    seconds: the longest time to wait for a change.
+    """
+    low, high = keys.limits
+    parameters = {'low': low, 'high': high, 'since': since, 'seconds': seconds}
+    found: Found = await node.query('events', parameters, consistency='local')
+    return found
 
 
 class WatchStreams:
@@ -62,7 +71,6 @@ class WatchStreams:
 
     header: returns the header of a message for a revision.
     until_current: waits until the state of the node may be read.
-    unread: counts the messages that clients have not read yet.
     """
 
     def __init__(
@@ -70,96 +78,97 @@ class WatchStreams:
         node: 'raft.Node',
         header: Callable[[int], dict[str, str]],
         until_current: Callable[[], Awaitable[None]],
-        unread: UnreadAnswers,
     ) -> None:
-        self.unread = unread
         self.node = node
         self.header = header
-        self.until_current = until_current
         self.watch_count = 0
-        self._streams: set[WatchStream] = set()
+        self._until_current = until_current
 
     def __repr__(self) -> str:
-        return f'WatchStreams({len(self._streams)} open, with {self.watch_count} watches)'
+        return f'WatchStreams({self.watch_count} watches)'
 
-    def close(self) -> None:
-        """End all streams."""
-        for stream in self._streams:
-            stream.close()
+    async def serve(self, requests: AsyncIterator[Any], send: Send) -> None:
+        """Send changes until the requests and all watches have ended. See `Stream`."""
+        await self._until_current()
+        await WatchStream(self, send).run(requests)
 
-    async def serve(self, request: web.Request) -> web.StreamResponse:
-        """Send changes until the client disconnects, or `close` is called."""
-        await self.until_current()
-        detect_loss(request.transport)
-        stream = WatchStream(self, request)
-        self._streams.add(stream)
-        try:
-            return await stream.run()
-        finally:
-            self._streams.discard(stream)
+
+class _Watch:
+    """One watch of a stream.
+
+    since: the client has all changes up to this revision.
+    told: the greatest revision after which the client may continue by now.
+    """
+
+    __slots__ = 'id', 'keys', 'options', 'since', 'told'
+
+    def __init__(self, watch_id: int, keys: Keys, options: dict[str, Any], since: int) -> None:
+        self.id, self.keys, self.options = watch_id, keys, options
+        self.since = self.told = since
 
 
 class WatchStream:
-    """One request and its response."""
+    """The watches of one stream.
 
-    def __init__(self, streams: WatchStreams, request: web.Request) -> None:
+    `_sending` is held while a message is made and sent. So the messages are in the order of their
+    revisions, and only one is in memory while a client reads slowly.
+    """
+
+    def __init__(self, streams: WatchStreams, send: Send) -> None:
         self._streams = streams
         self._node = streams.node
-        self._request = request
-        self._response = web.StreamResponse(headers={'Content-Type': 'application/json'})
+        self._send_fields = send
         self._sending = Lock()
-        self._watches: dict[int, Task[None]] = {}
-        self._positions: dict[Task[None], dict[str, Any]] = {}  # what each watch asks for next
+        self._has_answered = False
+        self._watches: dict[int, tuple[_Watch, Task[None]]] = {}
         self._next_id = 0
-        self._reading: Optional[Task[None]] = None
+        self._reporting: Optional[Task[None]] = None  # answers a progress request later
+        self._tasks: set[Task[None]] = set()
+        self._end: Future[Optional[BaseException]] = get_running_loop().create_future()
 
-    def close(self) -> None:
-        """End the stream."""
-        for task in (self._reading, *self._watches.values()):
-            if task is not None:
-                task.cancel()
-
-    @property
-    def unsent(self) -> int:
-        """The number of bytes that the client's connection has not taken yet."""
-        transport = self._request.transport
-        return 0 if transport is None else transport.get_write_buffer_size()
-
-    def abort(self) -> None:
-        """Disconnect the client."""
-        if self._request.transport is not None:
-            self._request.transport.abort()
-
-    async def run(self) -> web.StreamResponse:
-        """Read the requests of the client, then wait until all watches have ended."""
-        self._reading = create_task(self._read())
+    async def run(self, requests: AsyncIterator[Any]) -> None:
+        """Handle the requests, and wait until all watches have ended. Raises their first error."""
+        self._own(create_task(self._read(requests)))
         try:
-            await wait([self._reading])
-            if not self._response.prepared and not self._reading.cancelled():
-                self._reading.result()  # raises the error, which becomes the response
-            while self._watches:
-                await wait(self._watches.values())
+            error = await self._end
         finally:
-            self.close()
-        return self._response if self._response.prepared else web.Response()
+            for task in self._tasks:
+                task.cancel()
+            if self._tasks:
+                await wait(self._tasks)
+        if error is not None:
+            raise error
 
-    async def _read(self) -> None:
-        async for value in _json_values(self._request):
+    def _own(self, task: Task[None]) -> Task[None]:
+        """Return the task. The stream ends with its last task, or with the first that fails."""
+        self._tasks.add(task)
+        task.add_done_callback(self._handle_end)
+        return task
+
+    def _handle_end(self, task: Task[None]) -> None:
+        self._tasks.remove(task)
+        error = None if task.cancelled() else task.exception()
+        if (error is not None or not self._tasks) and not self._end.done():
+            if error is not None and self._has_answered:
+                self._node.logger.info('a stream of watches has ended: %r', error)
+            self._end.set_result(error)
+
+    async def _read(self, requests: AsyncIterator[Any]) -> None:
+        async for value in requests:
             try:
                 message = _request_message(value)
             except EtcdError as error:
-                if self._response.prepared:  # as etcd does: the client gets no answer
+                if self._has_answered:  # as etcd does: the client gets no answer
                     continue
                 raise EtcdError(UNKNOWN, str(error)) from error
             if 'create_request' in message:
                 await self._create(message['create_request'])
             elif 'cancel_request' in message:
-                watch_id = message['cancel_request'].get('watch_id', 0)
-                if (task := self._watches.pop(watch_id, None)) is not None:
-                    task.cancel()
-                    await self._send(watch_id, canceled=True)
+                await self._cancel(message['cancel_request'].get('watch_id', 0))
             elif 'progress_request' in message:
-                await self._send_progress()
+                is_pending = self._reporting is not None and not self._reporting.done()
+                if not is_pending and not await self._report_progress():
+                    self._reporting = self._own(create_task(self._report_progress_later()))
 
     async def _create(self, options: dict[str, Any]) -> None:
         """Start a watch, or tell the client why that is not possible."""
@@ -178,109 +187,105 @@ class WatchStream:
             reason = 'mvcc: watcher range is empty'
         elif self._streams.watch_count >= WATCH_LIMIT:
             reason = f'etcdserver: more than {WATCH_LIMIT} watches on this member'
-        if reason:
-            return await self._send(ALL, created=True, canceled=True, cancel_reason=reason)
-        revision = await self._revision()
-        await self._send(watch_id, revision, created=True)
-        low, high = keys.limits
-        start = options.get('start_revision', 0)
-        position = {'low': low, 'high': high, 'since': start - 1 if start else revision}
-        task = create_task(self._watch(watch_id, position, options))
-        self._watches[watch_id], self._positions[task] = task, position
+        async with self._sending:
+            revision = await self._revision()
+            if reason:
+                await self._send(ALL, revision, created=True, canceled=True, cancel_reason=reason)
+                return
+            await self._send(watch_id, revision, created=True)
+            start = options.get('start_revision', 0)
+            watch = _Watch(watch_id, keys, options, start - 1 if start else revision)
+            task = self._own(create_task(self._follow(watch)))
+            self._watches[watch_id] = watch, task
         self._streams.watch_count += 1
-        task.add_done_callback(lambda _: self._end(watch_id, task))
-        return None
+        task.add_done_callback(self._uncount)
 
-    def _end(self, watch_id: int, task: 'Task[None]') -> None:
+    def _uncount(self, _: Task[None]) -> None:
         self._streams.watch_count -= 1
-        del self._positions[task]
-        if not task.cancelled() and (error := task.exception()) is not None:
-            self._node.logger.info('a stream of watches has ended: %r', error)
-            self.close()
-        if self._watches.get(watch_id) is task:
-            del self._watches[watch_id]
+
+    async def _cancel(self, watch_id: int) -> None:
+        async with self._sending:  # the watch must not be cancelled in the middle of a message
+            if watch_id in self._watches:
+                _, task = self._watches.pop(watch_id)
+                task.cancel()
+                await self._send(watch_id, await self._revision(), canceled=True)
 
     async def _revision(self) -> int:
         result = await self._node.query('changes', {}, consistency='local')
         revision: int = result['revision']
         return revision
 
-    async def _watch(
-        self, watch_id: int, position: dict[str, Any], options: dict[str, Any]
-    ) -> None:
-        """Send the changes of some keys after a revision; `position` follows what was sent."""
+    async def _follow(self, watch: _Watch) -> None:
+        """Send the changes for a watch, until some of them are not kept any more."""
+        notifies = watch.options.get('progress_notify', False)
+        seconds = PROGRESS_INTERVAL if notifies else POLL_TIME
         while True:
-            # While a client reads slowly, only one message for it is in memory.
             async with self._sending:
-                found = await self._find_events(position)
+                found = await find_changes(self._node, watch.keys, watch.since)
                 if isinstance(found, int):
-                    return await self._write(
-                        watch_id, 0, canceled=True, compact_revision=str(found)
-                    )
-                changes, position['since'] = found
-                if events := _events(changes, options):
-                    await self._write(watch_id, position['since'], events=events)
+                    del self._watches[watch.id]
+                    return await self._send(watch.id, 0, canceled=True, compact_revision=str(found))
+                changes, watch.since = found
+                if events := _events(changes, watch.options):
+                    watch.told = watch.since
+                    await self._send(watch.id, watch.since, events=events)
             if changes:
                 continue
-            later = await self._find_events(position, POLL_TIME)
+            later = await find_changes(self._node, watch.keys, watch.since, seconds)
             if isinstance(later, int):
                 continue
             changes, revision = later
             # Only other keys were changed before. The history may not have these changes any more,
             # so do not ask for them again.
-            position['since'] = changes[0].revision - 1 if changes else revision
+            watch.since = max(watch.since, changes[0].revision - 1 if changes else revision)
             if not changes:
                 # A node that is cut off, or has left the cluster, would never see a change. The
                 # error ends the stream, and the client connects to another member.
                 await self._node.ensure_linearizable()
-                if options.get('progress_notify'):
-                    await self._send(watch_id, position['since'])
+                if notifies:
+                    await self._notify(watch)
 
-    async def _find_events(
-        self, position: dict[str, Any], seconds: float = 0
-    ) -> Union[tuple[list[Change], int], int]:
-        found: Union[tuple[list[Change], int], int] = await self._node.query(
-            'events', {**position, 'seconds': seconds}, consistency='local'
-        )
-        return found
+    async def _notify(self, watch: _Watch) -> None:
+        """Tell the client the revision up to which a watch has no further changes."""
+        async with self._sending:
+            if watch.since <= await self._revision():  # a watch may begin in the future
+                watch.told = watch.since
+                await self._send(watch.id, watch.since)
 
-    async def _send_progress(self) -> None:
-        """Send the revision up to which the client has all events of all its watches.
+    async def _report_progress(self) -> bool:
+        """Send a revision up to which the client has the changes of all its watches, and no more.
 
-        The client continues from there after a failure.
+        Returns False if there is no such revision: one watch is behind what another one has sent,
+        or this node is behind the beginning of a watch.
         """
         async with self._sending:
             revision = await self._revision()
-            for position in [*self._positions.values()]:  # a watch may end meanwhile
-                found = await self._find_events(position)
-                if not isinstance(found, int) and found[0]:
-                    revision = min(revision, position['since'])
+            watches = [watch for watch, _ in self._watches.values()]
+            for watch in watches:
+                since = watch.since
+                found = await find_changes(self._node, watch.keys, since)
+                if isinstance(found, int) or found[0]:
+                    revision = min(revision, since)
                 await sleep(0)  # there may be many watches, and many changes to search
-            await self._write(ALL, revision)
+            if any(watch.told > revision for watch in watches):
+                return False
+            for watch in watches:
+                watch.told, watch.since = revision, max(watch.since, revision)
+            await self._send(ALL, revision)
+            return True
 
-    async def _send(self, watch_id: int, revision: Optional[int] = None, **fields: Any) -> None:
-        """Send a message after those that are being sent."""
-        async with self._sending:
-            if revision is None:
-                revision = await self._revision()
-            await self._write(watch_id, revision, **fields)
+    async def _report_progress_later(self) -> None:
+        delay = PROGRESS_DELAY
+        await sleep(delay)
+        while not await self._report_progress():
+            delay = min(2 * delay, PROGRESS_INTERVAL)
+            await sleep(delay)
 
-    async def _write(self, watch_id: int, revision: int, **fields: Any) -> None:
-        """Write a message. Disconnect a client that does not read."""
-        header = self._streams.header(revision)
+    async def _send(self, watch_id: int, revision: int, **fields: Any) -> None:
+        """Send a message. The caller holds `_sending`."""
         number = {'watch_id': str(watch_id)} if watch_id else {}
-        line = _encode({'result': {'header': header, **number, **fields}}) + b'\n'
-        if 'events' in fields:  # the client can continue at another member
-            self._streams.unread.check_room(len(line))
-        self._streams.unread.add(self, len(line))
-        try:
-            async with time_limit(SEND_TIMEOUT):
-                if not self._response.prepared:
-                    await self._response.prepare(self._request)
-                await self._response.write(line)
-        except TimeoutError:
-            self.abort()
-            raise
+        await self._send_fields({'header': self._streams.header(revision), **number, **fields})
+        self._has_answered = True
 
 
 def _events(changes: Sequence[Change], options: dict[str, Any]) -> list[dict[str, Any]]:
@@ -296,35 +301,3 @@ def _events(changes: Sequence[Change], options: dict[str, Any]) -> list[dict[str
         if int(change.after is None) not in filters:
             events.append(responses.event(change, before if has_previous else None))
     return events
-
-
-async def _json_values(request: web.Request) -> AsyncIterator[Any]:
-    """Yield the JSON values in the body as they arrive.
-
-    Raises `EtcdError` at the end of the body, or after `MESSAGE_LIMIT`, if the rest is not valid.
-    """
-    text = ''
-    async for chunk in request.content.iter_any():
-        text += chunk.decode('latin-1')  # the bytes outside of ASCII do not matter here
-        position = 0
-        while (position := _skip_spaces(text, position)) < len(text):
-            try:
-                value, position = _decode_first(text, position)
-            except ValueError:
-                break  # incomplete, or invalid: wait for more
-            except RecursionError:
-                raise EtcdError(UNKNOWN, 'the JSON is nested too deeply') from None
-            yield value
-            await sleep(0)  # there may be many values in a chunk
-        text = text[position:]
-        if len(text) > MESSAGE_LIMIT:
-            break
-    if text:
-        raise EtcdError(UNKNOWN, 'unexpected EOF')
-
-
-def _skip_spaces(text: str, position: int) -> int:
-    """Return the position of the next character that is not a space."""
-    while text[position : position + 1].isspace():
-        position += 1
-    return position

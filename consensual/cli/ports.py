@@ -1,0 +1,136 @@
+"""The ports of `serve`: one for HTTP, and one for gRPC if the setting `grpc` is given."""
+
+import errno
+import os
+from asyncio import gather
+from collections.abc import Awaitable
+from importlib import import_module
+from typing import TYPE_CHECKING, Optional
+
+from consensual.cli.config import Config, ConfigError, Secrets
+from consensual.cli.rest_client import reason
+from consensual.raft import Node
+
+if TYPE_CHECKING:
+    from consensual.grpc import GrpcServer
+
+
+def load_grpc() -> None:
+    """Import what the setting `grpc` needs. Raises `ConfigError` if a package is missing."""
+    # A node forks to copy a large state, and the child never uses gRPC. Otherwise grpcio would stop
+    # its threads for each fork, start them again in the child, and write warnings.
+    os.environ.setdefault('GRPC_ENABLE_FORK_SUPPORT', '0')
+    os.environ.setdefault('GRPC_VERBOSITY', 'ERROR')
+    try:
+        import_module('consensual.grpc')
+    except ImportError as error:
+        raise ConfigError(
+            f'{error}, which --grpc needs: pip install aiohttp prometheus-client grpcio protobuf'
+        ) from error
+
+
+class Ports:
+    """The servers of one node.
+
+    Raises `ConfigError` if the settings do not protect an address, or if the state machine does not
+    have etcd's API although `grpc` is set.
+    """
+
+    def __init__(self, node: Node, config: Config, secrets: Secrets) -> None:
+        from consensual.http import InsecureAddress, Receiver  # noqa: PLC0415 - needs aiohttp
+
+        self._node = node
+        self._config = config
+        self._grpc: Optional[GrpcServer] = None
+        host, port = config.address()
+        try:
+            self._receiver = Receiver(
+                node,
+                host=host,
+                port=port,
+                ssl=config.tls.server_context() if config.tls else None,
+                peer_token=secrets.peer,
+                client_token=secrets.client,
+                operator_token=secrets.operator,
+                allowed_hosts=config.allow_host,
+                insecure=config.insecure,
+            )
+        except InsecureAddress as error:
+            raise _insecure(host, 'peer-token-file and token-file') from error
+        if (address := config.grpc_address()) is not None:
+            self._check_grpc(address[0], secrets)
+
+    def __repr__(self) -> str:
+        return f'Ports({self._receiver!r}, {self._grpc!r})'
+
+    def _check_grpc(self, host: str, secrets: Secrets) -> None:
+        from consensual.http.access import is_loopback  # noqa: PLC0415 - needs aiohttp
+        from consensual.http.etcd import EtcdApi  # noqa: PLC0415
+
+        config = self._config
+        if not EtcdApi.is_possible(self._node):
+            raise ConfigError(
+                f'grpc needs the key-value store, but state-machine is {config.state_machine}: '
+                'remove one of the two settings'
+            )
+        has_token = secrets.client is not None or secrets.operator is not None
+        is_mutual = config.tls_ca is not None and config.tls_mutual
+        if not (has_token or is_mutual or config.insecure or is_loopback(host)):
+            raise _insecure(host, 'token-file')
+
+    async def open(self) -> None:
+        """Start listening. The node must be running. Raises `ConfigError`."""
+        config = self._config
+        # A node with data keeps its URL, so it needs its port.
+        advice = 'stop the process that uses this port. Only for a new node, choose another port'
+        await _listen(self._receiver.start(), 'bind', config.address(), advice)
+        if (address := config.grpc_address()) is None or self._receiver.etcd is None:
+            return
+        from consensual.grpc import GrpcServer  # noqa: PLC0415 - needs grpcio
+
+        try:
+            self._grpc = GrpcServer(
+                self._node,
+                self._receiver.etcd,
+                *address,
+                ssl=config.tls.server_context() if config.tls else None,
+                outgoing_ssl=config.tls.client_context() if config.tls else None,
+            )
+            advice = 'stop the process that uses this port, or set grpc to another port'
+            await _listen(self._grpc.start(), 'grpc', address, advice)
+        except BaseException:
+            await self._receiver.stop()
+            raise
+
+    async def drain(self, timeout: float) -> None:
+        """Refuse new requests, and wait up to `timeout` seconds for those in progress."""
+        await gather(*(each.drain(timeout) for each in (self._receiver, self._grpc) if each))
+
+    async def close(self) -> None:
+        """Close all connections."""
+        await gather(*(each.stop() for each in (self._receiver, self._grpc) if each))
+
+
+def _insecure(host: str, settings: str) -> ConfigError:
+    return ConfigError(
+        f'refusing to listen on {host or "all addresses"} without tokens or mutual TLS: set '
+        f'{settings}, or use mutual TLS (tls-ca). Set insecure only if the network is protected in '
+        'another way'
+    )
+
+
+async def _listen(
+    starting: Awaitable[None], setting: str, address: tuple[str, int], advice_if_used: str
+) -> None:
+    """Wait until a server listens. Raises `ConfigError`, with advice on the setting."""
+    try:
+        await starting
+    except OSError as error:
+        host, port = address
+        advice = (
+            advice_if_used
+            if error.errno == errno.EADDRINUSE
+            else f'set {setting} to an address of this machine, and to a port that this process '
+            'may use'
+        )
+        raise ConfigError(f'cannot listen on {host}:{port}: {reason(error)}; {advice}') from error

@@ -1,0 +1,239 @@
+"""The gRPC port. The node accepts its connections, and relays their bytes to grpcio.
+
+grpcio could listen on the port itself. But it cannot close one of its connections, so the node
+could neither drop a client that does not read, nor make room when connections without a token use
+all file descriptors. With `http.port.Port` in front, both ports of a node have the same TLS and the
+same rules for connections.
+
+grpcio listens on a port of the loopback address that the system chooses. It serves only the calls
+that arrive through a `Relay`, so other processes of the machine cannot use it to avoid mutual TLS.
+"""
+
+import socket
+import ssl
+from asyncio import BaseTransport, Protocol, Task, TimerHandle, Transport, get_running_loop, sleep
+from typing import Optional, cast
+
+from consensual.http.accepted_connections import detect_loss
+from consensual.http.etcd.errors import UNAVAILABLE, EtcdError
+from consensual.http.fork import close_in_children
+from consensual.http.port import UNAUTHORISED_LIMIT, Port, count_descriptors
+
+LOOPBACK = '127.0.0.1'
+
+UNAUTHORISED_SHARE, CLIENT_SHARE = 1 / 48, 1 / 16
+"""Largest numbers of unauthorised connections and of those of clients, as shares of the file
+descriptors. Each takes three descriptors, so together they use a quarter."""
+
+UNAUTHORISED_BYTES = 1 << 16
+"""Bytes after which a connection is not read any further, until a call on it is authorised."""
+
+AUTHORISATION_TIMEOUT = 5.0
+"""Seconds after which such a connection is closed."""
+
+CLOSE_POLL = 0.01
+"""Seconds between two checks whether all connections are closed."""
+
+
+class Relay(Protocol):
+    """The connection of a client, with its own connection to grpcio.
+
+    calls: the number of open calls. Increase it, and call `end_call` later.
+    """
+
+    def __init__(self, port: 'GrpcPort') -> None:
+        self.calls = 0
+        self.is_authorised = False
+        self._port = port
+        self._client: Optional[Transport] = None
+        self._server: Optional[Transport] = None
+        self._early: list[bytes] = []  # what has arrived before grpcio was connected
+        self._received = 0  # bytes, until the connection is authorised
+        self._is_server_busy = False
+        self._connecting: Optional[Task[None]] = None
+        self._deadline: Optional[TimerHandle] = None
+        self._peer = ''
+
+    def __repr__(self) -> str:
+        return f'Relay({self._peer!r}, calls={self.calls})'
+
+    def abort(self) -> None:
+        """Close the connection immediately. grpcio then cancels its calls."""
+        if self._client is not None:
+            self._client.abort()
+
+    def authorise(self) -> None:
+        """Allow the client to send any amount."""
+        self.is_authorised = True
+        self._control_reading()
+
+    def end_call(self) -> None:
+        """Count the end of a call."""
+        self.calls -= 1
+        if not self.calls and not self.is_authorised:
+            # grpcio keeps nothing of what it has received. So health checks can go on for ever.
+            self._received = 0
+            self._control_reading()
+
+    def connection_made(self, transport: BaseTransport) -> None:
+        """Connect to grpcio."""
+        self._client = cast('Transport', transport)
+        self._port.relays.add(self)
+        detect_loss(transport)
+        self._connecting = get_running_loop().create_task(self._connect(self._client))
+
+    async def _connect(self, client: Transport) -> None:
+        loop = get_running_loop()
+        try:
+            connection = socket.socket()
+        except OSError:  # no file descriptor is left
+            return client.abort()
+        try:
+            close_in_children(connection)
+            connection.setblocking(False)
+            await loop.sock_connect(connection, (LOOPBACK, self._port.inner_port))
+            self._peer = f'ipv4:{LOOPBACK}:{connection.getsockname()[1]}'
+            self._port.by_peer[self._peer] = self
+            await loop.create_connection(lambda: _ServerSide(self, client), sock=connection)
+        except OSError:  # grpcio is shutting down
+            client.abort()
+        finally:
+            if self._server is None:
+                connection.close()
+
+    def handle_server_connection(self, server: Transport) -> None:
+        """Begin to send the client's data to grpcio."""
+        self._server = server
+        if self._client is None:  # it has disconnected meanwhile
+            return server.abort()
+        server.write(b''.join(self._early))
+        self._early.clear()
+        self._control_reading()
+
+    def data_received(self, data: bytes) -> None:
+        """Send data of the client to grpcio."""
+        if self._server is None:
+            self._early.append(data)
+        elif not self._server.is_closing():
+            self._server.write(data)
+        if not self.is_authorised:
+            self._received += len(data)
+            self._control_reading()
+
+    def set_server_busy(self, *, is_busy: bool) -> None:
+        """Do not read from the client while grpcio does not read."""
+        self._is_server_busy = is_busy
+        self._control_reading()
+
+    def _control_reading(self) -> None:
+        # The token is in the headers of a call, which precede its data. So a client with a large
+        # first request is authorised in a moment, and may go on.
+        has_sent_too_much = not self.is_authorised and self._received > UNAUTHORISED_BYTES
+        if has_sent_too_much and self._deadline is None:
+            self._deadline = get_running_loop().call_later(AUTHORISATION_TIMEOUT, self.abort)
+        elif not has_sent_too_much and self._deadline is not None:
+            self._deadline.cancel()
+            self._deadline = None
+        if self._client is None or self._client.is_closing():
+            return
+        if has_sent_too_much or self._is_server_busy:
+            self._client.pause_reading()
+        else:
+            self._client.resume_reading()
+
+    def pause_writing(self) -> None:
+        """Do not read from grpcio while the client does not read."""
+        if self._server is not None and not self._server.is_closing():
+            self._server.pause_reading()
+
+    def resume_writing(self) -> None:
+        """Read from grpcio again."""
+        if self._server is not None and not self._server.is_closing():
+            self._server.resume_reading()
+
+    def connection_lost(self, _: Optional[Exception]) -> None:
+        """Close the connection to grpcio, which then cancels the calls."""
+        self._client = None
+        self._port.relays.discard(self)
+        self.forget_peer()
+        for pending in (self._connecting, self._deadline):
+            if pending is not None:
+                pending.cancel()
+        if self._server is not None:
+            self._server.abort()
+
+    def forget_peer(self) -> None:
+        """Accept no more calls from the local port of this relay: another process may get it."""
+        if self._port.by_peer.get(self._peer) is self:
+            del self._port.by_peer[self._peer]
+
+
+class _ServerSide(Protocol):
+    """The connection of a relay to grpcio."""
+
+    def __init__(self, relay: Relay, client: Transport) -> None:
+        self._relay = relay
+        self._client = client
+
+    def connection_made(self, transport: BaseTransport) -> None:
+        self._relay.handle_server_connection(cast('Transport', transport))
+
+    def data_received(self, data: bytes) -> None:
+        if not self._client.is_closing():
+            self._client.write(data)
+
+    def pause_writing(self) -> None:
+        self._relay.set_server_busy(is_busy=True)
+
+    def resume_writing(self) -> None:
+        self._relay.set_server_busy(is_busy=False)
+
+    def connection_lost(self, _: Optional[Exception]) -> None:
+        self._relay.forget_peer()
+        if not self._client.is_closing():
+            self._client.close()  # after the last responses were sent
+
+
+class GrpcPort(Port):
+    """The listening sockets for gRPC. See `Port` for the arguments, and for the limits.
+
+    inner_port: where grpcio listens. Set it before `open`.
+    relays: all open connections.
+    by_peer: the same, by the name that grpcio has for the other end of its connection.
+    """
+
+    def __init__(self, host: str, port: int, context: Optional[ssl.SSLContext]) -> None:
+        super().__init__(host, port, context)
+        self.inner_port = 0
+        self.relays: set[Relay] = set()
+        self.by_peer: dict[str, Relay] = {}
+        descriptors, connections = count_descriptors(), type(self._clients)
+        self._clients = connections(int(descriptors * CLIENT_SHARE))
+        self._unauthorised = connections(
+            min(int(descriptors * UNAUTHORISED_SHARE), UNAUTHORISED_LIMIT)
+        )
+
+    def authorise(self, relay: Relay) -> None:
+        """Count a connection as that of a client. Raises `EtcdError` if there are too many."""
+        if self._clients.is_full():
+            text = (
+                f'too many connections of clients are open ({len(self._clients)}): use another '
+                'node, or raise the limit of open files of this one (ulimit -n)'
+            )
+            self._warnings.log(f'port {self._port}: {text}')
+            raise EtcdError(UNAVAILABLE, f'etcdserver: {text}')
+        if (connection := self._unauthorised.pop(relay, None)) is not None:
+            self._clients[relay] = connection
+        relay.authorise()
+
+    async def until_unused(self) -> None:
+        """Wait until all connections are closed."""
+        while self.relays:  # noqa: ASYNC110 - only at a shutdown
+            await sleep(CLOSE_POLL)
+
+    async def close(self) -> None:
+        """Stop listening, and close all connections."""
+        await super().close()
+        for relay in [*self.relays]:
+            relay.abort()
+        await self.until_unused()

@@ -1,0 +1,93 @@
+"""`maintenance/snapshot`: sends a backup file, the same as `consensual backup` writes.
+
+etcd cannot read it. Clients of etcd expect whole pages of a database, followed by their SHA-256.
+The backup is a file of SQLite, which ignores these 32 bytes at its end.
+"""
+
+from asyncio import Task, create_task, get_running_loop, shield, sleep
+from base64 import b64encode
+from collections.abc import AsyncIterator
+from hashlib import sha256
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any, Optional
+
+from consensual import raft
+from consensual.http.etcd.errors import UNKNOWN, EtcdError
+from consensual.http.etcd.responses import without_defaults
+from consensual.http.etcd.streams import Send
+from consensual.raft import Stored
+from consensual.raft.driver.threads import own_threads
+from consensual.raft.errors import Overloaded
+
+CHUNK_SIZE = 1 << 15
+"""Bytes of the file in each message. Such a message is small, so there is always room for it."""
+
+
+class BackupFiles:
+    """Sends the backups of one node, one at a time: each one is a copy of the whole state."""
+
+    def __init__(self, node: 'raft.Node') -> None:
+        self._node = node
+        self._is_sending = False
+        self._making: Optional[Task[tuple[bytes, bytes]]] = None
+
+    def __repr__(self) -> str:
+        return f'BackupFiles({self._node!r})'
+
+    def close(self) -> None:
+        """Do not finish the backup that is being made."""
+        if self._making is not None:
+            self._making.cancel()
+
+    async def serve(self, _: AsyncIterator[Any], send: Send) -> None:
+        """Send a backup; see `Stream`.
+
+        Raises `Overloaded` if another one is in progress, and the errors of `Operations.back_up`.
+        """
+        if self._is_sending or self._making is not None:
+            raise Overloaded('this node is sending another backup: retry later, or ask another one')
+        self._is_sending = True
+        try:
+            # The thread goes on if the client disconnects. No other backup may begin meanwhile.
+            self._making = create_task(self._make())
+            self._making.add_done_callback(self._handle_end)
+            data, checksum = await shield(self._making)
+            for start in range(0, len(data), CHUNK_SIZE):
+                remaining = max(len(data) - start - CHUNK_SIZE, 0)
+                await send(_fields(data[start : start + CHUNK_SIZE], remaining))
+                await sleep(0)  # the connection may take everything at once
+            await send(_fields(checksum, 0))
+        finally:
+            self._is_sending = False
+
+    async def _make(self) -> tuple[bytes, bytes]:
+        backup = await self._node.operations.back_up()
+        return await get_running_loop().run_in_executor(own_threads, _file_of, backup)
+
+    def _handle_end(self, task: 'Task[tuple[bytes, bytes]]') -> None:
+        self._making = None
+        if not task.cancelled() and (error := task.exception()) is not None:
+            self._node.logger.warning('cannot make a backup for a client of etcd: %s', error)
+
+
+def _file_of(backup: Stored) -> tuple[bytes, bytes]:
+    """Return the content of a backup's file, and its checksum. This blocks."""
+    from consensual.storage.backup import write_backup  # noqa: PLC0415 - SQLite may be missing
+
+    try:
+        with TemporaryDirectory(prefix='consensual-') as folder:
+            path = Path(folder) / 'backup.db'
+            write_backup(path, backup)
+            data = path.read_bytes()
+    except OSError as error:
+        raise EtcdError(
+            UNKNOWN,
+            f'etcdserver: cannot write a temporary file: {error}; set TMPDIR for the node, or run '
+            '`consensual backup`',
+        ) from error
+    return data, sha256(data).digest()
+
+
+def _fields(data: bytes, remaining: int) -> dict[str, Any]:
+    return without_defaults({'remaining_bytes': str(remaining), 'blob': b64encode(data).decode()})

@@ -1,0 +1,68 @@
+"""What etcd's API says about the cluster and its members."""
+
+from hashlib import blake2b
+from typing import Any
+
+from yarl import URL
+
+from consensual import raft
+from consensual.http.etcd.errors import UNIMPLEMENTED, EtcdError
+from consensual.http.etcd.requests import choice, message_reader
+from consensual.http.etcd.responses import without_defaults
+
+VERSION = '3.5.21'
+"""The version of etcd whose API this is.
+
+Kubernetes sends progress requests only from 3.5.13 on. Without them, its caches fall behind.
+"""
+
+_alarm_message = message_reader(action=choice('GET', 'ACTIVATE', 'DEACTIVATE'))
+
+
+def id_of(name: str) -> str:
+    """Return the id for a name: a number of 64 bits as text, as etcd has them."""
+    return str(int.from_bytes(blake2b(name.encode(), digest_size=8).digest()))
+
+
+def members_of(node: 'raft.Node') -> list[dict[str, Any]]:
+    """Return the members, as a node knows them."""
+    status = node.status
+    return [
+        {
+            'ID': id_of(_name_of(url)),
+            'name': _name_of(url),
+            'peerURLs': [str(url).removesuffix('/')],
+            'clientURLs': [str(url).removesuffix('/')],
+        }
+        | ({'isLearner': True} if url in status.learners else {})
+        for url in (*status.voters, *status.learners)
+    ]
+
+
+def status_of(node: 'raft.Node') -> dict[str, Any]:
+    """Return the fields of the response to `maintenance/status`."""
+    status, size = node.status, str(node.metrics().snapshot_size)
+    others = {
+        'dbSize': size,
+        'dbSizeInUse': size,
+        'errors': ['etcdserver: no leader'] if status.leader is None else [],
+        'isLearner': status.id in map(_name_of, status.learners),
+    }
+    return {
+        'version': VERSION,
+        'leader': '0' if status.leader is None else id_of(_name_of(status.leader)),
+        'raftIndex': str(status.commit_index),
+        'raftTerm': str(status.term),
+        'raftAppliedIndex': str(status.applied_index),
+        **without_defaults(others),
+    }
+
+
+def check_alarm_request(value: Any) -> None:
+    """Raise `EtcdError` if a request would raise an alarm. A node has none."""
+    if _alarm_message(value).get('action') == 1:
+        raise EtcdError(UNIMPLEMENTED, 'etcdserver: activating an alarm is not supported')
+
+
+def _name_of(url: URL) -> str:
+    return f'{url.host}:{url.port}'

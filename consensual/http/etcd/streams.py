@@ -1,0 +1,163 @@
+"""Requests that stay open, such as watches: what they have in common, and their form in HTTP.
+
+In HTTP, the request's body is a series of JSON objects, and so is the response's body.
+"""
+
+from asyncio import Timeout, get_running_loop, sleep
+from asyncio import timeout as time_limit
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from json import JSONDecoder
+from typing import Any, Optional
+
+import msgspec
+from aiohttp import web
+
+from consensual.http.accepted_connections import detect_loss
+from consensual.http.etcd.errors import UNAVAILABLE, UNKNOWN, EtcdError
+from consensual.http.unread_answers import UnreadAnswers
+from consensual.raft.errors import ConsensualError
+
+MESSAGE_LIMIT = 1 << 16
+"""Maximum size of a request in the body, in bytes."""
+
+SEND_TIMEOUT = 30.0
+"""Seconds after which a client that does not read is disconnected."""
+
+Send = Callable[[dict[str, Any]], Awaitable[None]]
+"""Sends the fields of a response, and waits while the client reads slowly.
+
+Do not call it again before it has returned, nor after it was cancelled. Raises `Overloaded` if
+there is no room for a large response, and `OSError` if the client is disconnected.
+"""
+
+Stream = Callable[[AsyncIterator[Any], Send], Awaitable[None]]
+"""Handles a request with many responses: takes the JSON values of the client, and sends fields."""
+
+_encode = msgspec.json.Encoder().encode
+_decode_first = JSONDecoder().raw_decode
+
+
+class OpenRequests:
+    """Requests that may wait without a time limit, so that they can be ended together.
+
+    text: of the error with which they end. Its code lets clients change to another member.
+    is_closed: whether `close` was called. Set it to False to allow requests again.
+    """
+
+    def __init__(self, text: str) -> None:
+        self.is_closed = False
+        self._text = text
+        self._limits: set[Timeout] = set()
+
+    def __repr__(self) -> str:
+        return f'OpenRequests({len(self._limits)}, is_closed={self.is_closed})'
+
+    def check(self) -> None:
+        """Raise `EtcdError` if requests are not allowed."""
+        if self.is_closed:
+            raise EtcdError(UNAVAILABLE, self._text)
+
+    def close(self) -> None:
+        """End all requests, and refuse new ones."""
+        self.is_closed = True
+        while self._limits:
+            self._limits.pop().reschedule(get_running_loop().time())
+
+    @asynccontextmanager
+    async def until_closed(self) -> AsyncIterator[None]:
+        """Run a block. If `close` is called meanwhile, cancel the block and raise `EtcdError`."""
+        self.check()
+        limit = time_limit(None)
+        try:
+            async with limit:
+                self._limits.add(limit)
+                yield
+        except TimeoutError:
+            if not limit.expired():  # an error of the block itself
+                raise
+            raise EtcdError(UNAVAILABLE, self._text) from None
+        finally:
+            self._limits.discard(limit)
+
+
+class JsonStream:
+    """One HTTP request and its response.
+
+    unread: counts the messages that clients have not read yet.
+    """
+
+    def __init__(self, request: web.Request, unread: UnreadAnswers) -> None:
+        self._request = request
+        self._unread = unread
+        self._response = web.StreamResponse(headers={'Content-Type': 'application/json'})
+
+    @property
+    def unsent(self) -> int:
+        """The number of bytes that the client's connection has not taken yet."""
+        transport = self._request.transport
+        return 0 if transport is None else transport.get_write_buffer_size()
+
+    def abort(self) -> None:
+        """Disconnect the client."""
+        if self._request.transport is not None:
+            self._request.transport.abort()
+
+    async def serve(self, stream: Stream) -> web.StreamResponse:
+        """Run a stream until it ends. Raises its error, unless the response has begun."""
+        detect_loss(self._request.transport)
+        try:
+            await stream(self._read(), self._send)
+        except (EtcdError, ConsensualError):
+            if not self._response.prepared:
+                raise
+        except OSError:  # the client is disconnected
+            self.abort()
+        return self._response
+
+    async def _send(self, fields: dict[str, Any]) -> None:
+        line = _encode({'result': fields}) + b'\n'
+        self._unread.check_room(len(line))
+        self._unread.add(self, len(line))
+        try:
+            async with time_limit(SEND_TIMEOUT):
+                if not self._response.prepared:
+                    await self._response.prepare(self._request)
+                await self._response.write(line)
+        except TimeoutError:
+            self.abort()
+            raise
+
+    async def _read(self) -> AsyncIterator[Any]:
+        """Yield the JSON values in the body as they arrive.
+
+        Raises `EtcdError` at the end of the body, or after `MESSAGE_LIMIT`, if the rest is not
+        valid. If the response has begun, the rest is ignored, as in etcd.
+        """
+        text = ''
+        problem: Optional[str] = None
+        async for chunk in self._request.content.iter_any():
+            text += chunk.decode('latin-1')  # the bytes outside of ASCII do not matter here
+            position = 0
+            while (position := _skip_spaces(text, position)) < len(text):
+                try:
+                    value, position = _decode_first(text, position)
+                except ValueError:
+                    break  # incomplete, or invalid: wait for more
+                except RecursionError:
+                    problem = 'the JSON is nested too deeply'
+                    break
+                yield value
+                await sleep(0)  # there may be many values in a chunk
+            text = text[position:]
+            if problem or len(text) > MESSAGE_LIMIT:
+                break
+        if text and not self._response.prepared:
+            raise EtcdError(UNKNOWN, problem or 'unexpected EOF')
+
+
+def _skip_spaces(text: str, position: int) -> int:
+    """Return the position of the next character that is not a space."""
+    while text[position : position + 1].isspace():
+        position += 1
+    return position

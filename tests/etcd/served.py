@@ -1,0 +1,50 @@
+"""Serves the gRPC API of a node in this process."""
+
+import ssl
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import NamedTuple, Optional
+
+from grpc import aio
+
+from consensual.grpc import GrpcServer
+from consensual.http.access import Access
+from consensual.http.etcd import EtcdApi
+from consensual.http.unread_answers import UnreadAnswers
+from consensual.raft import Node
+from consensual.testing.free_ports import free_url
+from tests.etcd.grpc_connection import OPTIONS, GrpcClient
+from tests.http.serving import Open
+
+
+class Served(NamedTuple):
+    """A server that listens, and a client of it without a token."""
+
+    server: GrpcServer
+    port: int
+    client: GrpcClient
+
+    def connect(self, *options: tuple[str, int]) -> aio.Channel:
+        """Return another channel to the server."""
+        return aio.insecure_channel(f'127.0.0.1:{self.port}', OPTIONS + options)
+
+
+@asynccontextmanager
+async def served(
+    node: Node,
+    access: Optional[Access] = None,
+    *,
+    context: Optional[ssl.SSLContext] = None,
+    unread: Optional[UnreadAnswers] = None,
+) -> AsyncIterator[Served]:
+    """Serve the API of a node on a free port."""
+    port = free_url().port or 0
+    api = EtcdApi(node, access or Open(), unread=unread)
+    server = GrpcServer(node, api, '127.0.0.1', port, ssl=context)
+    await server.start()
+    try:
+        async with aio.insecure_channel(f'127.0.0.1:{port}', OPTIONS) as channel:
+            yield Served(server, port, GrpcClient(channel))
+    finally:
+        await server.stop()
+        await api.close()

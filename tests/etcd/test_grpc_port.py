@@ -1,0 +1,331 @@
+"""The gRPC port: tokens, TLS, limits, health checks and shutdown."""
+
+import asyncio
+import socket
+from base64 import b64encode
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from itertools import count
+from pathlib import Path
+from typing import Any
+
+import grpc
+import psutil
+import pytest
+import trustme
+from grpc import aio
+
+from consensual.http.access import Access
+from consensual.http.unread_answers import UnreadAnswers
+from consensual.machines.key_value import REQUEST_LIMIT
+from consensual.tls import TLS
+from tests.etcd.grpc_connection import NAMES, OPTIONS, GrpcClient, outcome_of
+from tests.etcd.served import served
+from tests.http.serving import Guarded
+from tests.http.test_etcd_api import A, B, Stores
+
+pytestmark = pytest.mark.asyncio
+
+WATCH = {'create_request': {'key': A}}
+PUBLIC = 'auth/authenticate', 'health/check', 'health/watch'
+PREFACE = b'PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n' + b'\0\0\0\4\0\0\0\0\0'
+"""The beginning of an HTTP/2 connection, with empty settings."""
+
+SMALL_WINDOW = ('grpc.http2.bdp_probe', 0)
+"""With this option, a client takes only a little more than it reads."""
+
+
+def zeros(size: int) -> str:
+    return b64encode(bytes(size)).decode()
+
+
+async def until(condition: Callable[[], Awaitable[Any]]) -> None:
+    """Repeat a request until its answer shows something that the server does in the background."""
+    async with asyncio.timeout(60):
+        while not await condition():
+            pass
+
+
+async def until_closed(reader: asyncio.StreamReader) -> None:
+    async with asyncio.timeout(60):
+        with suppress(ConnectionError):
+            await reader.read()
+
+
+async def test_all_methods_but_the_public_ones_need_the_token() -> None:
+    async with Stores('a') as cluster, served(cluster['a'], Guarded()) as port:
+        wrong = GrpcClient(port.client.channel, token='barley')  # noqa: S106
+        for path in NAMES.keys() - PUBLIC:
+            assert await port.client.ask(path) == (
+                'INVALID_ARGUMENT',
+                'etcdserver: user name is empty',
+            )
+            assert await wrong.ask(path) == ('UNAUTHENTICATED', 'etcdserver: invalid auth token')
+        assert await port.client.ask('health/check') == {'status': 'SERVING'}
+        login = await port.client.ask('auth/authenticate', {'name': 'any', 'password': 'sesame'})
+        for metadata in login, {'authorization': 'Bearer sesame'}:
+            assert await GrpcClient(port.client.channel, **metadata).ask('kv/put', {'key': A}) == {}
+
+
+async def test_backup_needs_the_operator_token() -> None:
+    access = Access(client_token='sesame', operator_token='master')  # noqa: S106
+    async with Stores('a') as cluster, served(cluster['a'], access) as port:
+        client, operator = (GrpcClient(port.client.channel, token=t) for t in ('sesame', 'master'))
+        assert await client.ask('maintenance/snapshot') == (
+            'PERMISSION_DENIED',
+            'etcdserver: permission denied',
+        )
+        parts = [part async for part in await operator.open('maintenance/snapshot')]
+        assert parts[0]['blob'].startswith(b64encode(b'SQLite').decode())
+
+
+async def test_web_page_is_refused() -> None:
+    async with Stores('a') as cluster, served(cluster['a']) as port:
+        page = GrpcClient(port.client.channel, origin='http://127.0.0.1:1')
+        assert (await page.ask('kv/put', {'key': A}))[0] == 'PERMISSION_DENIED'
+
+
+def listening_ports() -> set[int]:
+    return {each.laddr.port for each in psutil.Process().net_connections() if not each.raddr}
+
+
+async def test_mutual_tls_cannot_be_avoided(tmp_path: Path) -> None:
+    """Neither without a certificate, nor at the port on which grpcio listens for the node."""
+    authority = trustme.CA()
+    pem = authority.issue_cert('127.0.0.1').private_key_and_cert_chain_pem
+    authority.cert_pem.write_to_path(tmp_path / 'ca')
+    pem.write_to_path(tmp_path / 'pem')
+    context = TLS(tmp_path / 'pem', tmp_path / 'pem', tmp_path / 'ca').server_context()
+
+    async def put(port: int, *identity: bytes) -> Any:
+        credentials = grpc.ssl_channel_credentials(authority.cert_pem.bytes(), *identity)
+        async with aio.secure_channel(f'127.0.0.1:{port}', credentials, OPTIONS) as channel:
+            return await GrpcClient(channel).ask('kv/put', {'key': A, 'value': B})
+
+    before = listening_ports()
+    async with Stores('a') as cluster, served(cluster['a'], context=context) as port:
+        assert await put(port.port, pem.bytes(), pem.bytes()) == {}
+        assert (await put(port.port))[0] == 'UNAVAILABLE'
+        assert (await port.client.ask('kv/put', {'key': A}))[0] == 'UNAVAILABLE'
+        (inner,) = listening_ports() - before - {port.port}
+        async with aio.insecure_channel(f'127.0.0.1:{inner}', OPTIONS) as channel:
+            assert await GrpcClient(channel).ask('kv/put', {'key': A}) == (
+                'UNAVAILABLE',
+                f'etcdserver: connect to port {port.port} instead',
+            )
+
+
+async def test_size_of_a_request_is_limited() -> None:
+    async with Stores('a') as cluster, served(cluster['a']) as port:
+        too_large = 'INVALID_ARGUMENT', 'etcdserver: request is too large'
+        ask = port.client.ask
+        assert await ask('kv/put', {'key': A, 'value': zeros(REQUEST_LIMIT)}) == too_large
+        code, _ = await ask('kv/put', {'key': A, 'value': zeros(3 << 20)})
+        assert code != 'OK'
+        assert await ask('auth/authenticate', {'password': 'x' * 20_000}) == too_large
+        assert await ask('kv/range', {'key': A}) == {}
+
+
+async def test_invalid_and_unknown_calls_get_errors() -> None:
+    async with Stores('a') as cluster, served(cluster['a']) as port:
+        channel = port.client.channel
+        code, text = await outcome_of(channel.unary_unary(NAMES['kv/put'])(b'\xff\xff'))
+        assert (code, text[:33]) == ('INTERNAL', 'grpc: error unmarshalling request')
+        assert await outcome_of(channel.stream_unary(NAMES['kv/put'])(iter(()))) == (
+            'INTERNAL',
+            'grpc: the call has no request',
+        )
+        assert await outcome_of(channel.unary_unary('/etcdserverpb.Cluster/MemberAdd')(b'')) == (
+            'UNIMPLEMENTED',
+            'etcdserver: /etcdserverpb.Cluster/MemberAdd is not supported',
+        )
+        compressed = channel.unary_unary(NAMES['kv/range'])(
+            b'\x0a\x7f' + bytes(127), compression=grpc.Compression.Gzip
+        )
+        assert (await outcome_of(compressed))[0] == 'UNIMPLEMENTED'
+
+
+async def test_request_must_arrive_in_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr('consensual.grpc.calls.BODY_TIMEOUT', 0.01)
+    async with Stores('a') as cluster, served(cluster['a']) as port:
+        stream = await port.client.open('kv/put')
+        assert await outcome_of(stream.read()) == (
+            'UNAVAILABLE',
+            'etcdserver: the request did not arrive within 0.01 s',
+        )
+
+
+async def test_number_of_open_calls_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Calls without a token have a limit of their own, so they cannot take the places of others."""
+    monkeypatch.setattr('consensual.grpc.server.CALL_LIMIT', 2)
+    monkeypatch.setattr('consensual.grpc.server.UNAUTHORISED_CALL_LIMIT', 1)
+    refused = 'RESOURCE_EXHAUSTED', 'etcdserver: too many requests'
+    async with Stores('a') as cluster, served(cluster['a']) as port, port.connect() as channel:
+        health = await GrpcClient(channel).open('health/watch', {})
+        await health.read()
+        assert await GrpcClient(channel).ask('health/check') == refused
+        streams = [await port.client.open('watch', WATCH) for _ in range(2)]
+        for stream in streams:
+            assert await outcome_of(stream.read()) == {'created': True}
+        assert await port.client.ask('kv/put', {'key': B}) == refused
+        streams[0].cancel()
+
+        async def is_accepted() -> bool:
+            return await port.client.ask('kv/put', {'key': B}) == {}
+
+        await until(is_accepted)
+
+
+async def test_connections_without_a_token_make_room(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The oldest of them is closed. Connections of clients stay open, and have a limit."""
+    monkeypatch.setattr('consensual.grpc.port.UNAUTHORISED_LIMIT', 2)
+    monkeypatch.setattr('consensual.grpc.port.count_descriptors', lambda: 96)
+    monkeypatch.setattr('consensual.grpc.port.CLIENT_SHARE', 1 / 96)
+    async with Stores('a') as cluster, served(cluster['a']) as port:
+        watch = await port.client.open('watch', WATCH)
+        await watch.read()
+        silent = [await asyncio.open_connection('127.0.0.1', port.port) for _ in range(3)]
+        await until_closed(silent[0][0])
+        await port.client.ask('kv/put', {'key': A})
+        assert 'events' in await watch.read()
+        async with port.connect() as channel:
+            code, text = await GrpcClient(channel).ask('kv/put', {'key': A})
+        assert code == 'UNAVAILABLE'
+        assert text.startswith('etcdserver: too many connections of clients are open (1)')
+        for _, writer in silent:
+            writer.close()
+
+
+async def test_connection_that_sends_much_without_a_token_is_closed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The frames are valid, and of a type that HTTP/2 ignores."""
+    monkeypatch.setattr('consensual.grpc.port.AUTHORISATION_TIMEOUT', 0.01)
+    async with Stores('a') as cluster, served(cluster['a'], Guarded()) as port:
+        reader, writer = await asyncio.open_connection('127.0.0.1', port.port)
+        writer.write(PREFACE + (b'\0\x10\0\xf0\0\0\0\0\0' + bytes(4096)) * 20)
+        await until_closed(reader)
+        writer.close()
+
+
+async def test_health_checks_do_not_add_up_to_that_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr('consensual.grpc.port.UNAUTHORISED_BYTES', 2000)
+    async with Stores('a') as cluster, served(cluster['a'], Guarded()) as port:
+        for _ in range(100):
+            assert await port.client.ask('health/check') == {'status': 'SERVING'}
+
+
+async def test_first_request_of_a_client_may_be_large() -> None:
+    async with Stores('a') as cluster, served(cluster['a'], Guarded()) as port:
+        client = GrpcClient(port.client.channel, token='sesame')  # noqa: S106
+        value = b64encode(b'x' * 900_000).decode()
+        assert await client.ask('kv/put', {'key': A, 'value': value}) == {}
+        assert (await client.ask('kv/range', {'key': A}))['kvs'][0]['value'] == value
+
+
+async def test_client_that_does_not_read_its_watch_is_disconnected(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async with (
+        Stores('a') as cluster,
+        served(cluster['a']) as port,
+        port.connect(SMALL_WINDOW) as channel,
+    ):
+        watch = await GrpcClient(channel).open('watch', WATCH)
+        await watch.read()
+        monkeypatch.setattr('consensual.grpc.calls.SEND_TIMEOUT', 0.01)
+        await port.client.ask('kv/put', {'key': A, 'value': b64encode(b'x' * 900_000).decode()})
+        async with asyncio.timeout(60):
+            assert await watch.code() == grpc.StatusCode.UNAVAILABLE
+
+
+async def test_unread_answers_are_limited_and_their_client_is_disconnected() -> None:
+    """As long as it may still read, other large reads are refused."""
+    ticks = count()
+    unread = UnreadAnswers(2_000_000, clock=lambda: next(ticks) * 0.2)
+    async with (
+        Stores('a') as cluster,
+        served(cluster['a'], unread=unread) as port,
+        port.connect(SMALL_WINDOW) as channel,
+    ):
+        await port.client.ask('kv/put', {'key': A, 'value': b64encode(b'x' * 700_000).decode()})
+        calls = [await GrpcClient(channel).open('kv/range', {'key': A}) for _ in range(2)]
+        for call in calls:
+            await call.done_writing()
+            await call.initial_metadata()  # it is sent with the first part of the answer
+        answers = [await port.client.ask('kv/range', {'key': A}) for _ in range(40)]
+        assert answers[0] == ('RESOURCE_EXHAUSTED', 'etcdserver: too many requests')
+        assert await calls[0].code() == grpc.StatusCode.UNAVAILABLE
+        assert answers[-1]['count'] == '1'
+
+
+async def test_response_with_many_keys_is_complete(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A thread encodes it."""
+    async with Stores('a') as cluster, served(cluster['a']) as port:
+        for key in A, B:
+            await port.client.ask('kv/put', {'key': key})
+        request = {'success': [{'request_range': {'key': A, 'range_end': 'AA=='}}]}
+        answer = await port.client.ask('kv/txn', request)
+        monkeypatch.setattr('consensual.grpc.calls.MANY_RECORDS', 1)
+        assert await port.client.ask('kv/txn', request) == answer
+
+
+async def test_leases_of_a_stream_are_renewed_in_order() -> None:
+    async with Stores('a') as cluster, served(cluster['a']) as port:
+        await port.client.ask('lease/grant', {'ID': 7, 'TTL': 600})
+        stream = await port.client.open('lease/keepalive', *({'ID': n} for n in range(1, 101)))
+        await stream.done_writing()
+        answers = [(answer['ID'], answer.get('TTL')) async for answer in stream]
+        assert answers == [(str(n), '600' if n == 7 else None) for n in range(1, 101)]
+
+
+async def test_health_follows_the_leader_and_ends_watches_that_require_one(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr('consensual.grpc.health.LEADERLESS_TIMEOUT', 0)
+    no_leader = 'UNAVAILABLE', 'etcdserver: no leader'
+    async with Stores('a') as cluster, served(cluster['a']) as port:
+        client = GrpcClient(port.client.channel, hasleader='true')
+        health = await port.client.open('health/watch', {})
+        watch = await client.open('watch', WATCH)
+        assert (await health.read(), await outcome_of(watch.read())) == (
+            {'status': 'SERVING'},
+            {'created': True},
+        )
+        await cluster['a'].detach()
+        assert await health.read() == {'status': 'NOT_SERVING'}
+        assert await outcome_of(watch.read()) == await client.ask('maintenance/status') == no_leader
+        assert await port.client.ask('health/check', {'service': 'liveness'}) == {
+            'status': 'SERVING'
+        }
+        assert (await port.client.ask('health/check', {'service': 'other'}))[0] == 'NOT_FOUND'
+        await cluster['a'].solo()
+        assert await health.read() == {'status': 'SERVING'}
+        assert await client.ask('kv/put', {'key': A}) == {}
+
+
+async def test_shutdown_ends_streams_with_an_error_that_lets_clients_change_the_member() -> None:
+    async with Stores('a') as cluster, served(cluster['a']) as port:
+        streams = [
+            await port.client.open('watch', WATCH),
+            await port.client.open('lease/keepalive', {'ID': 1}),
+            await port.client.open('health/watch', {}),
+        ]
+        for stream in streams:
+            await stream.read()
+        await port.server.drain(60)
+        for stream in streams:
+            assert await outcome_of(stream.read()) == ('UNAVAILABLE', 'etcdserver: server stopped')
+        socket.create_server(('127.0.0.1', port.port)).close()
+
+
+async def test_silent_connection_does_not_delay_the_shutdown() -> None:
+    async with Stores('a') as cluster, served(cluster['a']) as port:
+        reader, writer = await asyncio.open_connection('127.0.0.1', port.port)
+        writer.write(PREFACE)
+        await reader.read(1)
+        async with asyncio.timeout(15):  # grpcio itself would wait for 20 s
+            await port.server.drain(0.01)
+            await port.server.stop()
+        await until_closed(reader)
+        writer.close()

@@ -1,0 +1,193 @@
+"""Real clients of the gRPC API, against three processes of `consensual serve --grpc`."""
+
+import asyncio
+import json
+import shutil
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
+from hashlib import sha256
+from pathlib import Path
+from random import Random
+
+import aetcd
+import pytest
+
+from tests.etcd.grpc_connection import GrpcConnection
+from tests.etcd.nodes import TIMEOUT, Nodes, wait_for
+
+pytestmark = pytest.mark.more
+
+needs_etcdctl = pytest.mark.skipif(not shutil.which('etcdctl'), reason='etcdctl is not installed')
+
+
+@pytest.fixture(scope='module')
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Nodes]:
+    with Nodes(tmp_path_factory.mktemp('nodes')) as nodes:
+        yield nodes
+
+
+@pytest.fixture
+def nodes(cluster: Nodes) -> Iterator[Nodes]:
+    """Yield the cluster, in which all nodes run. None may log a traceback."""
+    for number in {0, 1, 2} - cluster.processes.keys():
+        cluster.start(number)
+    cluster.wait_until_ready()
+    yield cluster
+    assert [n for n in range(3) if 'Traceback' in cluster.log_of(n).read_text()] == []
+
+
+def command_for(endpoints: list[str], line: str) -> list[str]:
+    timeouts = f'--dial-timeout={TIMEOUT:g}s', f'--command-timeout={TIMEOUT:g}s'
+    return ['etcdctl', f'--endpoints={",".join(endpoints)}', *timeouts, *line.split()]
+
+
+def etcdctl(endpoints: list[str], line: str, text: bytes = b'') -> str:
+    """Run a command; return its output, or the last line of its error."""
+    done = subprocess.run(
+        command_for(endpoints, line), input=text, capture_output=True, timeout=TIMEOUT, check=False
+    )
+    return done.stderr.decode().splitlines()[-1] if done.returncode else done.stdout.decode()
+
+
+@contextmanager
+def running(endpoints: list[str], line: str, output: Path) -> Iterator['subprocess.Popen[bytes]']:
+    """Run a command in the background. Its output goes to a file."""
+    with (
+        output.open('wb') as file,
+        subprocess.Popen(command_for(endpoints, line), stdout=file) as process,
+    ):
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+def wait_for_words(path: Path, count: int) -> list[str]:
+    wait_for(f'{count} words in {path.name}', lambda: len(path.read_text().split()) >= count)
+    return path.read_text().split()
+
+
+@needs_etcdctl
+def test_etcdctl_reads_and_writes(nodes: Nodes) -> None:
+    at = nodes.endpoints
+    assert etcdctl(at, 'put colour red') == 'OK\n'
+    revision = json.loads(etcdctl(at, 'get colour -w json'))['header']['revision']
+    transaction = b'value("colour") = "red"\n\nput colour blue\n\nget colour\n\n'
+    assert etcdctl(at, 'txn', transaction).split() == ['SUCCESS', 'OK']
+    assert etcdctl(at, 'txn', transaction).split() == ['FAILURE', 'colour', 'blue']
+    assert etcdctl(at, f'get colour --rev {revision}') == 'colour\nred\n'
+    assert etcdctl(at, f'compaction {revision + 1}') == f'compacted revision {revision + 1}\n'
+    assert etcdctl(at, f'get colour --rev {revision}').endswith('has been compacted')
+    assert etcdctl(at, 'del colour') == '1\n'
+    lease = etcdctl(at, 'lease grant 600').split()[1]
+    assert etcdctl(at, f'put leased 1 --lease {lease}') == 'OK\n'
+    assert etcdctl(at, f'lease keep-alive --once {lease}').endswith('keepalived with TTL(600)\n')
+    assert etcdctl(at, f'lease timetolive --keys {lease}').endswith('attached keys([leased])\n')
+    assert lease in etcdctl(at, 'lease list')
+    assert etcdctl(at, f'lease revoke {lease}') == f'lease {lease} revoked\n'
+    assert etcdctl(at, 'get leased') == ''
+
+
+@needs_etcdctl
+def test_etcdctl_finds_the_members(nodes: Nodes) -> None:
+    members = json.loads(etcdctl(nodes.endpoints[:1], 'member list -w json'))['members']
+    assert sorted((each['peerURLs'], each['clientURLs']) for each in members) == sorted(
+        ([url], [f'http://{endpoint}'])
+        for url, endpoint in zip(nodes.urls, nodes.endpoints, strict=True)
+    )
+    statuses = json.loads(etcdctl(nodes.endpoints[:1], 'endpoint status --cluster -w json'))
+    assert {each['Status']['header']['member_id'] for each in statuses} == {
+        each['ID'] for each in members
+    }
+    healths = json.loads(etcdctl(nodes.endpoints, 'endpoint health -w json'))
+    assert [each['health'] for each in healths] == [True] * 3
+    assert etcdctl(nodes.endpoints, 'alarm list') == ''
+
+
+@needs_etcdctl
+def test_snapshot_of_a_large_state_is_a_backup_that_a_new_cluster_restores(
+    nodes: Nodes, tmp_path: Path
+) -> None:
+    """The node forks for it while grpcio runs. The values are as large as etcd allows."""
+    random, file = Random(0), tmp_path / 'backup.db'
+    for number in range(2):
+        value = random.randbytes(1_500_000)
+        assert etcdctl(nodes.endpoints, f'put large/{number}', value) == 'OK\n'
+    assert etcdctl(nodes.endpoints, 'put large', bytes(1_600_000)).endswith('request is too large')
+    assert etcdctl(nodes.endpoints[:1], f'snapshot save {file}') == f'Snapshot saved at {file}\n'
+    data = file.read_bytes()
+    assert sha256(data[:-32]).digest() == data[-32:]
+    with Nodes(tmp_path, 1, ['--restore', str(file)]) as restored:
+        found, expected = (
+            json.loads(etcdctl(each.endpoints, 'get --prefix large/ -w json'))['kvs']
+            for each in (restored, nodes)
+        )
+    assert found == expected
+    assert etcdctl(nodes.endpoints, 'del --prefix large/') == '2\n'
+
+
+@needs_etcdctl
+def test_etcdctl_goes_on_when_the_leader_is_killed(nodes: Nodes, tmp_path: Path) -> None:
+    """A watch has each change once, and a lock and a leadership keep their holders."""
+    leader = nodes.leader()
+    at, others = nodes.endpoints, [each for n, each in enumerate(nodes.endpoints) if n != leader]
+    start = json.loads(etcdctl(at, 'put n 0 -w json'))['header']['revision']
+    with (
+        running(at, f'watch n --rev {start}', tmp_path / 'watch'),
+        running(at, 'lock --ttl 60 door', tmp_path / 'lock') as holder,
+        running(at, 'elect chair first', tmp_path / 'elect') as winner,
+    ):
+        for name in 'watch', 'lock', 'elect':
+            wait_for_words(tmp_path / name, 1)
+        with (
+            running(others, 'lock --ttl 60 door', tmp_path / 'next lock'),
+            running(others, 'elect chair second', tmp_path / 'next elect'),
+        ):
+            for name in 'door', 'chair':
+                keys = f'get --prefix --keys-only {name}/'
+                wait_for(name, lambda keys=keys: len(etcdctl(at, keys).split()) == 2)
+            for number in range(1, 7):
+                if number == 4:
+                    nodes.kill(leader)
+                assert etcdctl(at, f'put n {number}') == 'OK\n'
+            assert wait_for_words(tmp_path / 'watch', 21)[2::3] == [*'0123456']
+            assert (tmp_path / 'next lock').read_text() == ''
+            assert (tmp_path / 'next elect').read_text() == ''
+            holder.terminate()
+            winner.terminate()
+            assert wait_for_words(tmp_path / 'next lock', 1)[0].startswith('door/')
+            assert wait_for_words(tmp_path / 'next elect', 2)[1] == 'second'
+
+
+@pytest.mark.asyncio
+async def test_python_client_goes_on_when_the_leader_is_killed(nodes: Nodes) -> None:
+    """The client has one address, that of a follower. No increment is lost or repeated."""
+    leader = nodes.leader()
+    host, port = nodes.endpoints[leader - 1].split(':')
+    async with asyncio.timeout(TIMEOUT), aetcd.Client(host, int(port)) as client:
+        lease = await client.lease(600)
+        await client.put(b'count', b'0', lease=lease)
+        watch = await client.watch(b'count')
+        async with client.lock(b'counting', ttl=600):
+            for number in range(1, 21):
+                if number == 10:
+                    nodes.kill(leader)
+                assert await client.replace(b'count', b'%d' % (number - 1), b'%d' % number)
+        events = aiter(watch)
+        assert [int((await anext(events)).kv.value) for _ in range(20)] == [*range(1, 21)]
+        await watch.cancel()
+        assert (await lease.refresh()).TTL == 600
+        assert len([member async for member in client.members()]) == 3
+
+
+def test_node_with_open_streams_ends_in_order(nodes: Nodes) -> None:
+    connection = GrpcConnection(f'grpc://{nodes.endpoints[0]}', TIMEOUT)
+    connection.send([('watch', {'create_request': {'key': 'YQ=='}})])
+    connection.read_head()
+    assert connection.read_message()['result']['created']
+    process = nodes.processes.pop(0)
+    process.terminate()
+    assert process.wait(TIMEOUT) == 0
+    assert 'etcdserver: server stopped' in connection.read_message()
+    connection.close()
