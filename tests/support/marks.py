@@ -4,10 +4,16 @@ from typing import Any
 
 import pytest
 
-in_virtual_time = [pytest.mark.asyncio, pytest.mark.looptime(end=900, idle_timeout=2)]
+in_virtual_time = [
+    pytest.mark.asyncio,
+    pytest.mark.looptime(end=900, idle_timeout=2, noop_cycles=0),
+]
 """Run the tests in virtual time, in which minutes pass in milliseconds.
 
 A test fails after 900 virtual seconds, or when nothing has been scheduled for 2 of them.
+
+By default, looptime runs 42 empty iterations of the loop before each step of its clock, which would
+take two thirds of the processor time of an idle cluster.
 """
 
 needs_virtual_time = pytest.mark.needs_virtual_time
