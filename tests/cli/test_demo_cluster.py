@@ -12,7 +12,7 @@ from consensual.cli.demo.network import Network, WireReceiver, WireSender, url_o
 from consensual.raft import MessageKind, ReceiverUnavailable
 from consensual.raft.errors import NodeStopped
 
-pytestmark = [pytest.mark.asyncio, pytest.mark.looptime(idle_timeout=2)]  # virtual time
+pytestmark = [pytest.mark.asyncio, pytest.mark.looptime(idle_timeout=2, noop_cycles=0)]
 
 
 @asynccontextmanager

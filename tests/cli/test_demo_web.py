@@ -7,8 +7,9 @@ import signal
 import socket
 import subprocess
 import sys
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
 from random import Random
@@ -24,12 +25,15 @@ from consensual.cli.demo.web.controls import CALL_LIMIT, HEARTBEAT, NODE_LIMIT, 
 from consensual.cli.demo.web.picture import picture
 from consensual.cli.demo.web.server import STREAM_LIMIT, Frames, application
 from tests.http.serving import Answer, Client, ask
+from tests.processes.cluster import wait_until
 
 ROOT = Path(__file__).parents[2]
 PAGE = ROOT / 'consensual' / 'cli' / 'demo' / 'web' / 'page'
 ENQUEUE = {'do': 'enqueue', 'text': 'x'}
 LIMIT = 10.0
 """Seconds within which a condition must come true."""
+
+until = partial(wait_until, seconds=LIMIT)
 
 
 @asynccontextmanager
@@ -51,12 +55,6 @@ async def order(client: Client, do: str, **fields: Any) -> Answer:
     async with client.post('/orders', data=body, headers=headers) as response:
         answer = await response.json()
         return Answer(response.status, answer['error'], answer['result'], response.headers)
-
-
-async def until(condition: Callable[[], bool]) -> None:
-    async with asyncio.timeout(LIMIT):
-        while not condition():  # noqa: ASYNC110 - the demo has no event to wait for
-            await asyncio.sleep(0.01)
 
 
 def commands(controls: Controls, name: str) -> list[str]:

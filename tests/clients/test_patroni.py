@@ -8,7 +8,8 @@ needed. Each test has a PostgreSQL cluster of its own.
 import asyncio
 import json
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Iterator
+from functools import partial
 from typing import Any
 from uuid import uuid4
 
@@ -70,10 +71,7 @@ async def operator(processes: list[Patroni], store: Store, scope: str) -> Patron
     return processes[2]
 
 
-async def until(condition: Callable[[], Awaitable[bool]]) -> None:
-    """Wait until the condition holds. Raises `TimeoutError` after `TIMEOUT`."""
-    async with asyncio.timeout(TIMEOUT):
-        await wait_until(condition)
+until = partial(wait_until, seconds=TIMEOUT)
 
 
 async def leader(client: Patroni) -> Any:

@@ -14,7 +14,7 @@ from consensual.testing.conformance import TransportConformance
 class TestDemoTransport(TransportConformance):
     """Nodes in one simulated network without latency."""
 
-    pytestmark = pytest.mark.looptime(idle_timeout=2)  # virtual time: the tests do not wait
+    pytestmark = pytest.mark.looptime(idle_timeout=2, noop_cycles=0)
 
     @cached_property
     def network(self) -> Network:

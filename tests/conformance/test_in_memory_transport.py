@@ -13,7 +13,7 @@ from consensual.testing.conformance import TransportConformance
 class TestInMemoryTransport(TransportConformance):
     """All nodes share a dict, which is their network."""
 
-    pytestmark = pytest.mark.looptime(idle_timeout=2)
+    pytestmark = pytest.mark.looptime(idle_timeout=2, noop_cycles=0)
 
     @cached_property
     def nodes(self) -> dict[str, Node]:

@@ -13,7 +13,7 @@ from consensual.testing.conformance import StorageConformance
 class TestMemoryStorage(StorageConformance):
     """The data are in the object. So `open` returns it again, and after a crash a copy of it."""
 
-    pytestmark = pytest.mark.looptime(idle_timeout=2)  # virtual time: the tests do not wait
+    pytestmark = pytest.mark.looptime(idle_timeout=2, noop_cycles=0)
 
     @cached_property
     def storages(self) -> dict[str, MemoryStorage]:

@@ -65,13 +65,13 @@ async def test_one_caller_holds_a_lock_and_tokens_grow() -> None:
 async def test_lock_is_renewed_and_waiting_writes_nothing_to_the_log() -> None:
     async with three_nodes() as (a, b, c):
         commands = record_commands(a, b, c)
-        async with a.lock('x', ttl=300):
+        async with a.lock('x', ttl=90):
             waiting = asyncio.create_task(seconds_to_acquire(b))
-            await asyncio.sleep(99)
+            await asyncio.sleep(29)
             assert commands == ['join_queue'] * 2
-            await asyncio.sleep(450)
+            await asyncio.sleep(135)
             assert not waiting.done()
-            assert commands[2:] == ['renew'] * 5  # one every 100 s
+            assert commands[2:] == ['renew'] * 5  # one every 30 s
             waiting.cancel()
 
 

@@ -6,7 +6,7 @@ When a test ends, all its processes are killed.
 import asyncio
 import shutil
 import sys
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from pathlib import Path
 from typing import Any, Optional, Self
@@ -14,6 +14,7 @@ from typing import Any, Optional, Self
 from yarl import URL
 
 from consensual.cli.rest_client import RequestError, RestClient
+from consensual.raft.driver.ports import result_of
 from consensual.testing.free_ports import free_url
 from tests.processes.program import Program, killed_at_the_end
 
@@ -129,10 +130,14 @@ class Cluster:
         )
 
 
-async def wait_until(condition: Callable[[], Awaitable[bool]]) -> None:
-    """Wait until a condition holds. The test must have a timeout."""
-    while not await condition():  # noqa: ASYNC110 - the event is in another process
-        await asyncio.sleep(PAUSE)
+async def wait_until(condition: Callable[[], object], seconds: Optional[float] = None) -> None:
+    """Wait until a function, which may be async, returns a true value.
+
+    seconds: raises `TimeoutError` after that time. Without it, the test must have a timeout.
+    """
+    async with asyncio.timeout(seconds):
+        while not await result_of(condition()):  # noqa: ASYNC110 - there is no event to wait for
+            await asyncio.sleep(PAUSE)
 
 
 def free_urls(size: int) -> list[URL]:

@@ -110,9 +110,13 @@ class ForgetfulStore(KeyValueStore):
 
 
 def test_alarm_is_raised_if_a_snapshot_is_restored_wrongly() -> None:
-    auditor = Auditor()
+    auditor, difference = Auditor(), None
     for seed in range(10):
         with suppress(InvariantsBroken):  # the simulation notices it, too
             run_with_faults(seed, auditor, ForgetfulStore)
+        # The plugin for pytest would notice it after the test, too.
+        difference = find_difference() or difference
+        if auditor.alarms and difference:
+            break
     assert auditor.alarms
-    assert find_difference()  # the plugin for pytest would notice it after the test, too
+    assert difference

@@ -91,8 +91,9 @@ def eventful_trace(seed: int) -> str:
 
 
 def test_same_seed_gives_the_same_trace() -> None:
-    assert eventful_trace(3) == eventful_trace(3)
-    assert eventful_trace(3) != eventful_trace(4)
+    trace = eventful_trace(3)
+    assert trace == eventful_trace(3)
+    assert trace != eventful_trace(4)
 
 
 @pytest.mark.parametrize('hash_seed', ['0', '4711'])

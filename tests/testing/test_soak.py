@@ -62,7 +62,8 @@ def test_60_random_clusters_violate_no_rule(capsys: Output, tmp_path: Path) -> N
 
 def test_command_prints_a_report_and_exits_with_0() -> None:
     done = run('-m', 'consensual.testing', 'soak', '--seeds', '2', '--seconds', '3')
-    assert (done.returncode, done.stderr) == (0, '')
+    assert done.returncode == 0, done.stderr
+    assert re.fullmatch(r'(… \d of 2: .*\n)*', done.stderr)  # the progress, on a slow machine
     report, speed, end = done.stdout.splitlines()
     assert report.startswith('2 seeds, ')
     assert re.fullmatch(r'\d+ node-seconds per second of real time', speed)

@@ -122,7 +122,7 @@ async def eventful_run(trace: Trace) -> Run:
 
 def run_in_virtual_time(trace: Trace) -> Run:
     """Record `eventful_run` on a new event loop with virtual time, which begins at 0."""
-    return run_on(looptime.new_event_loop(), eventful_run(trace))
+    return run_on(looptime.new_event_loop(noop_cycles=0), eventful_run(trace))
 
 
 def run_in_real_time(program: Coroutine[Any, Any, Result]) -> Result:
