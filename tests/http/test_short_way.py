@@ -226,9 +226,6 @@ CASES = {
     'pipelining after a separate body': Case([HEAD, BODY + B, 200, 200], 'ab'),
     'pipelining of a part': Case([A + B[:20], 200, B[20:], 200], 'ab'),
     'pipelining of a head': Case([B + HEAD, 200, BODY, 200], 'ba'),
-    'a body that looks like a request': Case(
-        [A + post('/v3/kv/put', b'', length=len(B)), 200, B, 400], 'a'
-    ),
     'a refused body that looks like a request': Case(
         [post('/v3/kv/put', b'', length=len(B), token=WRONG), 401, B]
     ),
@@ -294,6 +291,13 @@ async def test_requests_have_the_same_outcome_in_both_ways(
                 for _ in range(2):
                     assert (await server.ask(connection, put('>'))).status == 200
         assert await server.keys() == '<' + case.keys + '>' * (not case.is_closed)
+
+
+async def test_body_that_looks_like_a_request_is_a_body(serve: Serve) -> None:
+    """Its head arrives together with the previous request."""
+    async with serve() as server, server.connect(A + post('/put', b'', length=len(B))) as client:
+        assert (await server.ask(client, B)).status == 400
+        assert await server.keys() == 'a'
 
 
 async def test_response_has_the_same_headers_and_body(serve: Serve) -> None:

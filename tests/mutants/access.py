@@ -131,7 +131,7 @@ ACCESS = (
         Edit(SHORT_WAY, 'self._passed != end + (request.content_length or 0)', 'False'),
         'the short way takes data only at the beginning of a request',
         0,
-        killed_by=(SHORT_WAY_TESTS, 'test_requests_have_the_same_outcome_in_both_ways'),
+        killed_by=(SHORT_WAY_TESTS, 'test_body_that_looks_like_a_request_is_a_body'),
     ),
     Mutant(
         'short_way_overtakes_a_waiting_request',
