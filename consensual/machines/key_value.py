@@ -429,7 +429,7 @@ def _decode_value(characters: str) -> Any:
         value = msgspec.json.decode(data)
         if data.count(b'[') + data.count(b'{') > DEPTH_LIMIT:
             # Whether such a value can be decoded depends on the stack, so nodes could differ.
-            check_json('value', data.decode())
+            check_json('value', data.decode(), ENCODED_LIMIT)
     except (msgspec.DecodeError, RecursionError, ValueError):
         text = from_latin(characters)
         return {'base64': b64encode(data).decode()} if text is None else text

@@ -180,6 +180,11 @@ def test_base64_transaction_does_the_same_as_transaction(store: DrivenMachine) -
         assert store.machine.snapshot() == other.machine.snapshot()
 
 
+def test_json_value_that_is_larger_than_a_usual_command_is_decoded(store: DrivenMachine) -> None:
+    store.transaction(success=[put('a', '[' + '[],' * 500_000 + '1]')])
+    assert store.get(key='a')['value'][-2:] == [[], 1]
+
+
 def test_value_that_is_nested_too_deeply_is_text(store: DrivenMachine) -> None:
     """Whether Python can decode it depends on the stack, so the nodes could differ."""
     text = '[' * 200 + ']' * 200
