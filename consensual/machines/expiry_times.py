@@ -68,10 +68,14 @@ class ExpiryTimes:
         """Return whether the expiry time of a key is `now` or earlier."""
         return self.instants.get(key, inf) <= now
 
+    def may_expire(self, now: float) -> bool:
+        """Return False if it is certain, without any search, that no key has expired."""
+        # The earliest item may be outdated, but no key expires earlier than that item.
+        return bool(self.instants) and (self._heap is None or self._heap[0][0] <= now)
+
     def expired_keys(self, now: float) -> list[str]:
         """Return all keys that have expired."""
-        # The earliest item may be outdated, but no key expires earlier than that item.
-        if self._heap is not None and (not self._heap or self._heap[0][0] > now):
+        if not self.may_expire(now):
             return []
         return [key for key, instant in self.instants.items() if instant <= now]
 

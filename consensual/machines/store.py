@@ -13,6 +13,10 @@ A record is the value of a key, with four numbers:
 
 Keys and values are bytes. They are stored as str with one character per byte (Latin-1), because
 JSON has no bytes. This does not change their order.
+
+A record is stored as one text, such as '7 5 2 0 value'. Snapshots and results have the same text,
+so they convert nothing. A tuple would need half as much memory again, and the garbage collector
+would have to visit it. A command splits the text only if it needs one of the parts.
 """
 
 from collections.abc import Callable, Generator, Iterator
@@ -64,7 +68,7 @@ def from_latin(characters: str) -> Optional[str]:
 
 def parse_record(text: str) -> Record:
     """Return the record that is stored as that text."""
-    return Record._make(text.split(' ', 4))
+    return tuple.__new__(Record, text.split(' ', 4))  # as `Record._make`, without a call
 
 
 class Lease(NamedTuple):
@@ -132,10 +136,11 @@ class Store:
             self._history = ChangeHistory(first_revision)
             self.on_change()
         self.time, self._index = context.time, context.index
-        if 'consensual 2' in context.changes:
-            self._delete_some_expired()
-        else:
-            self._delete_all_expired()
+        if self._key_ends.may_expire(self.time) or self._lease_ends.may_expire(self.time):
+            if 'consensual 2' in context.changes:
+                self._delete_some_expired()
+            else:
+                self._delete_all_expired()
         self._is_changed = False
         if self._history.is_too_long:
             self._history.trim()  # not while a command runs, as it may read the history

@@ -11,9 +11,9 @@ such a character, so a command can also have them as base64; see `to_base64`.
 """
 
 import operator
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from math import inf
-from typing import Annotated, Any, Literal, NamedTuple, Optional, TypeVar, Union
+from typing import Annotated, Any, Literal, Optional, TypeVar, Union
 
 from msgspec import Meta, Struct, convert, to_builtins
 from msgspec.structs import replace
@@ -56,10 +56,10 @@ class Keys(_Request, frozen=True):
     key: Key
     end: str = ''
 
-    def find(self, store: Store) -> Iterator[str]:
+    def find(self, store: Store) -> Iterable[str]:
         """Return the existing keys, in order."""
         if not self.end:
-            return iter([self.key] if store.find(self.key) is not None else [])
+            return [self.key] if self.key in store.records else []
         return store.keys(*self.limits)
 
     @property
@@ -201,6 +201,8 @@ class Put(_Request, frozen=True, tag_field='op', tag='put'):
 
     def __post_init__(self) -> None:
         """Raise `ValueError` for characters that are not bytes."""
+        if self.key.isascii() and (self.value or '').isascii():
+            return
         try:
             f'{self.key}{self.value}'.encode('latin-1')
         except UnicodeEncodeError:
@@ -215,20 +217,18 @@ class Put(_Request, frozen=True, tag_field='op', tag='put'):
         """
         if self.lease and store.lease(str(self.lease)) is None:
             raise TransactionFailed(NO_LEASE)
-        if None in (self.value, self.lease) and store.find(self.key) is None:
+        if (self.value is None or self.lease is None) and self.key not in store.records:
             raise TransactionFailed(NO_KEY)
 
     def apply(self, store: Store) -> dict[str, Any]:
         """Write the record."""
-        previous = store.find(self.key)
-        value, lease = self.value, str(self.lease or 0)
+        previous = store.records.get(self.key)
+        value, lease = self.value, str(self.lease) if self.lease else '0'
         if previous is not None:
-            value = previous.value if value is None else value
-            lease = previous.lease if self.lease is None else lease
+            value = parse_record(previous).value if value is None else value
+            lease = parse_record(previous).lease if self.lease is None else lease
         store.write(self.key, value or '', lease)
-        if not self.has_previous or previous is None:
-            return {}
-        return {'previous': ' '.join(previous)}
+        return {'previous': previous} if self.has_previous and previous is not None else {}
 
 
 class Delete(Keys, frozen=True, tag_field='op', tag='delete'):
@@ -284,9 +284,11 @@ class Transaction(_Request, frozen=True, tag_field='op', tag='transaction'):
 
         result_limit: maximum size of all records that are read, in characters.
         """
-        plan = self.choose(store)
+        writes: list[Operation] = []
+        reads: list[Operation] = []
+        plan = self.choose(store, writes, reads)
         # Check writes before reads, as etcd does. Otherwise the caller could get another error.
-        for operation in sorted(plan.operations, key=lambda each: isinstance(each, Range)):
+        for operation in writes + reads:
             if not isinstance(operation, Delete):  # a deletion is always possible
                 operation.check(store)
             if result_limit < inf:
@@ -296,14 +298,20 @@ class Transaction(_Request, frozen=True, tag_field='op', tag='transaction'):
                         raise TransactionFailed(TOO_LARGE)
         return plan.apply(store)
 
-    def choose(self, store: Store) -> '_Plan':
-        """Decide which operations will be applied, also in nested transactions."""
-        succeeded = all(condition.is_true(store) for condition in self.compare)
-        steps = self.success if succeeded else self.failure
-        return _Plan(
-            succeeded,
-            [step.choose(store) if isinstance(step, Transaction) else step for step in steps],
-        )
+    def choose(self, store: Store, writes: list[Operation], reads: list[Operation]) -> '_Plan':
+        """Decide which operations will be applied, also in nested transactions.
+
+        writes, reads: these operations are added to the lists, in order.
+        """
+        succeeded = not self.compare or all(each.is_true(store) for each in self.compare)
+        steps: list[Union[Operation, _Plan]] = []
+        for step in self.success if succeeded else self.failure:
+            if isinstance(step, Transaction):
+                steps.append(step.choose(store, writes, reads))
+            else:
+                steps.append(step)
+                (reads if isinstance(step, Range) else writes).append(step)
+        return _Plan(succeeded, steps)
 
 
 Request = TypeVar('Request', bound=_Request)
@@ -343,7 +351,7 @@ def from_base64(transaction: Transaction) -> Transaction:
     return _convert_bytes(transaction, lambda text: convert(text, bytes).decode('latin-1'))
 
 
-class _Plan(NamedTuple):
+class _Plan(Struct, frozen=True):
     """The operations of a transaction that will be applied.
 
     steps: has a plan in place of each nested transaction.
@@ -351,15 +359,6 @@ class _Plan(NamedTuple):
 
     succeeded: bool
     steps: 'list[Union[Operation, _Plan]]'
-
-    @property
-    def operations(self) -> 'Iterator[Operation]':
-        """All operations, also those of nested transactions, in order."""
-        for step in self.steps:
-            if isinstance(step, _Plan):
-                yield from step.operations
-            else:
-                yield step
 
     def apply(self, store: Store) -> dict[str, Any]:
         """Apply the operations, and return their results in order, each with the revision."""
