@@ -99,16 +99,16 @@ class Crowd:
         """Return clients that are open until the end of the run."""
         return [await stack.enter_async_context(self.client()) for _ in range(number)]
 
-    async def send_commands(self, client: Client) -> None:
+    async def send_commands(self, client: Client, callers: int = CALLERS) -> None:
         """Send commands, and check that memory and files do not grow with them."""
 
         async def call(caller: int) -> None:
-            for number in range(caller, self.commands // 2, CALLERS):
+            for number in range(caller, self.commands // 2, callers):
                 await client.execute('put', {'key': f'key {number % KEYS}', 'value': 'x' * 100})
 
         begin, sizes = perf_counter(), []
         for _ in range(2):
-            await asyncio.gather(*map(call, range(CALLERS)))
+            await asyncio.gather(*map(call, range(callers)))
             sizes.append([node.sizes for node in self.nodes])
         self.figures['per_second'] = self.commands / (perf_counter() - begin)
         self.compare_sizes(*sizes)
@@ -237,7 +237,7 @@ async def commands(crowd: Crowd) -> None:
     """2,000,000 commands of one client, for which files and memory must stay level."""
     crowd.commands = crowd.size
     async with crowd.client() as client:
-        await crowd.send_commands(client)
+        await crowd.send_commands(client, 10 * CALLERS)
         await crowd.fail_over(client)
 
 
