@@ -42,8 +42,10 @@ SILENCE = 300
 END_WITH_PARENT = 1
 """`PR_SET_PDEATHSIG` of Linux: sends a signal when the thread that forked this process ends."""
 
-NICENESS = 5
-"""The event loop of the node has priority over its child."""
+NICENESS = 1
+"""The event loop of the node has priority over its child, but only a little. With 5, the child gets
+a third of a program's share on a busy machine. Then `verify` times out, and the node needs twice
+its memory for minutes."""
 
 PIECE = 1 << 18
 """Bytes that are read at once."""
