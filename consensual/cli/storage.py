@@ -19,8 +19,10 @@ from consensual.cli import discard
 from consensual.cli.terminal import printable, printable_json, progress
 from consensual.cli.text_input import path_argument
 from consensual.raft.core import routing
+from consensual.raft.core.command_batches import unpack
 from consensual.raft.core.configuration import Address
 from consensual.raft.core.effects import HardState, Snapshot, Write
+from consensual.raft.core.log import Command, Entry, payload_count
 from consensual.raft.driver.validation import address_of
 from consensual.raft.errors import StorageCorrupted, StorageError
 
@@ -161,7 +163,7 @@ def inspect(options: argparse.Namespace) -> None:
             ('format', meta['format']),
             ('created by', meta.get('created_by', '-')),
             *_describe_node(hard_state),
-            ('log', _describe_log(reader, first_index)),
+            *_describe_log(reader, first_index),
             ('snapshot', _describe_snapshot(reader.snapshot(first_index))),
             (
                 'size',
@@ -189,7 +191,7 @@ def verify(options: argparse.Namespace) -> None:
 
 
 def export(options: argparse.Namespace) -> None:
-    """Print log entries as lines of JSON."""
+    """Print log entries as lines of JSON; a batch as one line for each of its commands."""
     first, last = options.first, options.last
     if last is not None and last < first:
         raise BadInputError(f'--to {last} is before --from {first}')
@@ -201,9 +203,15 @@ def export(options: argparse.Namespace) -> None:
         for index, entry in enumerate(reader.entries(first_index), first_index):
             if last is not None and index > last:
                 break
-            if index >= first:
-                line = msgspec.json.encode(entry_to_json(index, entry)).decode()
+            for part in _split(entry) if index >= first else ():
+                line = msgspec.json.encode(entry_to_json(index, part)).decode()
                 sys.stdout.buffer.write(f'{printable_json(line, "utf-8")}\n'.encode())
+
+
+def _split(entry: Entry) -> list[Entry]:
+    if type(entry.payload) is not Command:
+        return [entry]
+    return [Entry(entry.term, entry.time, command) for command in unpack(entry.payload)]
 
 
 def readdress(options: argparse.Namespace) -> None:
@@ -268,13 +276,18 @@ def _membership(hard_state: HardState) -> str:
     return 'yes' if hard_state.is_attached else 'no'
 
 
-def _describe_log(reader: 'Reader', first_index: int) -> str:
-    last, term = first_index - 1, 0
+def _describe_log(reader: 'Reader', first_index: int) -> list[tuple[str, str]]:
+    last, term, commands = first_index - 1, 0, 0
     for entry in reader.entries(first_index):
         last, term = last + 1, entry.term
+        if type(entry.payload) is Command and entry.payload.session:
+            commands += payload_count(entry.payload)
     if last < first_index:
-        return f'no entries, the next index is {first_index}'
-    return f'{last - first_index + 1} entries, {first_index} to {last}, last term {term}'
+        return [('log', f'no entries, the next index is {first_index}')]
+    return [
+        ('log', f'{last - first_index + 1} entries, {first_index} to {last}, last term {term}'),
+        ('commands', f'{commands} in the log'),
+    ]
 
 
 def _describe_snapshot(snapshot: Optional[Snapshot]) -> str:

@@ -6,6 +6,7 @@ determined by its seed and its duration. See `__main__` for the command line.
 
 import asyncio
 from collections.abc import Callable, Mapping
+from functools import partial
 from random import Random
 from typing import Any, Optional
 
@@ -111,17 +112,25 @@ def schedule_bursts(simulation: Simulation, random: Random, seconds: float) -> N
 
 
 def _submit_burst(simulation: Simulation, count: int) -> None:
+    """Submit an even number of commands in turns of their own, and an odd number as a batch.
+
+    A batch of five waits for an asynchronous processor in its middle.
+    """
     for number in range(count):
-        _put(simulation, f'flood at {simulation.now} {number}', 'flood', number)
+        put = partial(_put, simulation, f'flood at {simulation.now} {number}', 'flood', number)
+        if count % 2:
+            put('slow' if (count, number) == (5, 2) else 'put')
+        else:
+            simulation.timeline.call_later(number * 1e-6, put)
 
 
-def _put(simulation: Simulation, client: str, key: str, value: Any) -> None:
+def _put(simulation: Simulation, client: str, key: str, value: Any, action: str = 'put') -> None:
     """Submit a `put` to the leader, if there is one, and do not wait for the result."""
     leader = simulation.leader
     if leader is not None:
         # No client reads these keys, so the history needs only the size of a large value.
         request = 'put', key, value if isinstance(value, int) else len(value)
-        leader.execute('put', [key, value], timeout=3.0, client=client, request=request)
+        leader.execute(action, [key, value], timeout=3.0, client=client, request=request)
 
 
 def schedule_large_values(simulation: Simulation, random: Random, max_size: int) -> None:

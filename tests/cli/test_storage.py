@@ -17,6 +17,7 @@ from yarl import URL
 
 from consensual.cli import main
 from consensual.raft import Node, communication
+from consensual.storage import SQLiteStorage
 from tests.storage.sqlite_files import (
     RECORDS,
     append,
@@ -59,6 +60,7 @@ async def test_inspect_prints_the_state_of_the_node(tmp_path: Path, capsys: Outp
         'term              7',
         'vote              alice:1',
         'log               5 entries, 4 to 8, last term 7',
+        'commands          2 in the log',
         'snapshot          up to entry 3 of term 5, 17 bytes, voters alice:1',
     ]
     assert size == (
@@ -339,3 +341,23 @@ async def test_file_of_format_1_is_read_and_not_changed(tmp_path: Path, capsys: 
     assert exported[0] == exported[1]
     assert paths[0].read_bytes() == content
     assert files_beside(paths[0]) == ['old.db']
+
+
+@pytest.mark.asyncio
+async def test_commands_that_share_an_entry_are_shown_one_by_one(
+    tmp_path: Path, capsys: Output
+) -> None:
+    url, path = URL('memory://a'), tmp_path / 'node.db'
+    sender, storage = communication.Sender([url], {}), SQLiteStorage(path)
+    async with Node.from_url(url, sender=sender, storage=storage, processors={'a': str}) as node:
+        assert await node.solo() is None
+        await asyncio.gather(node.execute('a', 1), node.execute('a', [2]))
+        index = node.status.last_index
+    assert run('inspect', path) == 0
+    assert 'commands          2 in the log\n' in capsys.readouterr().out
+    assert run('export', path, '--from', index) == 0
+    lines = map(json.loads, capsys.readouterr().out.splitlines())
+    shown = [
+        (line['index'], line['sequence'], line['action'], line['parameters']) for line in lines
+    ]
+    assert shown == [(index, 0, 'a', 1), (index, 1, 'a', [2])]

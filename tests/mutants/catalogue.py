@@ -8,6 +8,7 @@ For mutants that the simulator cannot kill, with the reasons, see `survivors`.
 
 from tests.mutants.access import ACCESS
 from tests.mutants.backups import BACKED_UP
+from tests.mutants.batches import BATCHES
 from tests.mutants.compaction import SENDING, TAKING
 from tests.mutants.elections import DURABLE, ELECTIONS
 from tests.mutants.files import FILES
@@ -40,4 +41,5 @@ TESTED = (
     *SLOW_LINKS,
     *IN_USE,
     *RETAINED,
+    *BATCHES,
 )

@@ -27,7 +27,7 @@ TAKING = (
         'keeps_no_tail',
         Edit(
             SNAPSHOTS,
-            '        snapshot.index - state.settings.snapshot_every,',
+            '        log.first_index_of_last(state.settings.snapshot_every, snapshot.index) - 1,',
             '        snapshot.index,',
         ),
         'the log keeps a tail for slow followers (docs/design.md §4)',

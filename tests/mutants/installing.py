@@ -216,8 +216,8 @@ RESTORING = (
         'snapshot_without_sessions',
         Edit(
             APPLIER,
-            '        sessions = self._sessions.by_id if has_sessions else None',
-            '        sessions = {} if has_sessions else None',
+            'self._sessions if has_sessions else None',
+            'Sessions() if has_sessions else None',
         ),
         'a snapshot contains the client sessions (§7, thesis §6.3)',
         0,
@@ -270,8 +270,8 @@ RESTORING = (
         'captures_within_a_command',
         Edit(
             APPLIER,
-            '        if not self._is_awaiting and not self.is_restoring:\n',
-            '        if not self.is_restoring:\n',
+            'not self._is_awaiting and self._commands is None and not',
+            'not',
         ),
         'a snapshot is not taken while a command is applied (docs/design.md §2)',
         0,
@@ -281,8 +281,8 @@ RESTORING = (
         'applies_while_it_restores',
         Edit(
             APPLIER,
-            '        if self._restoring is not None or self.copies.is_pausing:',
-            '        if self.copies.is_pausing:',
+            ' or self._restoring is not None or self.copies.is_pausing:',
+            ' or self.copies.is_pausing:',
         ),
         'entries after a snapshot are applied to its state (§7)',
         0,

@@ -9,6 +9,8 @@ READ_REQUESTS, COMMAND_REQUESTS, APPLIER = (
     'driver/applier.py',
 )
 
+ENTRY_COMMANDS = 'driver/entry_commands.py'
+
 SERVICES = (
     Mutant(
         'reads_without_a_quorum',
@@ -73,9 +75,9 @@ SERVICES = (
     Mutant(
         'applies_every_copy',
         Edit(
-            APPLIER,
-            '            elif (known := session.outcomes.get(payload.sequence)) is not None:',
-            '            elif (known := None) is not None:',
+            ENTRY_COMMANDS,
+            '            if first_sequence + position in outcomes:',
+            '            if False:',
         ),
         'a command is applied once (thesis §6.3)',
         50,
@@ -84,11 +86,12 @@ SERVICES = (
         'applies_below_the_lowest_pending_command',
         Edit(
             SESSIONS,
-            '        return session if command.sequence >= session.lowest_pending else None',
+            '        return session if last >= session.lowest_pending else None',
             '        return session',
         ),
         'a command that its client no longer waits for is never applied (thesis §6.3)',
         300,
+        also=Edit(ENTRY_COMMANDS, 'max(0, session.lowest_pending - command.sequence)', '0'),
     ),
     Mutant(
         'sessions_open_out_of_order',
@@ -105,8 +108,7 @@ SERVICES = (
         Edit(
             COMMAND_REQUESTS,
             '                if self._unsent:\n                    self._runtime',
-            '                if [self.command_applied(item, Outcome(None)) for item in '
-            'payloads]:\n'
+            '                if [self._resolve(call, Outcome(None)) for call in batch]:\n'
             '                    self._runtime',
         ),
         'success means committed and applied (docs/design.md §2)',
@@ -128,29 +130,19 @@ SERVICES = (
     Mutant(
         'outcome_is_not_remembered',
         Edit(
-            APPLIER,
-            '\n                session.outcomes[payload.sequence] = outcome',
-            '\n                pass',
+            COMMAND_REQUESTS,
+            '        return errors',
+            '        return applied.outcomes.clear() or errors',
         ),
         'the session table keeps the outcomes (thesis §6.3)',
         50,
     ),
     Mutant(
-        'awaited_outcome_is_not_remembered',
-        Edit(
-            APPLIER,
-            '                        session.outcomes[payload.sequence] = outcome',
-            '                        pass',
-        ),
-        'the session table keeps the outcomes (thesis §6.3)',
-        300,
-    ),
-    Mutant(
         'applies_while_another_is_awaited',
         Edit(
             APPLIER,
-            '        if self._drain_task is not None or self._loop is None or not self._backlog:',
-            '        if self._loop is None or not self._backlog:',
+            '        if self._drain_task is not None or not self._can_apply:',
+            '        if not self._can_apply:',
         ),
         'commands are applied one after another (§5.3, docs/design.md §2)',
         50,
@@ -159,7 +151,7 @@ SERVICES = (
         'applies_again_after_a_stop',
         Edit(
             APPLIER,
-            '        skipped = max(0, self.applied_index + 1 - first)',
+            '        skipped = max(0, self.begun_index + 1 - first)',
             '        skipped = 0',
         ),
         'each entry is applied once (§5.3: lastApplied)',

@@ -112,7 +112,7 @@ async def test_interrupted_entry_is_not_skipped() -> None:
 def snapshot_of(index: int, *words: str) -> Snapshot:
     sessions: Sessions[Outcome] = Sessions()
     sessions.open(1)
-    data = b''.join(join_lines([*session_lines(sessions.by_id), *encode_copy([*words])]))
+    data = b''.join(join_lines([*session_lines(sessions), *encode_copy([*words])]))
     return Snapshot(
         index,
         term=1,

@@ -137,3 +137,21 @@ def test_stalled_process_causes_no_election(loop: BlockableLoop) -> None:
         await asyncio.gather(*(node.stop() for node in nodes))
 
     loop.run_until_complete(run())
+
+
+def test_snapshot_waits_for_the_end_of_a_batch(loop: BlockableLoop) -> None:
+    """The loop runs in the middle of a long batch. A snapshot has whole entries only."""
+
+    async def run() -> None:
+        async with Cluster('a', processors={'block': loop.block}) as cluster:
+            node, ledger = cluster['a'], cluster.ledgers['a']
+            seen: list[list[Any]] = []
+            ledger.on_snapshot = lambda: seen.append([*ledger.entries])
+            commands = [('add', 1), *[('block', 0.01)] * 10, ('add', 2)]
+            first, *others = [asyncio.create_task(node.execute(*each)) for each in commands]
+            await first
+            assert ledger.entries == [1]
+            await asyncio.gather(node.take_snapshot(), *others)
+            assert seen == [[1, 2]]
+
+    loop.run_until_complete(run())

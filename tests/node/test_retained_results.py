@@ -64,7 +64,7 @@ async def test_command_whose_result_was_given_up_is_not_applied_again(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(retained_results, 'LIMIT', 0)
-    monkeypatch.setattr(retained_results, 'SMALL_TYPES', frozenset())
+    monkeypatch.setattr(retained_results, 'COUNTED_SIZE', 0)
     async with Cluster('abc') as cluster:
         session = await call_once(cluster, 'a', 'add', 7)
         await asyncio.sleep(1.0)
@@ -115,7 +115,7 @@ async def test_all_results_are_kept_beside_nodes_of_release_1(
     """They do not acknowledge results in the place of others."""
     monkeypatch.setattr('consensual.raft.node.describe', lambda *_: None)
     monkeypatch.setattr(retained_results, 'LIMIT', 0)
-    monkeypatch.setattr(retained_results, 'SMALL_TYPES', frozenset())
+    monkeypatch.setattr(retained_results, 'COUNTED_SIZE', 0)
     async with Cluster('abc', processors=PROCESSORS) as cluster:
         assert cluster['a'].status.in_use == 'consensual 1'
         session = await call_once(cluster, 'a', 'read', 5000)

@@ -10,7 +10,6 @@ from dataclasses import dataclass
 from enum import IntEnum, StrEnum
 from io import BytesIO
 from itertools import chain
-from types import MappingProxyType
 from typing import Any, NamedTuple
 
 import msgspec
@@ -51,9 +50,9 @@ class Point(NamedTuple):
     y: int
 
 
-def encoded(state: Any, sessions: Any = MappingProxyType({})) -> bytes:
+def encoded(state: Any, sessions: Any = None) -> bytes:
     """Return the data of a snapshot with this state."""
-    return b''.join(join_lines(chain(session_lines(sessions), encode_copy(state))))
+    return b''.join(join_lines(chain(session_lines(sessions or Sessions()), encode_copy(state))))
 
 
 def encode_and_decode(state: Any) -> Any:
@@ -262,7 +261,7 @@ def test_decoding_invalid_data_raises_an_error(data):
 @given(values, st.data())
 def test_decoding_an_incomplete_snapshot_raises_an_error(value, data):
     """The data end after any number of bytes."""
-    whole = encoded(surround(value, BATCH_SIZE + 1), make_sessions().by_id)
+    whole = encoded(surround(value, BATCH_SIZE + 1), make_sessions())
     end = data.draw(st.integers(0, len(whole) - 1))
     with pytest.raises(msgspec.MsgspecError):
         decode(BytesIO(whole[:end]))
@@ -286,7 +285,7 @@ def make_sessions() -> Sessions[Outcome]:
 
 def encode_and_decode_sessions(sessions: Sessions[Outcome]) -> Sessions[Outcome]:
     """Return the sessions that another node decodes from a snapshot."""
-    return decode(BytesIO(encoded(None, sessions.by_id))).sessions
+    return decode(BytesIO(encoded(None, sessions))).sessions
 
 
 def test_sessions_are_restored_with_their_outcomes():
@@ -325,7 +324,7 @@ def test_results_are_copied_before_the_snapshot_is_encoded():
     sessions = make_sessions()
     result = [1]
     sessions.by_id[9].outcomes[1] = Outcome(result)
-    lines = [*session_lines(sessions.by_id), b'null']
+    lines = [*session_lines(sessions), b'null']
     result.append(2)
     restored = decode(BytesIO(b''.join(join_lines(lines)))).sessions
     assert restored.by_id[9].outcomes[1].value == [1]

@@ -15,6 +15,7 @@ from msgspec import Struct
 from consensual.locks import ACQUIRE
 from consensual.objects import command, context
 from consensual.objects.machine import SET_INITIAL_STATE, ObjectMachine
+from consensual.raft.core.sessions import Sessions
 from consensual.raft.driver.ports import Context
 from consensual.raft.driver.snapshot_codec import END, decode, encode_in_batches, session_lines
 from consensual.raft.errors import InvalidParameters
@@ -410,7 +411,7 @@ def test_large_state_is_restored_from_its_lines(size: int) -> None:
     hall: Any = machine.parts[0].instance
     for name, value in vars(make_hall(size)).items():
         setattr(hall, name, value)
-    text = b'\n'.join([*session_lines({}), *encode_in_batches(machine.view()), END])
+    text = b'\n'.join([*session_lines(Sessions()), *encode_in_batches(machine.view()), END])
     for is_divided in (False, True):
         value = decode(BytesIO(text), is_divided=is_divided).state
         other.restore(value)

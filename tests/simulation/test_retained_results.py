@@ -25,7 +25,7 @@ def test_commands_are_applied_once_while_results_are_given_up(
     original = retained_results.acknowledge
     monkeypatch.setattr(retained_results, 'acknowledge', acknowledge)
     monkeypatch.setattr(retained_results, 'LIMIT', 0)
-    monkeypatch.setattr(retained_results, 'SMALL_TYPES', frozenset())
+    monkeypatch.setattr(retained_results, 'COUNTED_SIZE', 0)
     assert run_plan(draw_plan(seed, 10.0)).broken == []
     assert given_up
 

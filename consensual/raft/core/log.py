@@ -16,6 +16,8 @@ from consensual.raft.errors import InvariantViolated
 ENTRY_OVERHEAD = 64
 """Estimated bytes of an entry without its payload's text."""
 
+BATCH_MARK = '*'
+"""The first character of the parameters of a batch; see `command_batches`."""
 
 Natural = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 """A term, an index or a count. Messages with other values are invalid."""
@@ -35,7 +37,7 @@ class OpenSession(Struct, frozen=True, array_like=True, gc=False, tag='session')
 
 
 class Command(Struct, frozen=True, array_like=True, gc=False, tag='command'):
-    """A user's command for the state machine.
+    """A user's command for the state machine, or a batch of them; see `command_batches`.
 
     session, sequence: the client's session and the number of the command in it. A retry has the
         same numbers, so the command is applied once (thesis §6.3).
@@ -118,6 +120,13 @@ def payload_size(payload: Payload) -> int:
     return ENTRY_OVERHEAD + len(json.encode(payload))
 
 
+def payload_count(payload: Payload) -> int:
+    """Return the number of commands in a batch, and 1 for all other payloads."""
+    if type(payload) is Command and payload.parameters.startswith(BATCH_MARK):
+        return payload.parameters.count('\n') or 1
+    return 1
+
+
 class Log:
     """The log entries after `base_index`; the earlier ones were compacted away (§7).
 
@@ -129,7 +138,15 @@ class Log:
     long log is not slow.
     """
 
-    __slots__ = '_base_time', '_entries', '_sizes', '_term_starts', '_terms', 'base_index'
+    __slots__ = (
+        '_base_time',
+        '_counts',
+        '_entries',
+        '_sizes',
+        '_term_starts',
+        '_terms',
+        'base_index',
+    )
 
     def __init__(
         self,
@@ -193,6 +210,20 @@ class Log:
             return 0
         return self._sizes[last - self.base_index] - self._sizes[self._position(first)]
 
+    def count(self, first: int, last: int) -> int:
+        """Return the number of the entries `first` to `last`; a batch counts as its commands."""
+        if last < first:
+            return 0
+        return self._counts[last - self.base_index] - self._counts[self._position(first)]
+
+    def first_index_of_last(self, count: int, last: int) -> int:
+        """Return the last index from which the entries up to `last` count at least that much.
+
+        That is `first_index` if all of them count less. See `count`.
+        """
+        end = bisect_right(self._counts, self._counts[last - self.base_index] - count)
+        return self.base_index + max(1, end)
+
     def last_index_within(self, first: int, size: int) -> int:
         """Return the last index up to which the entries from `first` on fit in `size` bytes.
 
@@ -236,12 +267,13 @@ class Log:
             self._entries.append(entry)
             total += payload_size(entry.payload)
             self._sizes.append(total)
+            self._counts.append(self._counts[-1] + payload_count(entry.payload))
 
     def truncate(self, first: int) -> None:
         """Drop the entries from `first` on."""
         position = self._position(first)
         del self._entries[position:]
-        del self._sizes[position + 1 :]
+        del self._sizes[position + 1 :], self._counts[position + 1 :]
         while self._term_starts[-1] >= first:
             self._terms.pop()
             self._term_starts.pop()
@@ -253,7 +285,7 @@ class Log:
         term, self._base_time = self.term_at(base_index), self.time_at(base_index)
         dropped = base_index - self.base_index
         del self._entries[:dropped]
-        del self._sizes[:dropped]
+        del self._sizes[:dropped], self._counts[:dropped]
         # One item for the base replaces those of all terms up to its own. Example: with the terms
         # 1, 1, 4, 4 from index 1 on, `compact(3)` leaves `_terms` [4] and `_term_starts` [3].
         later = bisect_right(self._terms, term)
@@ -266,6 +298,7 @@ class Log:
         self._entries: list[Entry] = []
         # Running totals: entry i adds `_sizes[i - base_index] - _sizes[i - base_index - 1]` bytes.
         self._sizes: list[int] = [0]
+        self._counts: list[int] = [0]  # the same for `payload_count`
         # The terms in the log, and the index of the first entry of each. The base comes first.
         self._terms: list[int] = [base_term]
         self._term_starts: list[int] = [base_index]

@@ -11,7 +11,7 @@ from collections import OrderedDict
 from collections.abc import Mapping
 from typing import Generic, Optional, TypeVar
 
-from consensual.raft.core.log import Command
+from consensual.raft.core.log import Command, payload_count
 
 Outcome = TypeVar('Outcome')
 
@@ -62,11 +62,16 @@ class Session(Generic[Outcome]):
 
 
 class Sessions(Generic[Outcome]):
-    """The sessions of all clients, up to that number."""
+    """The sessions of all clients, up to that number.
 
-    __slots__ = '_capacity', '_sessions'
+    batched: how many more commands than entries all batches in the log have had so far. Added to
+        the index of an entry, it gives each command a number of its own: `Context.index`.
+    """
+
+    __slots__ = '_capacity', '_sessions', 'batched'
 
     def __init__(self, capacity: int = CAPACITY) -> None:
+        self.batched = 0
         self._capacity = capacity
         self._sessions: OrderedDict[int, Session[Outcome]] = OrderedDict()
 
@@ -96,7 +101,8 @@ class Sessions(Generic[Outcome]):
         that outcome and not apply the command again.
 
         None means that the session is unknown or was evicted, or that the outcome was dropped. Then
-        the command may have been applied before.
+        the command may have been applied before. For a batch, that is so for all its commands.
+        Otherwise it is still so for those below the session's `lowest_pending`.
 
         This counts as a use of the session, and drops the outcomes that the client has received.
         """
@@ -106,4 +112,5 @@ class Sessions(Generic[Outcome]):
         self._sessions.move_to_end(command.session)
         if command.lowest_pending > session.lowest_pending:
             session.forget_below(command.lowest_pending)
-        return session if command.sequence >= session.lowest_pending else None
+        last = command.sequence + payload_count(command) - 1
+        return session if last >= session.lowest_pending else None

@@ -32,19 +32,21 @@ MAX_TAIL = 1 << 24
 # Taking a snapshot.
 
 
-def is_due(state: State, applied_index: int) -> bool:
+def is_due(state: State, applied_index: int, batched: int = 0) -> bool:
     """Return whether the log has grown enough since the last snapshot for another one (§7).
 
     The new entries must also have at least half the size of the last snapshot. So a large state is
     not written again after a few small entries, and snapshots cost at most a few times as much as
     the log itself.
+
+    batched: how many more commands than entries the batches up to `applied_index` have.
     """
     log, last_snapshot, covered = state.log, state.snapshot, state.snapshot_index
     if applied_index > state.commit_index:
         return False  # the node was reset, and the driver has yet to reset the state machine
     if _is_before_programs(state, applied_index):
         return False
-    if not _has_enough_entries(state, applied_index):
+    if not _has_enough_entries(state, applied_index, batched):
         size = log.size(covered + 1, applied_index)
         return size >= LARGE_LOG and size >= _size(last_snapshot) // 2
     return (
@@ -52,19 +54,21 @@ def is_due(state: State, applied_index: int) -> bool:
     )
 
 
-def _has_enough_entries(state: State, applied_index: int) -> bool:
-    """Return whether a snapshot is due after this number of entries.
+def _has_enough_entries(state: State, applied_index: int, batched: int) -> bool:
+    """Return whether a snapshot is due after this number of entries, or of commands in batches.
 
     Members with a large state take their snapshots at different moments. Example: `snapshot_every`
     is 9000. Of three members, the first one takes them at 9000, 18000, …, the second one at 3000,
     12000, …, and the third one at 6000, 15000, … But half of `snapshot_every` must have passed.
     """
-    every, covered = state.settings.snapshot_every, state.snapshot_index
+    every = state.settings.snapshot_every
+    new = state.log.count(state.snapshot_index + 1, applied_index)
     if _size(state.snapshot) < LARGE_SNAPSHOT:
-        return applied_index - covered >= every
+        return new >= every
     ids = sorted(member.id for member in state.configuration.members)
     offset = every * bisect_left(ids, state.id) // max(1, len(ids))
-    return (applied_index - offset) // every > (covered + every // 2 - offset) // every
+    now = applied_index + batched - offset
+    return now // every > (now - new + every // 2) // every
 
 
 def _is_before_programs(state: State, index: int) -> bool:
@@ -140,7 +144,7 @@ def _new_base(state: State, snapshot: Snapshot) -> int:
     """
     log = state.log
     tail = max(
-        snapshot.index - state.settings.snapshot_every,
+        log.first_index_of_last(state.settings.snapshot_every, snapshot.index) - 1,
         log.first_index_within(snapshot.index, MAX_TAIL) - 1,
     )
     bound = log.first_index_within(snapshot.index, max(LARGE_LOG, 2 * len(snapshot.data))) - 1

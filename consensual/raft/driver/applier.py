@@ -2,32 +2,29 @@
 
 A processor is a function of the user that applies a command. If it is asynchronous, it is awaited
 in a task, and nothing else is applied until it returns. After 1 ms of applying, the other tasks of
-the event loop can run.
+the event loop can run, also in the middle of a batch.
 """
 
 import logging
 from asyncio import AbstractEventLoop, Future, Task, sleep, wait
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import Any, Optional, Union
+from typing import Any, Optional, Union, cast
 
 from msgspec import Struct
 
 from consensual.log_text import protect
+from consensual.raft.core.command_batches import unpack
 from consensual.raft.core.effects import Snapshot
-from consensual.raft.core.log import Command, Entry, OpenSession, Reconfiguration
+from consensual.raft.core.log import Command, Entry, OpenSession, Reconfiguration, payload_count
 from consensual.raft.core.sessions import Session, Sessions
 from consensual.raft.driver.between_commands import CallsBetweenCommands
+from consensual.raft.driver.entry_commands import AppliedCommands, EntryCommands
 from consensual.raft.driver.forked_job import Job
 from consensual.raft.driver.guarded_machine import GuardedMachine
-from consensual.raft.driver.outcome_checksums import COMMON_TYPES, CONSTANTS, OutcomeChecksums
+from consensual.raft.driver.outcome_checksums import OutcomeChecksums
 from consensual.raft.driver.pending_restore import PendingRestore
-from consensual.raft.driver.ports import (
-    Context,
-    Processor,
-    Result,
-    StateMachine,
-)
+from consensual.raft.driver.ports import Processor, Result, StateMachine
 from consensual.raft.driver.processors import (
     Outcome,
     ProcessorCall,
@@ -35,18 +32,11 @@ from consensual.raft.driver.processors import (
     describe_error,
     failure_of,
     is_interruption,
-    missing_processor,
     prepare,
     summarise_failure,
-    unknown_parameters,
 )
 from consensual.raft.driver.state_copies import Copy, StateCopies
-from consensual.raft.errors import (
-    ConsensualError,
-    InvariantViolated,
-    NodeStopped,
-    UnknownAction,
-)
+from consensual.raft.errors import ConsensualError, InvariantViolated, NodeStopped, UnknownAction
 
 MAX_LOOP_TIME = 0.001
 """Maximum time of applying without a pause, in seconds.
@@ -55,8 +45,8 @@ In the pause, callers whose commands were applied can send the next ones. With 1
 256 writers do 1.1 times as many commands.
 """
 
-AwaitedEntry = tuple[int, Union[Command, Reconfiguration], Awaitable[Any]]
-"""An entry that takes longer: its index, its payload, and what must be awaited.
+AwaitedEntry = tuple[int, Union[EntryCommands, Reconfiguration], Awaitable[Any]]
+"""An entry that takes longer: its index, its content, and what must be awaited.
 
 The processor of a command can be asynchronous, and so can the state machine, if it has to change
 its state for another program in use.
@@ -66,7 +56,7 @@ its state for another program in use.
 class ApplyListener(Struct):
     """Callbacks for applied entries.
 
-    command_applied: called with the command and its outcome. Returns whether a caller waits here.
+    commands_applied: returns the errors of those commands for which a caller waits here.
     command_rejected: called with a command that was not applied, because its session is unknown or
         does not accept it any more; see `Sessions.find`.
     session_opened: called with the session's id and the id of the request for it.
@@ -76,7 +66,7 @@ class ApplyListener(Struct):
     index_advanced: called after some entries were applied; see `Applier.applied_index`.
     """
 
-    command_applied: Callable[[Command, Outcome], bool]
+    commands_applied: Callable[[AppliedCommands], Sequence[ConsensualError]]
     command_rejected: Callable[[Command], None]
     session_opened: Callable[[int, str], None]
     configuration_applied: Callable[[int, Reconfiguration], None]
@@ -111,7 +101,7 @@ class Applier:
         self.applied_index = self.restored_index = self.resets = 0
         self.fatal_error: Optional[ConsensualError] = None
         # Until a run sets its own.
-        self.listener = ApplyListener(lambda *_: False, *[lambda *_: None] * 6)
+        self.listener = ApplyListener(lambda _: (), *[lambda *_: None] * 6)
         self.processors = processors
         self._prepared = {name: prepare(processor) for name, processor in processors.items()}
         self.machine = GuardedMachine(state_machine)
@@ -121,7 +111,8 @@ class Applier:
         self._logger = logger
         self._on_failure = on_failure
         self._sessions: Sessions[Outcome] = Sessions()
-        self._backlog: deque[Entry] = deque()  # the first one comes after `applied_index`
+        self._backlog: deque[Entry] = deque()  # the first one comes after `begun_index`
+        self._commands: Optional[EntryCommands] = None  # of the entry that is being applied
         self._between = CallsBetweenCommands()
         self._loop: Optional[AbstractEventLoop] = None
         self._drain_task: Optional[Task[None]] = None
@@ -136,6 +127,16 @@ class Applier:
     def __repr__(self) -> str:
         return f'Applier(applied={self.applied_index}, backlog={len(self._backlog)})'
 
+    @property
+    def begun_index(self) -> int:
+        """The index of the last entry that was applied, at least in part."""
+        return self.applied_index + (self._commands is not None)
+
+    @property
+    def applied_count(self) -> int:
+        """How many entries were applied, if each batch counts as its commands."""
+        return self.applied_index + self._sessions.batched
+
     def start(self, loop: AbstractEventLoop) -> None:
         """Apply entries on that event loop from now on. Raises `fatal_error` if it is set."""
         if self.fatal_error is not None:
@@ -144,9 +145,9 @@ class Applier:
 
     async def stop(self) -> None:
         """Wait for the running processor. The next start adds the remaining entries again."""
-        self._loop = None
+        self._loop = None  # so `_drain` ends when the running processor has returned
         self.on_stop()
-        self._backlog.clear()  # so `_drain` ends when the running processor has returned
+        self._backlog.clear()
         self._cancel_restoring()
         self.copies.stop()
         if self._drain_task is not None:
@@ -167,7 +168,7 @@ class Applier:
         """Add committed entries, which `run` applies. `first` is the index of the first one."""
         # After a restart, the log is committed again from its beginning, but the state machine
         # still has its state: with entries 1 to 9 applied, skip them and go on with entry 10.
-        skipped = max(0, self.applied_index + 1 - first)
+        skipped = max(0, self.begun_index + 1 - first)
         # Without their indexes, because a million tuples would block the event loop for 0.5 s.
         self._backlog.extend(entries[skipped:])
 
@@ -180,7 +181,8 @@ class Applier:
         self._backlog.clear()
         self._cancel_restoring()
         self.copies.state_changes()
-        self.applied_index = self.restored_index = 0
+        self.applied_index = self.restored_index = self._sessions.batched = 0
+        self._commands = None
         self.resets += 1
         self.listener.was_reset()
         if self._is_awaiting:
@@ -200,8 +202,9 @@ class Applier:
 
     def copy(self, job: Job, *, has_sessions: bool, only_small: bool = False) -> 'Future[Copy]':
         """Copy the state. Call this between two commands. See `StateCopies.begin`."""
-        sessions = self._sessions.by_id if has_sessions else None
-        return self.copies.begin(job, sessions, only_small=only_small)
+        return self.copies.begin(
+            job, self._sessions if has_sessions else None, only_small=only_small
+        )
 
     def restore(self, snapshot: Snapshot) -> None:
         """Replace the state with a snapshot, after the running processor has returned.
@@ -243,6 +246,7 @@ class Applier:
                 raise
             return None
         self.checksums.begin(None)
+        self._commands = None  # only now: after a cancelled restore, the rest of them is applied
         self.applied_index = self.restored_index = snapshot.index
         self.listener.was_restored(snapshot.index, self._sessions.by_id)
         self.listener.configuration_applied(snapshot.configuration_index, snapshot.configuration)
@@ -265,15 +269,22 @@ class Applier:
         return None if self._restoring is None else self._restoring.progress
 
     def call_between_commands(self, call: Callable[[], Result]) -> 'Future[Result]':
-        """Call a function while no command or snapshot is half applied; immediately if possible.
+        """Call a function while no entry or snapshot is half applied; immediately if possible.
 
         The returned future receives the function's result or exception, or `NodeStopped` if the
         node stops before the call.
         """
         future = self._between.add(call)
-        if not self._is_awaiting and not self.is_restoring:
+        if not self._is_awaiting and self._commands is None and not self.is_restoring:
             self._between.run()
         return future
+
+    @property
+    def _can_apply(self) -> bool:
+        """Whether there is something to apply, and no snapshot is restored or read in slices."""
+        if self._loop is None or self._restoring is not None or self.copies.is_pausing:
+            return False
+        return bool(self._backlog) or self._commands is not None
 
     def run(self) -> None:
         """Apply added entries for at most `MAX_LOOP_TIME`, and schedule the rest.
@@ -281,22 +292,21 @@ class Applier:
         Does nothing while an asynchronous processor is awaited, a snapshot is restored, or the
         state is read in slices: the remaining entries are applied afterwards.
         """
-        if self._drain_task is not None or self._loop is None or not self._backlog:
+        if self._drain_task is not None or not self._can_apply:
             return
-        if self._restoring is not None or self.copies.is_pausing:
-            return
+        loop = cast(AbstractEventLoop, self._loop)
         token = current_processor.set(self._processor_call)
         try:
-            awaited = self._apply_slice(self._loop)
+            awaited = self._apply_slice(loop)
         finally:
             current_processor.reset(token)
         if awaited is not None:
-            task = self._loop.create_task(self._drain(self._loop, *awaited))
+            task = loop.create_task(self._drain(loop, *awaited))
             self._drain_task = None if task.done() else task  # done with an eager task factory
             task.add_done_callback(self._check_drained)
-        elif self._backlog and not self._is_scheduled:
+        elif self._can_apply and not self._is_scheduled:
             self._is_scheduled = True
-            self._loop.call_soon(self._continue)
+            loop.call_soon(self._continue)
 
     def _continue(self) -> None:
         self._is_scheduled = False
@@ -305,12 +315,12 @@ class Applier:
     def _apply_slice(self, loop: AbstractEventLoop) -> Optional[AwaitedEntry]:
         """Apply entries until the time is up, or return a command that must be awaited."""
         end = loop.time() + MAX_LOOP_TIME
-        while self._backlog and self._restoring is None and not self.copies.is_pausing:
-            index, entry = self.applied_index + 1, self._backlog.popleft()
+        while self._can_apply:
+            index = self.applied_index + 1
             try:
-                awaited = self._apply(index, entry)
+                awaited = self._apply(index, loop, end)
             except UnknownAction as error:
-                self._backlog.clear()
+                self._loop = None
                 self._on_failure(error)  # no command is half applied, so the state is intact
                 return None
             except Exception as error:  # skipping the entry would make the replicas differ
@@ -326,7 +336,7 @@ class Applier:
                 return awaited
             if loop.time() > end:
                 break
-        self.checksums.end_slice(self.applied_index)
+        self.checksums.end_slice(self.applied_count)
         self.listener.index_advanced()
         return None
 
@@ -334,41 +344,44 @@ class Applier:
         self,
         loop: AbstractEventLoop,
         index: int,
-        payload: Union[Command, Reconfiguration],
+        content: Union[EntryCommands, Reconfiguration],
         awaitable: Awaitable[Any],
     ) -> None:
         """Await one asynchronous processor after another until all entries are applied."""
         end = loop.time() + MAX_LOOP_TIME
         try:
             while True:
-                outcome = await self._await(index, payload, awaitable)
-                # If `reset` or `restore` was called meanwhile, drop the outcome: it belongs to the
-                # state that is erased, or the snapshot contains it.
-                if self._is_reset_due:
-                    self._reset_state_machine()
-                elif not self.is_restoring:
-                    if type(payload) is Command:
-                        session = self._sessions.by_id[payload.session]
-                        session.outcomes[payload.sequence] = outcome
-                        self.checksums.add(payload.action, outcome)
-                        self._report(index, payload, outcome)
-                    elif type(payload) is Reconfiguration:
-                        self.listener.configuration_applied(index, payload)
-                    self.applied_index = index
+                self._end_awaited(index, content, await self._await(index, content, awaitable))
                 if self.is_restoring:
                     return self._start_restoring()
-                self._between.run()
+                if self._commands is None:
+                    self._between.run()
                 self.listener.index_advanced()
                 if loop.time() > end:
                     await sleep(0)
                     end = loop.time() + MAX_LOOP_TIME
                 while (awaited := self._apply_slice(loop)) is None:
-                    if not self._backlog or self.is_restoring or self.copies.is_pausing:
+                    if not self._can_apply:
                         return
                     await sleep(0)
-                index, payload, awaitable = awaited
+                index, content, awaitable = awaited
         finally:
             self._drain_task = None
+
+    def _end_awaited(
+        self, index: int, content: Union[EntryCommands, Reconfiguration], outcome: Outcome
+    ) -> None:
+        # If `reset` or `restore` was called meanwhile, report nothing: the outcome belongs to the
+        # state that is erased, or the snapshot contains it.
+        if self._is_reset_due:
+            self._reset_state_machine()
+        elif isinstance(content, EntryCommands):
+            content.add(outcome)
+            if not self.is_restoring:
+                self._report(index, content)
+        elif not self.is_restoring:
+            self.listener.configuration_applied(index, content)
+            self.applied_index = index
 
     def _check_drained(self, task: 'Task[None]') -> None:
         """Stop the node if the task was cancelled before `_drain` began, so that it did nothing."""
@@ -377,7 +390,7 @@ class Applier:
             self._fail_half_applied(self.applied_index + 1)
 
     async def _await(
-        self, index: int, payload: Union[Command, Reconfiguration], awaitable: Awaitable[Any]
+        self, index: int, content: Union[EntryCommands, Reconfiguration], awaitable: Awaitable[Any]
     ) -> Outcome:
         """Await a processor and return the outcome of its command; see `is_interruption`."""
         processor_call = ProcessorCall()
@@ -389,8 +402,8 @@ class Applier:
             if is_interruption(error):
                 self._fail_half_applied(index)
                 raise
-            if type(payload) is Command:
-                return failure_of(payload.action, error)
+            if isinstance(content, EntryCommands):
+                return failure_of(content.action, error)
             text = 'the state could not be changed for the program that came into use'
             self._fail(f'{text}: {describe_error(error)}')
             return Outcome(None)
@@ -403,7 +416,7 @@ class Applier:
 
     def _fail(self, text: str) -> None:
         """Stop the node for good, because the state machine may be half changed."""
-        self._backlog.clear()
+        self._loop = None
         self._on_failure(self.set_fatal_error(text))
 
     def set_fatal_error(self, text: str) -> ConsensualError:
@@ -413,77 +426,56 @@ class Applier:
         )
         return self.fatal_error
 
-    def _apply(self, index: int, entry: Entry) -> Optional[AwaitedEntry]:
-        """Apply one entry. If its processor is asynchronous, return what must be awaited."""
-        payload = entry.payload
-        if type(payload) is Command:
-            session = self._sessions.find(payload)
-            if session is None:
-                self.listener.command_rejected(payload)
-            elif (known := session.outcomes.get(payload.sequence)) is not None:
-                # A copy that was sent again: report the stored outcome, but do not apply it twice.
-                self.listener.command_applied(payload, known)
-            else:
-                outcome = self._run_processor(index, entry, payload)
-                if not isinstance(outcome, Outcome):
-                    return index, payload, outcome
-                session.outcomes[payload.sequence] = outcome
-                self._report(index, payload, outcome)
-        elif type(payload) is OpenSession:
-            self._sessions.open(index)
-            self.listener.session_opened(index, payload.request_id)
-        elif type(payload) is Reconfiguration:
-            changes, converting = self.machine.changes, self.machine.use(payload.program)
-            if changes != self.machine.changes:  # from now on, results can be others
-                self.checksums.begin(index)
-            self.checksums.is_watched = False  # the cluster may have other members now
-            if converting is not None:
-                return index, payload, converting
-            self.listener.configuration_applied(index, payload)
-        self.applied_index = index
+    def _apply(self, index: int, loop: AbstractEventLoop, end: float) -> Optional[AwaitedEntry]:
+        """Apply the next entry, or a part of it until the time `end`; see `AwaitedEntry`."""
+        if self._commands is None:
+            entry = self._backlog.popleft()
+            payload = entry.payload
+            if type(payload) is Command:
+                self._commands = self._begin_commands(index, entry, payload)
+            elif type(payload) is OpenSession:
+                self._sessions.open(index)
+                self.listener.session_opened(index, payload.request_id)
+            elif type(payload) is Reconfiguration:
+                changes, converting = self.machine.changes, self.machine.use(payload.program)
+                if changes != self.machine.changes:  # from now on, results can be others
+                    self.checksums.begin(index)
+                self.checksums.is_watched = False  # the cluster may have other members now
+                if converting is not None:
+                    return index, payload, converting
+                self.listener.configuration_applied(index, payload)
+        if (commands := self._commands) is None:
+            self.applied_index = index
+            return None
+        self._processor_call.changes = self.machine.changes
+        try:
+            awaitable = commands.run(self._prepared, self._processor_call, loop.time, end)
+        finally:  # if a command stops the node, the callers of earlier ones still get their results
+            self._report(index, commands)
+        if awaitable is not None:
+            return index, commands, awaitable
+        if self._commands is None:
+            self._between.run()
         return None
 
-    def _run_processor(
-        self, index: int, entry: Entry, command: Command
-    ) -> Outcome | Awaitable[Any]:
-        processor = self._prepared.get(command.action)
-        if processor is None:
-            raise missing_processor(index, command.action)
-        try:
-            decoded = processor.decode(command.parameters)
-        except ValueError as error:
-            raise unknown_parameters(index, command.action, error) from error
-        call = self._processor_call
-        call.is_active, call.index, call.entry = True, index, entry
-        call.changes = self.machine.changes
-        try:
-            if processor.takes_context:
-                context = Context(index, entry.term, entry.time, call.changes)
-                value = processor.function(decoded, context=context)
-            else:
-                value = processor.function(decoded)
-        except (KeyboardInterrupt, InvariantViolated, MemoryError):
-            # The program is interrupted, the state machine asks to stop this node, or only this
-            # node has no memory left, so its state would differ from that of the others.
-            raise
-        except BaseException as error:  # noqa: BLE001 - the command's outcome, as in `_await`
-            outcome = failure_of(command.action, error)
-        else:
-            if type(value) in CONSTANTS:
-                self.checksums.results[command.action].append(value)
-                return Outcome(value)
-            # Ask the type, as `await` does: `__getattr__` of a result can raise or accept any name.
-            # To ask takes longer than to compute the checksum, so it is not done for common types.
-            if type(value) not in COMMON_TYPES and hasattr(type(value), '__await__'):
-                awaitable: Awaitable[Any] = value
-                return awaitable
-            outcome = Outcome(value)
-        finally:
-            call.is_active = False
-        self.checksums.add(command.action, outcome)
-        return outcome
+    def _begin_commands(self, index: int, entry: Entry, batch: Command) -> Optional[EntryCommands]:
+        """Report the commands of an entry that must not be applied; return the others, if any."""
+        first_number = self.applied_count + 1
+        self._sessions.batched += payload_count(batch) - 1
+        session = self._sessions.find(batch)
+        if session is None or batch.sequence < session.lowest_pending:
+            for command in unpack(batch):
+                if session is None or command.sequence < session.lowest_pending:
+                    self.listener.command_rejected(command)
+        if session is None:
+            return None
+        return EntryCommands(index, entry, batch, session, first_number, self.checksums)
 
-    def _report(self, index: int, command: Command, outcome: Outcome) -> None:
-        # Exceptions are the caller's business. After a restart, none waits for earlier commands.
-        if self.listener.command_applied(command, outcome) and outcome.error is not None:
-            self._logger.info('entry %d: %s', index, summarise_failure(outcome.error))
+    def _report(self, index: int, commands: EntryCommands) -> None:
+        """Report the new outcomes. If they are the last ones, the entry is applied."""
+        if (applied := commands.take_applied()).sequences:
+            # Exceptions are the caller's business. After a restart, none waits for old commands.
+            for error in self.listener.commands_applied(applied):
+                self._logger.info('entry %d: %s', index, summarise_failure(error))
+        if commands.is_complete:
+            self.applied_index, self._commands = index, None

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from typing import Optional
 
 from consensual.raft.core import shapes
-from consensual.raft.core.program import find_missing, has_all
+from consensual.raft.core.program import changes_of, find_missing, has_all
 from consensual.raft.core.state import ConfigurationEntry
 from consensual.raft.driver.member_reports import MemberReports
 from consensual.raft.driver.ports import Processor
@@ -37,6 +37,12 @@ class CommandCheck:
     def as_they_are(self) -> frozenset[str]:
         """The names of commands for which `fit` changes nothing now."""
         return self._plain if self.has_all else frozenset()
+
+    @property
+    def has_batches(self) -> bool:
+        """Whether all members understand batches; see `core.command_batches`."""
+        used = self._runtime.state.committed_configuration.change.program
+        return 'consensual 2' in changes_of(used)
 
     @property
     def has_all(self) -> bool:

@@ -13,11 +13,13 @@ from typing import Optional, Union
 
 from msgspec.structs import replace
 
+from consensual.raft.core.command_batches import pack
 from consensual.raft.core.configuration import Member
 from consensual.raft.core.log import Command, OpenSession
 from consensual.raft.core.messages import Accepted, Propose, Reply
 from consensual.raft.core.sessions import Session
 from consensual.raft.driver.command_check import CommandCheck
+from consensual.raft.driver.entry_commands import AppliedCommands
 from consensual.raft.driver.leader_requests import LeaderCall, LeaderRequests
 from consensual.raft.driver.processors import Outcome
 from consensual.raft.driver.retained_results import RetainedResults
@@ -288,21 +290,24 @@ class CommandRequests(LeaderRequests[PendingCommand]):
                 self._unsent.extendleft(reversed(batch))
                 self._retry_later()
 
+        if self._check.has_batches:
+            payloads = pack(payloads)
         self._is_proposing = not is_local
         self._request(leader, lambda route: Propose(route, payloads), handle_reply)
 
     # What was applied.
 
-    def command_applied(self, command: Command, outcome: Outcome) -> bool:
-        """Complete the call for that command, if it was made on this node; return whether it was.
-
-        False, too, if the caller does not wait any more.
-        """
-        self.results.add(command, outcome)
-        call = self._pending.get((command.session, command.sequence)) if self._pending else None
-        if call is not None:
-            self._resolve(call, outcome)
-        return call is not None
+    def commands_applied(self, applied: AppliedCommands) -> list[ConsensualError]:
+        """Complete the calls that wait for these commands on this node; return their errors."""
+        self.results.add(applied)
+        errors = []
+        for sequence in applied.sequences if self._pending else ():
+            if (call := self._pending.get((applied.session, sequence))) is not None:
+                outcome = applied.outcomes[sequence]
+                self._resolve(call, outcome)
+                if outcome.error is not None:
+                    errors.append(outcome.error)
+        return errors
 
     def command_rejected(self, command: Command) -> None:
         """Handle a command whose session did not accept it; see `Sessions.find`.

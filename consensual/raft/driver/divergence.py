@@ -135,6 +135,8 @@ class Divergence:
             self._logger.error('outcomes are not compared: %r', error)
 
     def _stop(self) -> None:
+        # An asynchronous processor can still return, and its outcome must not start the task again.
+        self._checksums.on_outcome = self._checksums.on_process_error = lambda: None
         if self._task is not None:
             self._task.cancel()
 

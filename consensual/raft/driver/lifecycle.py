@@ -85,7 +85,7 @@ class Run:
             commands.was_reset()
 
         applier.listener = ApplyListener(
-            command_applied=commands.command_applied,
+            commands_applied=commands.commands_applied,
             command_rejected=command_rejected,
             session_opened=commands.session_opened,
             configuration_applied=self.membership_requests.configuration_applied,

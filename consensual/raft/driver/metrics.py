@@ -16,7 +16,7 @@ from yarl import URL
 from consensual.old_names import with_old_names
 from consensual.raft.core.commitment import is_commit_index_current
 from consensual.raft.core.effects import Effects
-from consensual.raft.core.log import Command
+from consensual.raft.core.log import Command, payload_count
 from consensual.raft.core.progress import Progress
 from consensual.raft.core.roles import Follower, Leader
 from consensual.raft.core.state import State
@@ -175,7 +175,8 @@ class MetricsReporter:
         if effects.reset or effects.restore_snapshot is not None:
             self._committed.clear()
         if effects.committed:
-            commands = sum(type(entry.payload) is Command for entry in effects.committed)
+            payloads = (entry.payload for entry in effects.committed)
+            commands = sum(payload_count(each) for each in payloads if type(each) is Command)
             last = effects.first_committed_index + len(effects.committed) - 1
             self._committed.append((last, commands, now))
             self.index_advanced()  # after a restart, they may be applied already
@@ -191,9 +192,10 @@ class MetricsReporter:
 
     def _record_appended(self, state: State, now: float) -> None:
         """Remember when a leader's new entries were appended; report those that are committed."""
-        count = state.log.last_index - self._last_index
+        log = state.log
+        count = log.count(max(self._last_index, log.base_index) + 1, log.last_index)
         if count > 0:
-            self._appended.append((state.log.last_index, count, now))
+            self._appended.append((log.last_index, count, now))
         while self._appended and self._appended[0][0] <= state.commit_index:
             _, count, since = self._appended.popleft()
             for observer in self.observers:

@@ -31,7 +31,7 @@ COMMON_TYPES = frozenset({str, dict, list, tuple})
 """Other types of results that cannot be awaited."""
 
 BATCH_SIZE = 256
-"""Number of log entries after which the collected results are encoded."""
+"""Number of commands after which the collected results are encoded."""
 
 INTERVALS_KEPT = 4
 """Number of intervals whose checksums a node keeps, until it reaches the entry with the others."""
@@ -78,27 +78,35 @@ class OutcomeChecksums:
         """Whether no command was applied in this interval."""
         return not self._sums and not self.results
 
-    def add(self, action: str, outcome: Outcome) -> None:
-        """Add the outcome of a command that was applied just now."""
+    def add(self, action: str, outcome: Outcome) -> int:
+        """Add the outcome of a command that was applied just now.
+
+        Returns its length as JSON; 0 for a number or None, and if JSON cannot represent it.
+        """
         if outcome.error is not None:
             cause = outcome.error.__cause__ or outcome.error
             self.results[action].append(type(cause).__name__)
             if _is_of_process(cause):
                 self.on_process_error()
-            return
+            return len(str(outcome.error))
+        if type(outcome.value) in CONSTANTS:
+            self.results[action].append(outcome.value)
+            return 0
         try:
-            result = crc32(_encode(outcome.value))  # now, because the value can change later
+            text = _encode(outcome.value)  # now, because the value can change later
         except Exception:  # noqa: BLE001 - the result is an object of the user; compare its type
-            result = crc32(type(outcome.value).__name__.encode())
-        self.results[action].append(result)
+            self.results[action].append(crc32(type(outcome.value).__name__.encode()))
+            return 0
+        self.results[action].append(crc32(text))
+        return len(text)
 
-    def end_slice(self, index: int) -> None:
-        """Encode the results if there are many. Called after some entries up to `index`."""
+    def end_slice(self, count: int) -> None:
+        """Encode the results if there are many. `count` is `Applier.applied_count`."""
         if not self.is_watched and self.results:
             self.is_watched = True
             self.on_outcome()
-        if index >= self._batch_end:
-            self._batch_end = index + BATCH_SIZE
+        if count >= self._batch_end:
+            self._batch_end = count + BATCH_SIZE
             self._end_batch()
 
     def _end_batch(self) -> None:

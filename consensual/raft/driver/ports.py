@@ -43,7 +43,9 @@ as nodes with that shape read it. It raises `NotInUse` if they cannot.
 class Context(Struct, frozen=True):
     """The position and time of a command; the same on every node.
 
-    index, term: of the command's log entry.
+    index: a number that is greater than that of all earlier commands. It is at least the index of
+        the command's log entry, which can have several commands.
+    term: that of the log entry.
     time: seconds of the cluster's own clock, which never goes backwards. It is not a wall clock.
     changes: the changes of meaning that are in use; see `Node.from_url`. Those of this library are
         `consensual 2` and so on.
@@ -288,7 +290,10 @@ class Observer(Protocol):
         """The node became a candidate."""
 
     def entries_committed(self, count: int, seconds: float) -> None:
-        """The node, as leader, committed `count` entries, `seconds` after it appended them."""
+        """The node, as leader, committed `count` entries, `seconds` after it appended them.
+
+        Commands that share an entry count one by one.
+        """
 
     def commands_applied(self, count: int, seconds: float) -> None:
         """The node applied `count` commands, `seconds` after it learned that they are committed."""

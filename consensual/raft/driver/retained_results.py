@@ -22,6 +22,7 @@ from consensual.raft.core.log import Command, OpenSession
 from consensual.raft.core.messages import Propose
 from consensual.raft.core.program import changes_of
 from consensual.raft.core.sessions import CAPACITY, Session, acknowledge
+from consensual.raft.driver.entry_commands import AppliedCommands
 from consensual.raft.driver.outcome_checksums import CONSTANTS
 from consensual.raft.driver.processors import Outcome
 from consensual.raft.driver.runtime import RaftRuntime
@@ -35,8 +36,8 @@ OVERHEAD = 64
 SMALL = 1024
 """A session with fewer characters is not worth an entry in the log when its client leaves."""
 
-SMALL_TYPES = frozenset({int, float, bool, type(None)})
-"""Types of results that need little memory."""
+COUNTED_SIZE = 1
+"""A session is counted from its first results of this size on. Numbers and None have the size 0."""
 
 RETRY_DELAY = 1.0
 """Seconds after which acknowledgements that were not applied are sent again."""
@@ -61,7 +62,7 @@ class KeptSize:
         self.newest = self._boundary = -1  # the newer group has all numbers above `_boundary`
 
     def add(self, sequence: int, lowest: int, size: int) -> int:
-        """Add the result of a command, after `forget_below`. Return by how much the size grows."""
+        """Add results up to `sequence`, after `forget_below`. Return by how much the size grows."""
         change = size + (self.forget_below(lowest) if lowest > self._boundary else 0)
         self.size += size
         self._newer += size
@@ -101,25 +102,21 @@ class RetainedResults:
 
     # What was applied.
 
-    def add(self, command: Command, outcome: Outcome) -> None:
-        """Count the result of a command that was applied.
-
-        Sessions that have only had small results do not count, because this is done for each
-        command on each node.
-        """
-        kept = self._sessions.get(command.session)
+    def add(self, applied: AppliedCommands) -> None:
+        """Count the results of commands that were applied."""
+        kept = self._sessions.get(applied.session)
         if kept is None:
-            if type(outcome.value) in SMALL_TYPES and outcome.error is None:
+            if applied.size < COUNTED_SIZE:
                 return
-            kept = self._sessions[command.session] = KeptSize()
+            kept = self._sessions[applied.session] = KeptSize()
             if len(self._sessions) > CAPACITY:
                 evicted, results = self._sessions.popitem(last=False)
                 self._size -= results.size
                 self._closed.discard(evicted)
         else:
-            self._sessions.move_to_end(command.session)
-        size = OVERHEAD + _measure(outcome)
-        self._size += kept.add(command.sequence, command.lowest_pending, size)
+            self._sessions.move_to_end(applied.session)
+        size = OVERHEAD * len(applied.sequences) + applied.size
+        self._size += kept.add(applied.sequences[-1], applied.lowest_pending, size)
 
     def forget(self, command: Command) -> None:
         """Handle a command that was not applied: it can be an acknowledgement."""
@@ -135,7 +132,8 @@ class RetainedResults:
         self._size = 0
         for number, session in sessions.items():
             for sequence, outcome in session.outcomes.items():
-                self.add(Command(number, sequence, session.lowest_pending, '', ''), outcome)
+                one, size = range(sequence, sequence + 1), _measure(outcome)
+                self.add(AppliedCommands(number, one, session.lowest_pending, {}, size))
 
     # What the nodes no longer keep.
 

@@ -221,9 +221,9 @@ class RaftRuntime:
         skip entry 12, although another entry may have that index by then.
         """
         durable = self.state.durability.durable_index
-        if durable < self._applier.applied_index:
+        if durable < self._applier.begun_index:
             self._applier.set_fatal_error(
-                f'{self.address.id} applied entries up to {self._applier.applied_index}, '
+                f'{self.address.id} applied entries up to {self._applier.begun_index}, '
                 f'but its storage has them only up to {durable}'
             )
 

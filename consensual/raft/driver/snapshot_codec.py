@@ -19,7 +19,8 @@ For example, `{'b': [0, 1, …, 599]}` becomes:
 All lines together are one valid JSON text.
 """
 
-from collections.abc import Collection, Iterable, Iterator, Mapping
+import re
+from collections.abc import Collection, Iterable, Iterator
 from io import BytesIO
 from itertools import islice
 from typing import Any, Optional
@@ -28,7 +29,7 @@ import msgspec
 from msgspec import Struct
 
 from consensual.raft.core.messages import SNAPSHOT_LIMIT
-from consensual.raft.core.sessions import Session, Sessions
+from consensual.raft.core.sessions import Sessions
 from consensual.raft.driver import parameters
 from consensual.raft.driver.batches import SIZE as BATCH_SIZE
 from consensual.raft.driver.batches import Batches, Deferred, Divided
@@ -37,6 +38,9 @@ from consensual.raft.errors import OutcomeUnknown, ProcessorFailed, SnapshotFail
 
 OPENING, MIDDLE, END = b'{"sessions":[', b'],"state":', b'}'
 """The lines before the sessions, between the sessions and the state, and after the state."""
+
+_BATCHED = re.compile(rb'\{"batched":([0-9]{1,19}),"sessions":\[')
+"""The first line instead of `OPENING` after a batch; see `Sessions.batched`."""
 
 _SCALARS = frozenset([str, int, float, bool, type(None)])
 
@@ -70,10 +74,10 @@ class StoredSession(Struct, frozen=True):
 _decode_session = msgspec.json.Decoder(StoredSession).decode
 
 
-def session_lines(sessions: Mapping[int, Session[Outcome]]) -> Iterator[bytes]:
+def session_lines(sessions: Sessions[Outcome]) -> Iterator[bytes]:
     """Yield the lines before the state. Results are encoded, because callers may change them."""
-    yield OPENING
-    for number, (session_id, session) in enumerate(sessions.items()):
+    yield b'{"batched":%d,%b' % (sessions.batched, OPENING[1:]) if sessions.batched else OPENING
+    for number, (session_id, session) in enumerate(sessions.by_id.items()):
         outcomes = [_to_stored(sequence, it) for sequence, it in session.outcomes.items()]
         stored = StoredSession(session_id, session.lowest_pending, outcomes)
         yield (b',' if number else b'') + _encode(stored)
@@ -114,19 +118,23 @@ def decode(lines: BytesIO, *, is_divided: bool = False) -> DecodedSnapshot:
         `split` would hold the GIL until it has copied all lines.
     is_divided: return the state as a `Divided` dict, whose large values are not decoded yet.
     """
-    _expect(OPENING, lines)
     sessions: Sessions[Outcome] = Sessions()
+    line = _next_line(lines)
+    if found := _BATCHED.fullmatch(line):
+        sessions.batched = int(found[1])
+    else:
+        _expect(OPENING, line)
     while (line := _next_line(lines)) != MIDDLE:
         stored = _decode_session(line.removeprefix(b','))
         outcomes = {outcome.sequence: _to_outcome(outcome) for outcome in stored.outcomes}
         sessions.restore(stored.id, stored.lowest, outcomes)
     state = _read_value(lines, is_divided=is_divided)
-    _expect(END, lines)
+    _expect(END, _next_line(lines))
     return DecodedSnapshot(state, sessions)
 
 
-def _expect(expected: bytes, lines: BytesIO) -> None:
-    if (line := _next_line(lines)) != expected:
+def _expect(expected: bytes, line: bytes) -> None:
+    if line != expected:
         raise msgspec.DecodeError(
             f'invalid snapshot data: expected {expected!r}, but found {line[:40]!r}'
         )

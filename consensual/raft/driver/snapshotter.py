@@ -32,16 +32,17 @@ class Snapshotter:
         self._applier = applier
         self._logger = logger
         self._taking: Optional[Task[None]] = None  # the snapshot in progress
-        self._retry_at_index = 0  # after a failure, wait until this entry is applied
+        self._retry_at_count = 0  # after a failure, wait for this `Applier.applied_count`
         self._has_warned = False  # that the log cannot be compacted
 
     def before_step(self) -> None:
         """Start a snapshot if the log has grown enough since the last one."""
         applied_index, state = self._applier.applied_index, self._runtime.state
+        count = self._applier.applied_count
         if (
             self._taking is None
-            and applied_index >= self._retry_at_index
-            and snapshots.is_due(state, applied_index)
+            and count >= self._retry_at_count
+            and snapshots.is_due(state, applied_index, count - applied_index)
             and not self._applier.copies.has_forked
         ):
             if self._applier.machine.can_snapshot:
@@ -144,7 +145,7 @@ class Snapshotter:
         if not taking.cancelled() and (error := taking.exception()) is not None:
             # Keep the log, and retry after another `snapshot_every` entries.
             settings = self._runtime.settings
-            self._retry_at_index = self._applier.applied_index + settings.snapshot_every
+            self._retry_at_count = self._applier.applied_count + settings.snapshot_every
             self._logger.error('snapshot failed, so the log was not compacted: %s', error)
 
     def handle_stop(self, _error: ConsensualError) -> None:

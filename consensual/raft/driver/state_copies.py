@@ -8,13 +8,13 @@ copied already is read by another thread instead, which slows the event loop dow
 """
 
 from asyncio import FIRST_COMPLETED, AbstractEventLoop, Future, get_running_loop, wait
-from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
+from collections.abc import Callable, Generator, Iterable, Iterator
 from io import BytesIO
 from itertools import chain
 from typing import NamedTuple, Optional
 from zlib import crc32
 
-from consensual.raft.core.sessions import Session
+from consensual.raft.core.sessions import Sessions
 from consensual.raft.driver.forked_job import IS_SUPPORTED, ForkedJob, Job, ProcessEnded
 from consensual.raft.driver.guarded_machine import GuardedMachine
 from consensual.raft.driver.processors import Outcome
@@ -69,7 +69,7 @@ class StateCopies:
     def begin(
         self,
         job: Job,
-        sessions: Optional[Mapping[int, Session[Outcome]]] = None,
+        sessions: Optional[Sessions[Outcome]] = None,
         *,
         only_small: bool = False,
     ) -> 'Future[Copy]':

@@ -21,7 +21,7 @@ from consensual.raft import Context
 from consensual.raft.core.configuration import Incarnation
 from consensual.raft.core.effects import Effects, Snapshot
 from consensual.raft.core.events import Event, ReplyReceived, RequestReceived
-from consensual.raft.core.log import Command, NoOp
+from consensual.raft.core.log import NoOp
 from consensual.raft.core.messages import InquireReply, Refused, Request
 from consensual.raft.core.roles import Leader
 from consensual.raft.core.state import State
@@ -38,6 +38,7 @@ from consensual.testing.invariants.records import (
     PreviousTurn,
     Turn,
     WorldHistory,
+    command_at,
     configurations_of,
     first_change,
 )
@@ -365,16 +366,18 @@ class NodeChecker:
         """Record which command is about to be applied. Commands are applied one after another."""
         core = self.state
         self._applying = None
-        if core is None or not self.is_watching or context.index > core.log.last_index:
-            return  # an index after the end of the log: a reset has erased the entry
-        if context.index > core.log.base_index:
-            payload = core.log.entry_at(context.index).payload
+        if core is None or not self.is_watching:
+            return
+        history = self._checker.world_history.clusters[core.cluster_id]
+        index, position = history.locate(context.index)
+        if index > core.log.last_index:
+            return  # a reset has erased the entry
+        if index > core.log.base_index:
+            payload = core.log.entry_at(index).payload
         else:  # after the entry was handed out, the log was compacted or replaced by a snapshot
-            known = self._checker.world_history.clusters[core.cluster_id].committed.get(
-                context.index
-            )
-            payload = known[0].payload if known is not None else NoOp()
-        self._applying = context, (action, payload.parameters if type(payload) is Command else '')
+            payload = history.committed[index][0].payload if index in history.committed else NoOp()
+        command = command_at(payload, position)
+        self._applying = context, (action, '' if command is None else command.parameters)
 
     def end_to_apply(
         self, outcome: object, state: object, inputs: object = '', *, has_raised: bool = False
@@ -453,10 +456,11 @@ class NodeChecker:
             )
         # The snapshot contains the results of all commands up to its index, also of those that this
         # node has not applied itself. It may report these results, so count them as applied here.
-        for applied in history.applied_within(self._last_applied_at[0], snapshot.index):
+        last = history.last_command_index(snapshot.index)
+        for applied in history.applied_within(self._last_applied_at[0], last):
             self.applied[applied.key] += 1
             self.applied_in[applied.key] = self.state.cluster_id
-        self._last_applied_at = snapshot.index, snapshot.time
+        self._last_applied_at = last, snapshot.time
 
     @property
     def last_applied(self) -> int:

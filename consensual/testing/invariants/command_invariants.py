@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Optional
 
 from consensual.raft.core.log import Command
-from consensual.testing.invariants.records import Application
+from consensual.testing.invariants.records import Application, command_at
 
 
 def applied_in_order(application: Application) -> Optional[str]:
@@ -34,10 +34,12 @@ def applied_is_complete(application: Application) -> Optional[str]:
 def applied_is_committed(application: Application) -> Optional[str]:
     """A command that is applied is the committed one at its index (§5.3)."""
     index, committed = application.index, application.cluster_history.committed
-    if index not in committed:
+    entry_index, position = application.cluster_history.locate(index)
+    if entry_index not in committed:
         return f'applied {_command_text(application)} at index {index}, which is not committed'
-    payload = committed[index][0].payload
-    if type(payload) is Command and (payload.action, payload.parameters) == application.applied.key:
+    payload = committed[entry_index][0].payload
+    command = command_at(payload, position)
+    if command is not None and (command.action, command.parameters) == application.applied.key:
         return None
     return f'applied {_command_text(application)} at index {index}, where {payload} is committed'
 
@@ -45,11 +47,12 @@ def applied_is_committed(application: Application) -> Optional[str]:
 def applied_once(application: Application) -> Optional[str]:
     """A command is applied once, even if retries have put it into the log twice (thesis §6.3)."""
     history, index = application.cluster_history, application.index
-    entry, _ = history.committed.get(index, (None, 0))
+    entry_index, position = history.locate(index)
+    entry, _ = history.committed.get(entry_index, (None, 0))
     if entry is None or type(entry.payload) is not Command:
         return None  # `applied_is_committed` reports this
     # A retry has the same session (of a client) and the same sequence number in that session.
-    command = entry.payload.session, entry.payload.sequence
+    command = entry.payload.session, entry.payload.sequence + position
     first = history.commands.setdefault(command, index)
     if first != index:
         return f'applied {_command_text(application)} at index {index}, and before at index {first}'

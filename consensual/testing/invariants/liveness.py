@@ -147,9 +147,8 @@ def _check_nothing_lost(
     history = checker.world_history.clusters[cluster_id]
     for node in members:
         log, applied_index = state_of(node).log, node.status.applied_index
-        last_command = max(
-            (index for index in history.applied if index <= applied_index), default=0
-        )
+        last = history.last_command_index(applied_index)
+        last_command = max((index for index in history.applied if index <= last), default=0)
         if node.life.checker.last_applied < last_command:
             checker.report(
                 'no_acknowledged_command_is_lost',
@@ -157,9 +156,9 @@ def _check_nothing_lost(
                 f'has applied is at index {node.life.checker.last_applied}',
             )
         for index in acknowledged:
-            command = history.applied[index]
-            is_compacted = index < log.base_index
-            if index > applied_index or not (is_compacted or log.matches(index, command.term)):
+            command, (entry_index, _) = history.applied[index], history.locate(index)
+            is_kept = entry_index < log.base_index or log.matches(entry_index, command.term)
+            if index > last or not is_kept:
                 checker.report(
                     'no_acknowledged_command_is_lost',
                     f'{node.name} does not have {command} at index {index}',

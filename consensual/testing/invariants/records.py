@@ -7,16 +7,18 @@ write, and entries to apply. An *incarnation* is the random id of a node's data.
 or erases its data gets a new one.
 """
 
-from bisect import bisect_right, insort
+from bisect import bisect_left, bisect_right, insort
 from collections import Counter, defaultdict
 from collections.abc import Iterator
+from operator import itemgetter
 from typing import Optional
 
 from msgspec import Struct, field
 
+from consensual.raft.core.command_batches import unpack
 from consensual.raft.core.configuration import Configuration, Incarnation, VoterGroups
 from consensual.raft.core.effects import Effects
-from consensual.raft.core.log import Entry, Log, Reconfiguration
+from consensual.raft.core.log import Command, Entry, Log, Payload, Reconfiguration, payload_count
 from consensual.raft.core.messages import Request
 from consensual.raft.core.state import State
 from consensual.storage.stored_state import StoredState
@@ -44,6 +46,9 @@ class Applied(Struct, frozen=True):
 
 class ClusterHistory:
     """Everything that ever happened in one cluster, from the view of an outside observer.
+
+    The index of a command is its `Context.index`. After a batch, it is greater than the index of
+    the command's entry: see `locate` and `last_command_index`.
 
     leaders: the incarnation that was the leader, by term.
     leader_logs: the leader's log at its election, by term: the index after which the log begins,
@@ -81,6 +86,8 @@ class ClusterHistory:
         self.last_restored, self.is_restored_wrongly = '', False
         self._applied_indexes: list[int] = []  # the keys of `applied`, in ascending order
         self._configuration_indexes: list[int] = []  # of committed entries, in ascending order
+        # For each committed batch: the index of its entry, and that of its last command.
+        self._batches: list[tuple[int, int]] = [(0, 0)]
 
     def commit(self, index: int, entry: Entry, term: int) -> None:
         """Record that a node in `term` knows that the entry at `index` is committed.
@@ -89,7 +96,24 @@ class ClusterHistory:
         """
         if index not in self.committed and type(entry.payload) is Reconfiguration:
             insort(self._configuration_indexes, index)
+        if index not in self.committed and (count := payload_count(entry.payload)) > 1:
+            self._batches.append((index, self.last_command_index(index) + count - 1))
         self.committed[index] = entry, term
+
+    def last_command_index(self, entry_index: int) -> int:
+        """Return the index that the last command in an entry has, or would have."""
+        position = bisect_right(self._batches, entry_index, key=itemgetter(0))
+        batch, last = self._batches[max(0, position - 1)]
+        return last + entry_index - batch
+
+    def locate(self, index: int) -> tuple[int, int]:
+        """Return the index of the entry with a command, and the position of the command in it."""
+        position = bisect_left(self._batches, index, 1, key=itemgetter(1))
+        batch, last = self._batches[position - 1]
+        entry_index = batch + index - last
+        if position < len(self._batches):
+            entry_index = min(entry_index, self._batches[position][0])
+        return entry_index, index - self.last_command_index(entry_index - 1) - 1
 
     def apply(self, index: int, applied: Applied) -> Applied:
         """Record the result of the command at `index` on one node.
@@ -126,7 +150,7 @@ class ClusterHistory:
         return [each.configuration for each in payloads if type(each) is Reconfiguration]
 
     def inherit(self, older: 'ClusterHistory', to: int) -> None:
-        """Copy the history of an older cluster up to index `to`.
+        """Copy the history of an older cluster up to the entry `to`.
 
         `Node.solo` makes a node leave its cluster and form a new one. The node keeps its log and
         its state, so they are the beginning of the new cluster's history.
@@ -134,13 +158,15 @@ class ClusterHistory:
         for index in range(1, to + 1):
             if index in older.committed:
                 self.commit(index, *older.committed[index])
+            if index in older.snapshots:
+                self.snapshots[index] = older.snapshots[index]
+        last = older.last_command_index(to)
+        for index in range(1, last + 1):
             if index in older.applied:
                 applied = self.apply(index, older.applied[index])
                 self.key_indices[applied.key].append(index)
-            if index in older.snapshots:
-                self.snapshots[index] = older.snapshots[index]
         self.commands |= {
-            command: index for command, index in older.commands.items() if index <= to
+            command: index for command, index in older.commands.items() if index <= last
         }
 
     @property
@@ -150,8 +176,8 @@ class ClusterHistory:
 
     @property
     def acknowledged_index(self) -> int:
-        """The highest index of an acknowledged command; 0 if there is none."""
-        return max(self.acknowledged, default=0)
+        """The index of the last entry with an acknowledged command; 0 if there is none."""
+        return self.locate(max(self.acknowledged, default=0))[0]
 
 
 class WorldHistory:
@@ -273,6 +299,12 @@ class Turn(Struct):
     def is_superseded(self) -> bool:
         """Whether the cluster has had a leader with a later term than this node's."""
         return max(self.cluster_history.leaders, default=0) > self.state.current_term
+
+
+def command_at(payload: Payload, position: int) -> Optional[Command]:
+    """Return the command at that position of an entry; None if there is none."""
+    commands = unpack(payload) if type(payload) is Command else []
+    return commands[position] if position < len(commands) else None
 
 
 def first_change(base_index: int, known: list[Entry], log: Log) -> Optional[int]:

@@ -60,7 +60,7 @@ def _check_data(snapshot: Snapshot, history: ClusterHistory) -> Optional[str]:
         state, sessions = fingerprint(data['state']), fingerprint(data['sessions'])
     except (ValueError, LookupError, TypeError) as error:
         return f'has a snapshot up to index {index} that cannot be decoded: {error!r}'
-    applied = history.last_applied(index)
+    applied = history.last_applied(history.last_command_index(index))
     if applied is not None and applied.state != state and not history.is_restored_wrongly:
         return (
             f'has a snapshot up to index {index} with the state {state}, but the state there was '

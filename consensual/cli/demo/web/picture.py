@@ -7,6 +7,7 @@ from msgspec import Struct
 from consensual.cli.demo.replica import Replica
 from consensual.cli.demo.web.controls import NODE_LIMIT, Controls
 from consensual.raft import Entry, NodeStatus, Stored
+from consensual.raft.core.command_batches import split
 from consensual.raft.core.log import Command, NoOp, OpenSession
 
 ENTRIES_SHOWN = 40
@@ -74,8 +75,8 @@ def _shown_entry(index: int, entry: Entry) -> ShownEntry:
     match entry.payload:
         case Command(session=0):  # no client has this session, so the entry is of the nodes
             return ShownEntry(index, entry.term, 'check', '')
-        case Command(parameters=parameters):
-            return ShownEntry(index, entry.term, 'command', parameters)
+        case Command() as command:
+            return ShownEntry(index, entry.term, 'command', ' '.join(split(command)[1]))
         case NoOp():
             return ShownEntry(index, entry.term, 'no-op', '')
         case OpenSession():

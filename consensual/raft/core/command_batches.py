@@ -1,0 +1,83 @@
+"""Batches: commands that follow each other in one session share one entry of the log.
+
+Replication and storage then cost once for the batch. A batch means exactly the same as its commands
+in entries of their own. So each command keeps its number in the session, and a retry can be in
+another batch, or in none. Example: the commands 7 and 8 of session 10 become::
+
+    Command(session=10, sequence=7, lowest_pending=5, action='@batch', parameters=
+        *["put","delete"]
+        {"key":"a","value":1}
+        {"key":"b"}
+    )
+
+The first line has the actions, and each further line the parameters of one command. No JSON text
+begins with `BATCH_MARK`, so no command of a user is taken for a batch, whatever its action is.
+
+Nodes write batches only while `consensual 2` is in use.
+"""
+
+from collections.abc import Iterable
+from typing import Union
+
+from msgspec import json
+
+from consensual.raft.core.log import BATCH_MARK, Command, OpenSession
+
+MAX_LENGTH, MAX_SIZE = 256, 1 << 15
+"""Maximum number of commands in a batch, and of the characters of their parameters.
+
+An entry travels in one message, which a slow link must carry, too."""
+
+Proposal = Union[Command, OpenSession]
+
+_encode = json.Encoder().encode
+_decode_actions = json.Decoder(list[str]).decode
+
+
+def pack(payloads: Iterable[Proposal]) -> list[Proposal]:
+    """Return the payloads in the same order, with batches in the place of consecutive commands."""
+    groups: list[Union[list[Command], Proposal]] = []
+    group: list[Command] = []
+    size, expected = 0, None
+    for payload in payloads:
+        # Session 0 has the markers of nodes, which are not applied; see `driver.verification`.
+        if type(payload) is not Command or not payload.session:
+            groups.append(payload)
+            expected = None
+            continue
+        size += len(payload.parameters)
+        numbers = payload.session, payload.lowest_pending, payload.sequence - len(group)
+        if numbers != expected or size > MAX_SIZE or len(group) == MAX_LENGTH:
+            size, group = len(payload.parameters), []
+            expected = payload.session, payload.lowest_pending, payload.sequence
+            groups.append(group)
+        group.append(payload)
+    return [_join(each) if isinstance(each, list) else each for each in groups]
+
+
+def _join(commands: list[Command]) -> Command:
+    first = commands[0]
+    if len(commands) == 1:
+        return first
+    lines = [BATCH_MARK + _encode([command.action for command in commands]).decode()]
+    # In JSON text, a line break can only be white space.
+    lines += [command.parameters.replace('\n', ' ') for command in commands]
+    return Command(first.session, first.sequence, first.lowest_pending, '@batch', '\n'.join(lines))
+
+
+def split(command: Command) -> tuple[list[str], list[str]]:
+    """Return the actions and the parameters of the commands in an entry, which may be a batch."""
+    if not command.parameters.startswith(BATCH_MARK):
+        return [command.action], [command.parameters]
+    first_line, *texts = command.parameters.split('\n')
+    return _decode_actions(first_line.removeprefix(BATCH_MARK)), texts
+
+
+def unpack(command: Command) -> list[Command]:
+    """Return the commands in an entry, which may be a batch."""
+    return [
+        Command(command.session, sequence, command.lowest_pending, action, text)
+        for sequence, (action, text) in enumerate(
+            zip(*split(command), strict=True), command.sequence
+        )
+    ]

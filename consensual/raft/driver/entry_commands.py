@@ -1,0 +1,157 @@
+"""Runs the processors for the commands of one log entry: one command, or a batch of them."""
+
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any, Optional
+
+from msgspec import Struct
+
+from consensual.raft.core.command_batches import split
+from consensual.raft.core.log import Command, Entry
+from consensual.raft.core.sessions import Session
+from consensual.raft.driver.outcome_checksums import COMMON_TYPES, CONSTANTS, OutcomeChecksums
+from consensual.raft.driver.ports import Context
+from consensual.raft.driver.processors import (
+    Outcome,
+    PreparedProcessor,
+    ProcessorCall,
+    failure_of,
+    missing_processor,
+    unknown_parameters,
+)
+from consensual.raft.errors import InvariantViolated
+
+
+class AppliedCommands(Struct):
+    """Consecutive commands of one session that have their outcomes.
+
+    sequences: their numbers in the session.
+    lowest_pending: as in their log entry.
+    outcomes: all that the session keeps, by the numbers of the commands.
+    size: characters of the new outcomes as JSON, without those that are numbers or None.
+    """
+
+    session: int
+    sequences: range
+    lowest_pending: int
+    outcomes: Mapping[int, Outcome]
+    size: int
+
+
+class EntryCommands:
+    """The commands of an entry, and how many of them are applied.
+
+    Between two of them, the event loop can run, and the node can be stopped and started again.
+
+    index, entry: the log entry, whose payload is `command`.
+    session: that of the commands. It gets their outcomes.
+    first_number: `Context.index` of the first command.
+    position: the commands before this one are applied, or must not be.
+    """
+
+    def __init__(
+        self,
+        index: int,
+        entry: Entry,
+        command: Command,
+        session: Session[Outcome],
+        first_number: int,
+        checksums: OutcomeChecksums,
+    ) -> None:
+        self._index, self._entry, self._command = index, entry, command
+        self._outcomes = session.outcomes
+        self._first_number = first_number
+        self._checksums = checksums
+        self._actions, self._texts = split(command)
+        self.position = self._reported = max(0, session.lowest_pending - command.sequence)
+        self._size = 0
+
+    def __repr__(self) -> str:
+        return f'EntryCommands({self.position} of {len(self._actions)} in entry {self._index})'
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether all commands have their outcomes."""
+        return self.position == len(self._actions)
+
+    @property
+    def action(self) -> str:
+        """The action of the next command, or of the one that is being awaited."""
+        return self._actions[self.position]
+
+    def run(  # noqa: C901, PLR0912 - one loop without calls, as it runs for each command
+        self,
+        processors: Mapping[str, PreparedProcessor],
+        call: ProcessorCall,
+        clock: Callable[[], float],
+        end: float,
+    ) -> Optional[Awaitable[Any]]:
+        """Apply commands until all are applied, or the clock has passed `end`.
+
+        If a processor is asynchronous, return what must be awaited. Pass its outcome to `add`.
+
+        call: is active while a processor runs. Its `changes` must be set.
+
+        Raises `UnknownAction` before a command that this node cannot apply.
+        """
+        actions, texts, outcomes = self._actions, self._texts, self._outcomes
+        first_sequence, first_number = self._command.sequence, self._first_number
+        call.entry = entry = self._entry
+        for position in range(self.position, len(actions)):
+            self.position, action = position, actions[position]
+            if first_sequence + position in outcomes:
+                continue  # a copy that was sent again: it has an outcome, and is not applied twice
+            processor = processors.get(action)
+            if processor is None:
+                raise missing_processor(self._index, action)
+            try:
+                decoded = processor.decode(texts[position])
+            except ValueError as error:
+                raise unknown_parameters(self._index, action, error) from error
+            call.is_active, call.index = True, first_number + position
+            try:
+                if processor.takes_context:
+                    context = Context(call.index, entry.term, entry.time, call.changes)
+                    value = processor.function(decoded, context=context)
+                else:
+                    value = processor.function(decoded)
+            except (KeyboardInterrupt, InvariantViolated, MemoryError):
+                # The program is interrupted, the state machine asks to stop this node, or only this
+                # node has no memory left, so its state would differ from that of the others.
+                raise
+            except BaseException as error:  # noqa: BLE001 - the command's outcome
+                outcome = failure_of(action, error)
+            else:
+                outcome = Outcome(value)
+            finally:
+                call.is_active = False
+            kind = type(outcome.value)
+            if kind in CONSTANTS and outcome.error is None:  # what `add` does, but quickly
+                self._checksums.results[action].append(value)
+                outcomes[first_sequence + position] = outcome
+            # Ask the type, as `await` does: `__getattr__` of a result can raise or accept any name.
+            # To ask takes longer than to compute the checksum, so it is not done for common types.
+            elif kind not in COMMON_TYPES and hasattr(kind, '__await__'):
+                awaitable: Awaitable[Any] = value
+                return awaitable
+            else:
+                self.add(outcome)
+            if clock() > end:
+                self.position = position + 1
+                return None
+        self.position = len(actions)
+        return None
+
+    def add(self, outcome: Outcome) -> None:
+        """Store the outcome of the command at `position`, and go on to the next one."""
+        self._outcomes[self._command.sequence + self.position] = outcome
+        self._size += self._checksums.add(self._actions[self.position], outcome)
+        self.position += 1
+
+    def take_applied(self) -> AppliedCommands:
+        """Return the commands that got their outcomes since the last call."""
+        command, size = self._command, self._size
+        sequences = range(command.sequence + self._reported, command.sequence + self.position)
+        self._reported, self._size = self.position, 0
+        return AppliedCommands(
+            command.session, sequences, command.lowest_pending, self._outcomes, size
+        )

@@ -1,0 +1,194 @@
+"""The commands of one turn share an entry of the log, and nothing else changes (design §4)."""
+
+import asyncio
+from typing import Any
+
+import msgspec
+import pytest
+
+from consensual.raft import MessageKind, Node
+from consensual.raft.errors import OutcomeUnknown, ProcessorFailed, SessionLost
+from tests.node.snapshotting_cluster import SnapshottingCluster
+from tests.support.cluster import Cluster, cut, lose_reply
+from tests.support.marks import in_virtual_time
+
+pytestmark = in_virtual_time
+
+
+def submit(node: Node, *actions: str) -> list['asyncio.Task[Any]']:
+    """Begin commands in one turn. The parameter of each is its position."""
+    return [
+        asyncio.create_task(node.execute(action, position, timeout=60))
+        for position, action in enumerate(actions)
+    ]
+
+
+async def begin_batch_with_a_pause(cluster: Cluster, name: str) -> list['asyncio.Task[Any]']:
+    """Begin three commands. On the node `name`, the second one waits for the gate."""
+    cluster.before_stop = cluster.ledgers[name].gate.set
+    cluster.ledgers[name].gate.clear()
+    calls = submit(cluster['a'], 'add', 'add when open', 'add')
+    await cluster.until(lambda: cluster.ledgers[name].entries == [0])
+    return calls
+
+
+@pytest.mark.parametrize('name', 'ab')
+async def test_commands_of_one_turn_share_an_entry(name: str) -> None:
+    """On the leader and on a follower."""
+    async with Cluster('abc') as cluster:
+        await cluster[name].execute('look')
+        before = cluster['a'].status.last_index
+        assert await asyncio.gather(*submit(cluster[name], *['add'] * 100)) == [*range(2, 102)]
+        await cluster.until_equal()
+        assert cluster['a'].status.last_index == before + 1
+        assert [each.entries[1:] for each in cluster.ledgers.values()] == [[*range(100)]] * 3
+
+
+async def test_each_command_has_an_entry_beside_nodes_of_release_1(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """They would stop at a batch."""
+    monkeypatch.setattr('consensual.raft.node.describe', lambda *_: None)
+    async with Cluster('abc') as cluster:
+        await cluster['a'].execute('look')
+        before = cluster['a'].status.last_index
+        await asyncio.gather(*submit(cluster['a'], *['add'] * 10))
+        assert cluster['a'].status.last_index == before + 10
+
+
+async def test_error_is_the_outcome_of_one_command_only() -> None:
+    async with Cluster('abc') as cluster:
+        calls = submit(cluster['b'], 'add', 'fail', 'add')
+        first, error, last = await asyncio.gather(*calls, return_exceptions=True)
+        assert (first, type(error), last) == (1, ProcessorFailed, 2)
+        assert str(error) == "processor 'fail' raised ValueError('no 1')"
+
+
+async def test_command_of_a_user_is_never_taken_for_a_batch() -> None:
+    """Whatever its name is, and also if its text has several lines."""
+    async with Cluster('ab', processors={'@batch': lambda value: value}) as cluster:
+        values = ['*["add"]\n1', msgspec.Raw(b'[\n1,\n2\n]\n')]
+        expected = [values[0], [1, 2]]
+        assert [await cluster['b'].execute('@batch', value) for value in values] == expected
+        calls = (cluster['b'].execute('@batch', value) for value in values)
+        assert await asyncio.gather(*calls) == expected
+
+
+async def test_index_of_a_command_is_unique_and_increases_also_after_a_snapshot() -> None:
+    """Programs use it for ids and tokens."""
+    async with Cluster('a', idle='b') as cluster:
+        await asyncio.gather(*submit(cluster['a'], *['look'] * 20))
+        await cluster['a'].take_snapshot()
+        backup = await cluster['a'].operations.back_up()
+        await cluster['b'].operations.restore(backup)
+        for name in 'ab':
+            await asyncio.gather(*submit(cluster[name], 'look', 'look'))
+            await cluster[name].execute('look')
+            indexes = [place['index'] for _, place in cluster.ledgers[name].entries]
+            assert len(indexes) == 23
+            assert indexes == sorted({*indexes})
+
+
+async def test_index_is_the_same_on_a_node_that_got_a_snapshot() -> None:
+    async with SnapshottingCluster('abc') as cluster:
+        cluster.network.cut_off('c')
+        for _ in range(3):
+            await asyncio.gather(*submit(cluster['a'], *['look'] * 20))
+        await asyncio.sleep(5)
+        await cluster['a'].execute('look')
+        await cluster['a'].take_snapshot()
+        cluster.network.heal()
+        await asyncio.gather(*submit(cluster['a'], 'look', 'look'))
+        await cluster.until_equal()
+        assert cluster.ledgers['c'].restored
+        assert cluster.ledgers['c'].entries == cluster.ledgers['a'].entries
+
+
+async def test_snapshot_every_counts_the_commands_in_batches() -> None:
+    """So does the number of entries that the log keeps after a snapshot."""
+    async with SnapshottingCluster('a', snapshot_every=100) as cluster:
+        for snapshots in 0, 1, 1, 2:
+            await asyncio.gather(*submit(cluster['a'], *['add'] * 60))
+            await asyncio.sleep(1)
+            assert cluster.ledgers['a'].snapshots == snapshots
+        assert cluster['a'].metrics().log_entries == 2
+
+
+async def test_callers_get_their_results_while_a_later_command_of_the_batch_waits() -> None:
+    """An asynchronous processor may wait for something that these callers do next."""
+    async with Cluster('a') as cluster:
+        calls = await begin_batch_with_a_pause(cluster, 'a')
+        assert [call.done() for call in calls] == [True, False, False]
+        cluster.ledgers['a'].gate.set()
+        assert await asyncio.gather(*calls) == [1, 2, 3]
+
+
+async def test_node_that_stops_in_a_batch_goes_on_with_its_next_command() -> None:
+    async with Cluster('abc') as cluster:
+        await asyncio.gather(*await begin_batch_with_a_pause(cluster, 'b'))
+        stopping = asyncio.create_task(cluster['b'].stop())
+        await asyncio.sleep(1)
+        cluster.ledgers['b'].gate.set()
+        await stopping
+        assert cluster.ledgers['b'].entries == [0, 1]
+        await cluster['b'].start()
+        await cluster['b'].execute('add', 3)
+        assert cluster.ledgers['b'].entries == [0, 1, 2, 3]
+
+
+async def test_rest_of_a_batch_is_dropped_when_the_node_is_reset() -> None:
+    async with Cluster('abc') as cluster:
+        await asyncio.gather(*await begin_batch_with_a_pause(cluster, 'b'))
+        assert await cluster['a'].detach_nodes([cluster['b'].url]) is None
+        await cluster.until(lambda: cluster['b'].status.role == 'detached')
+        resetting = asyncio.create_task(cluster['b'].detach())
+        await asyncio.sleep(1)
+        cluster.ledgers['b'].gate.set()
+        assert await resetting is None
+        assert await cluster['b'].solo() is None
+        place = await cluster['b'].execute('look')
+        assert cluster.ledgers['b'].entries == [[None, place]]
+        assert place['index'] == cluster['b'].status.applied_index
+
+
+@pytest.mark.parametrize('fault', [cut, lose_reply])
+async def test_batch_that_is_sent_again_with_further_commands_is_applied_once(fault: Any) -> None:
+    async with Cluster('abc') as cluster:
+        await cluster['b'].execute('add', 'first')
+        cluster.network.add(cut, sender='a', receiver='b')
+        cluster.network.add(fault, sender='b', kinds=[MessageKind.PROPOSE])
+        calls = submit(cluster['b'], 'add', 'add')
+        await asyncio.sleep(0.15)
+        calls += submit(cluster['b'], 'add', 'add')
+        await asyncio.sleep(0.15)
+        cluster.network.heal()
+        assert await asyncio.gather(*calls) == [2, 3, 4, 5]
+        await cluster.until_equal()
+        assert cluster.ledgers['c'].entries == ['first', 0, 1, 0, 1]
+
+
+async def test_commands_that_their_client_has_given_up_are_left_out_of_a_batch() -> None:
+    """The other commands of the batch are applied."""
+    async with Cluster('a') as cluster:
+        sessions = cluster['a'].client_sessions
+        session = await sessions.open_session(5.0).future
+
+        def send(sequence: int, lowest: int) -> 'asyncio.Future[Any]':
+            numbers = {'session': session, 'sequence': sequence, 'lowest': lowest}
+            return sessions.execute('add', f'{sequence}', **numbers, timeout=5.0).future
+
+        await send(3, lowest=1)
+        late = await asyncio.gather(*(send(each, 0) for each in range(5)), return_exceptions=True)
+        assert (type(late[0]), *late[1:]) == (SessionLost, 2, 3, 1, 4)
+        assert cluster.ledgers['a'].entries == [3, 1, 2, 4]
+
+
+async def test_callers_before_a_command_that_stops_the_node_get_their_results() -> None:
+    def exhaust(_: Any) -> None:
+        raise MemoryError
+
+    async with Cluster('a', processors={'exhaust': exhaust}) as cluster:
+        calls = submit(cluster['a'], 'add', 'exhaust', 'add')
+        first, *others = await asyncio.gather(*calls, return_exceptions=True)
+        assert (first, *map(type, others)) == (1, OutcomeUnknown, OutcomeUnknown)
+        assert cluster.ledgers['a'].entries == [0]
