@@ -134,6 +134,7 @@ async def test_node_that_stops_in_a_batch_goes_on_with_its_next_command() -> Non
         await cluster['b'].start()
         await cluster['b'].execute('add', 3)
         assert cluster.ledgers['b'].entries == [0, 1, 2, 3]
+        assert cluster['b'].status.applied_index == cluster['b'].status.commit_index
 
 
 async def test_rest_of_a_batch_is_dropped_when_the_node_is_reset() -> None:
