@@ -19,19 +19,22 @@ from yarl import URL
 from consensual.http.client_connection import ClientConnection
 from consensual.http.client_leases import ClientLease
 from consensual.http.client_protocol import (
+    MESSAGE_LENGTH,
     NAME_LIMIT,
-    TIMEOUT_LIMIT,
-    Execute,
     Failure,
-    OpenSession,
-    Query,
-    Request,
     Result,
-    Status,
     error_of,
 )
 from consensual.http.leader_tracker import LeaderTracker
-from consensual.http.pending_calls import CallsInFlight, Kind, PendingCall, Session, outcome_unknown
+from consensual.http.pending_calls import (
+    NODE_TIMEOUT_SHARE,
+    CallsInFlight,
+    Kind,
+    PendingCall,
+    Session,
+    outcome_unknown,
+    request_of,
+)
 from consensual.http.tokens import check_token
 from consensual.locks import Locks
 from consensual.machines import KeyChange, watch
@@ -59,11 +62,6 @@ S = TypeVar('S')
 
 RETRY_DELAY = 0.05
 """Average seconds until a call is sent again after an error that may be temporary."""
-
-NODE_TIMEOUT_SHARE, MIN_MARGIN = 0.95, 0.1
-"""A node gets a shorter timeout than the call has left, so that its error arrives in time: at most
-this share. The difference is at least `MIN_MARGIN` seconds, or a quarter of the remaining time if
-that is less. Examples: of 5 s a node gets 4.75 s, of 1 s 0.9 s, and of 0.2 s 0.15 s."""
 
 Consistency = Literal['linearizable', 'local']
 
@@ -121,6 +119,7 @@ class Client(Locks):
         # answered. It is in neither while it needs a session, or waits for its next attempt.
         self._waiting: deque[PendingCall] = deque()
         self._sent = CallsInFlight()
+        self._is_flush_due = False
 
     def __repr__(self) -> str:
         seeds = hide_credentials(str([str(seed) for seed in self._seeds]))
@@ -238,11 +237,11 @@ class Client(Locks):
 
     async def _call(self, kind: Kind, name: str, parameters: Any, timeout: Optional[float]) -> Any:
         """Start a call, and return its result."""
-        _check_name(name)
+        if len(name) > NAME_LIMIT or not name.isascii():
+            _check_name(name)
         text = codec.encode(name, parameters)
         seconds = self._timeout if timeout is None else check_timeout(timeout)
         call = self._start_call(kind, name, text, seconds)
-        self._flush()
         try:
             return await call.future
         except CancelledError:
@@ -250,7 +249,7 @@ class Client(Locks):
             raise
 
     def _start_call(self, kind: Kind, name: str, text: str, timeout: float) -> PendingCall:
-        """Return a new call, which the next `_flush` sends if possible. Raises `ClientClosed`."""
+        """Return a new call, which is sent as soon as possible. Raises `ClientClosed`."""
         home = self._home_loop
         if home is None or not home.is_current or self._calls is None:
             raise ClientClosed(
@@ -270,10 +269,14 @@ class Client(Locks):
         if call.kind == 'command' and call.session is None:
             if self._session is None:
                 return self._open_session(call.timeout)
-            call.session, call.sequence = self._session, self._session.next_sequence
-            call.session.next_sequence += 1
-            call.session.unfinished.add(call.sequence)
-        return self._waiting.append(call)
+            session = call.session = self._session
+            call.sequence = session.next_sequence
+            session.next_sequence += 1
+            session.unfinished.add(call.sequence)
+        self._waiting.append(call)
+        if len(self._waiting) == MESSAGE_LENGTH:  # the node works on these while others are made
+            return self._flush()
+        return None if self._is_flush_due else self._flush_soon(call)
 
     def _open_session(self, timeout: float) -> None:
         """Request a session, unless one is requested already. Commands wait for it."""
@@ -296,45 +299,37 @@ class Client(Locks):
                 if isinstance(error, ConsensualError):
                     call.error = error
                 self._submit(call)
-        self._flush()
 
-    def _send(self, call: PendingCall, connection: ClientConnection) -> None:
-        if call.session is not None and call.session.cluster != connection.cluster:
-            return self._handle_lost_session(
-                call, SessionLost('the client is now connected to another cluster')
-            )
-        call.cluster = connection.cluster
-        self._last_number = call.number = self._last_number + 1
-        self._sent.add(call)
-        return connection.put(self._request_of(call), call.size)
-
-    def _request_of(self, call: PendingCall) -> Request:
-        """Return the request for a call, with a shorter timeout; see `NODE_TIMEOUT_SHARE`."""
-        remaining = call.remaining_time
-        if remaining > 2:
-            margin = remaining * (1 - NODE_TIMEOUT_SHARE)
-        else:
-            margin = min(MIN_MARGIN, remaining / 4)
-        timeout = min(max(remaining - margin, 0.001), TIMEOUT_LIMIT)
-        if call.session is not None:
-            session, sequence, lowest = call.session.number, call.sequence, call.session.lowest
-            return Execute(call.number, session, sequence, lowest, call.name, call.text, timeout)
-        if call.kind == 'open session':
-            return OpenSession(call.number, timeout)
-        if call.kind == 'status':
-            return Status(call.number)
-        is_linearizable = call.kind == 'linearizable query'
-        return Query(call.number, call.name, call.text, is_linearizable, timeout)
+    def _flush_soon(self, call: PendingCall) -> None:
+        """Send all calls of this iteration of the event loop together. `call` is one of them."""
+        self._is_flush_due = True
+        call.future.get_loop().call_soon(self._flush)
 
     def _flush(self) -> None:
         """Send queued calls while the connection has room for more. Drop those that have ended."""
-        while self._waiting:
-            if self._waiting[0].future.done():
-                self._waiting.popleft()
-            elif (connection := self._leader_tracker.request()) is None or self._sent.is_full:
-                return
-            else:
-                self._send(self._waiting.popleft(), connection)
+        self._is_flush_due = False
+        while self._waiting and self._waiting[0].future.done():
+            self._waiting.popleft()
+        connection = self._leader_tracker.request() if self._waiting else None
+        if connection is None or self._home_loop is None:
+            return
+        now, lost = self._home_loop.loop.time(), []
+        while self._waiting and not self._sent.is_full:
+            call = self._waiting.popleft()
+            if call.future.done():
+                continue
+            session = call.session
+            if session is not None and session.cluster != connection.cluster:
+                lost.append(call)
+                continue
+            call.cluster = connection.cluster
+            self._last_number = call.number = self._last_number + 1
+            self._sent.add(call)
+            connection.put(request_of(call, now), call.size)
+        connection.flush()
+        for call in lost:
+            error = SessionLost('the client is now connected to another cluster')
+            self._handle_lost_session(call, error)
 
     # connections
 
@@ -360,8 +355,8 @@ class Client(Locks):
                 self._handle_error(call, error_of(answer))
             else:
                 self._succeed(call, answer.result)
-        if self._waiting:
-            self._flush()
+        if self._waiting and not self._is_flush_due:
+            self._flush_soon(self._waiting[0])
 
     def _succeed(self, call: PendingCall, result: str) -> None:
         try:
@@ -390,13 +385,9 @@ class Client(Locks):
             needed_time = (1 - NODE_TIMEOUT_SHARE) * call.timeout + 2 * RETRY_DELAY
             if call.remaining_time > needed_time:
                 delay = RETRY_DELAY * self._random.uniform(0.5, 1.5)
-                call.future.get_loop().call_later(delay, self._retry, call)
+                call.future.get_loop().call_later(delay, self._submit, call)
                 return
         self._fail(call, error)
-
-    def _retry(self, call: PendingCall) -> None:
-        self._submit(call)
-        self._flush()
 
     def _handle_lost_session(self, call: PendingCall, error: ConsensualError) -> None:
         """Submit a command again in a new session, or fail it if it may have been applied.

@@ -75,7 +75,7 @@ class ClientConnection:
         self._on_answer = on_answer
         self._on_update = on_update
         self._loop = get_running_loop()
-        self._requests: list[Request] = []  # sent by `_flush`
+        self._requests: list[Request] = []  # sent by `flush`
         self._leader_text = ''  # the text from which `leader` was made
         self._is_ready = Event()
         self._connection = Connection(
@@ -129,20 +129,19 @@ class ClientConnection:
             raise Unreachable(f'{self.url} closed the connection: {reason}')
 
     def put(self, request: Request, size: int) -> None:
-        """Send a request, together with others of the same iteration of the event loop.
+        """Add a request to the next message, which `flush` sends unless it is full before.
 
         size: the total length of the strings in the request, in characters.
         """
         if size > LARGE_TEXT:
             return self._send([request])
         self._requests.append(request)
-        if len(self._requests) == 1:
-            self._loop.call_soon(self._flush)
-        elif len(self._requests) == MESSAGE_LENGTH:
-            self._flush()
+        if len(self._requests) == MESSAGE_LENGTH:
+            self.flush()
         return None
 
-    def _flush(self) -> None:
+    def flush(self) -> None:
+        """Send the requests that were added."""
         requests, self._requests = self._requests, []
         if requests:
             self._send(requests)
@@ -160,6 +159,7 @@ class ClientConnection:
         try:
             if self.is_open and not self.is_silent:
                 self.put(Disconnect(0, session), size=0)  # no answer will have this number
+                self.flush()
                 await wait([self._connection.ended], timeout=DISCONNECT_TIMEOUT)
         finally:
             await self.close()

@@ -8,7 +8,8 @@ from asyncio import CancelledError, Future, Task, ensure_future, get_running_loo
 from collections.abc import Awaitable
 from contextlib import suppress
 from functools import partial
-from typing import Any, NamedTuple, Optional
+from operator import attrgetter
+from typing import Any, Optional
 
 import msgspec
 from aiohttp import web
@@ -32,7 +33,6 @@ from consensual.http.client_protocol import (
     Query,
     Request,
     Result,
-    Status,
     decode_requests,
     encode,
     failure_of,
@@ -40,7 +40,7 @@ from consensual.http.client_protocol import (
 from consensual.http.connection import Connection, InvalidFrame, close_all
 from consensual.http.query_turns import QueryTurns
 from consensual.http.responses import encode_result, error_response, hide_node_failure
-from consensual.http.unread_answers import UnreadAnswers
+from consensual.http.unread_answers import PIECE, UnreadAnswers
 from consensual.http.upgrade import check_upgrade, serve_connection
 from consensual.raft.driver.client_sessions import PendingCall
 from consensual.raft.driver.parameters import decode
@@ -153,17 +153,6 @@ class ClientServer:
             client.close('the node was stopped')
 
 
-class _CallInFlight(NamedTuple):
-    """A request that has no answer yet.
-
-    call: the call of `ClientSessions` for a command or a new session; None for a query.
-    size: the number of characters of the parameters.
-    """
-
-    call: Optional[PendingCall]
-    size: int
-
-
 class _Client:
     """The connection of one client: its open calls, and the answers that wait to be sent.
 
@@ -172,6 +161,7 @@ class _Client:
 
     def __init__(self, node: 'raft.Node', unread: UnreadAnswers, turns: QueryTurns) -> None:
         self._node = node
+        self._sessions = node.client_sessions
         self._turns = turns
         self._unread = unread
         self._loop = get_running_loop()
@@ -179,7 +169,9 @@ class _Client:
         self._cluster = node.client_sessions.cluster_id
         self._answers: list[Result | Failure] = []  # sent by `_flush`
         self._is_draining = False
-        self._in_flight: dict[int, _CallInFlight] = {}  # by request number
+        # The requests without an answer, by number: the call, except for a query, and the number of
+        # characters of the parameters.
+        self._in_flight: dict[int, tuple[Optional[PendingCall], int]] = {}
         self._size = 0  # characters of all parameters in `_in_flight`
         self._tasks: set[Future[Any]] = set()
         self.connection = Connection(
@@ -205,7 +197,7 @@ class _Client:
     @property
     def _has_changed_cluster(self) -> bool:
         """Whether the node has changed its cluster. Then the client's session is invalid."""
-        return self._node.client_sessions.cluster_id != self._cluster
+        return self._sessions.cluster_id != self._cluster
 
     def report_leader(self) -> None:
         """Send the URL of the leader to the client if the leader has changed.
@@ -219,7 +211,7 @@ class _Client:
 
     @property
     def _leader(self) -> str:
-        return self._node.client_sessions.leader or ''
+        return self._sessions.leader or ''
 
     def _flush(self) -> None:
         """Send all answers that are ready, and the leader if it has changed."""
@@ -270,27 +262,10 @@ class _Client:
 
         Raises `ConsensualError` if the call is refused.
         """
-        number = request.number
-        if isinstance(request, Disconnect):
-            if request.session:
-                self._node.client_sessions.close_session(request.session)
-            return self._cancel_all()
-        if isinstance(request, Status):
-            return self._answer(number, self._node.status)
-        size = 0 if isinstance(request, OpenSession) else len(request.parameters)
-        self._check_limits(request.timeout, size)
-        if isinstance(request, Query):
-            if request.name not in self._node.queries:
-                raise UnknownQuery(
-                    f'unknown query {request.name!r} on {self._node.url}; '
-                    f'available: {sorted(self._node.queries)}'
-                )
-            self._add_call(number, None, size)
-            if request.is_linearizable:
-                return linearizable.append(request)
-            return self._start_query(request, self._run_local(request))
-        if isinstance(request, Execute):
-            call = self._node.client_sessions.execute(
+        number, call = request.number, None
+        if type(request) is Execute:
+            self._check_limits(request.timeout, size := len(request.parameters))
+            call = self._sessions.execute(
                 request.action,
                 request.parameters,
                 session=request.session,
@@ -298,10 +273,30 @@ class _Client:
                 lowest=request.lowest,
                 timeout=request.timeout,
             )
+        elif type(request) is Query:
+            self._check_limits(request.timeout, size := len(request.parameters))
+            if request.name not in self._node.queries:
+                raise UnknownQuery(
+                    f'unknown query {request.name!r} on {self._node.url}; '
+                    f'available: {sorted(self._node.queries)}'
+                )
+            if request.is_linearizable:
+                linearizable.append(request)
+            else:
+                self._start_query(request, self._run_local(request))
+        elif isinstance(request, OpenSession):
+            self._check_limits(request.timeout, size := 0)
+            call = self._sessions.open_session(request.timeout)
+        elif isinstance(request, Disconnect):
+            if request.session:
+                self._sessions.close_session(request.session)
+            return self._cancel_all()
         else:
-            call = self._node.client_sessions.open_session(request.timeout)
-        self._add_call(number, call, size)
-        return call.future.add_done_callback(partial(self._answer_when_done, number, ''))
+            return self._answer(number, self._node.status)
+        self._in_flight[number] = call, size
+        self._size += size
+        if call is not None:
+            call.future.add_done_callback(partial(self._answer_when_done, number, ''))
 
     def _check_limits(self, timeout: float, size: int) -> None:
         """Raise `ConsensualError` if a call with parameters of that size must be refused."""
@@ -350,10 +345,6 @@ class _Client:
         task.add_done_callback(self._tasks.discard)
         return task
 
-    def _add_call(self, number: int, call: Optional[PendingCall], size: int) -> None:
-        self._in_flight[number] = _CallInFlight(call, size)
-        self._size += size
-
     # answers
 
     def _answer_when_done(self, number: int, name: str, future: 'Future[Any]') -> None:
@@ -374,7 +365,7 @@ class _Client:
         """Queue the result of a call for sending, or an error if it cannot be sent."""
         try:
             result = encode_result(value).decode()
-            if number in self._in_flight and self._in_flight[number].call is None:
+            if len(result) > PIECE and self._in_flight.get(number, (True,))[0] is None:
                 self._unread.check_room(len(result))  # a query changes nothing: refuse it
         except ConsensualError as error:
             return self._fail(number, error)
@@ -399,7 +390,7 @@ class _Client:
         size: the number of characters of its text.
         """
         if (ended := self._in_flight.pop(answer.number, None)) is not None:
-            self._size -= ended.size
+            self._size -= ended[1]
         if size > LARGE_TEXT:
             self._send([answer])
         else:
@@ -408,7 +399,8 @@ class _Client:
                 self._loop.call_soon(self._flush)
             elif len(self._answers) == MESSAGE_LENGTH:
                 self._flush()
-        self._close_when_idle()
+        if self._is_draining:
+            self._close_when_idle()
 
     # queries
 
@@ -418,13 +410,12 @@ class _Client:
         They run between two commands, so they never see a command that is half applied.
         """
         try:
-            sessions = self._node.client_sessions
-            resets = await sessions.begin_read(max(query.timeout for query in queries))
+            resets = await self._sessions.begin_read(max(map(attrgetter('timeout'), queries)))
             remaining = queries[::-1]  # reversed, because `_run_some` takes them from the end
             while remaining:
                 await self.connection.wait_writable()
                 await self._turns.wait()
-                await sessions.between_commands(lambda: self._run_some(remaining), resets)
+                await self._sessions.between_commands(lambda: self._run_some(remaining), resets)
         except ConsensualError as error:
             for query in queries:
                 if query.number in self._in_flight:  # others were answered already
@@ -432,13 +423,13 @@ class _Client:
 
     def _run_some(self, remaining: list[Query]) -> None:
         """Run queries from the end of the list, up to the limits for time and unsent answers."""
-        is_first = True
+        is_first, functions = True, self._node.queries
         while remaining and (is_first or self._turns.has_room()):
             if self.connection.unsent > UNSENT_LIMIT:
                 return
             query, is_first = remaining.pop(), False
             try:
-                value = self._node.queries[query.name](_parameters_of(query))
+                value = functions[query.name](_parameters_of(query))
             except (Exception, CancelledError, SystemExit) as error:  # noqa: BLE001 - of the query
                 self._fail(query.number, _error_of(query.name, error))
             else:

@@ -41,6 +41,12 @@ KERNEL_LIMIT = 1 << 16
 Small messages cannot overtake these bytes. Without this limit, the system accepts megabytes, and a
 heartbeat would wait for seconds behind them on a slow network."""
 
+READ_SIZE = 1 << 16
+"""Bytes that asyncio reads from a socket at once.
+
+It allocates that much for each read. For its default of 256 KiB, the C library maps new memory each
+time, which costs more than the rest of a small read."""
+
 CLOSE_TIMEOUT = 1.0
 """Seconds in which the other end must close the connection after it was asked to."""
 
@@ -279,6 +285,8 @@ class Connection(asyncio.Protocol):
         """Begin to use the transport."""
         self._transport = transport
         transport.set_write_buffer_limits(high=FRAME_SIZE)
+        if hasattr(transport, 'max_size'):  # other transports read into a buffer that they keep
+            transport.max_size = READ_SIZE
         _limit_unsent(transport)
         self._timer = self._loop.call_later(self._ping_interval, self._check_alive)
 

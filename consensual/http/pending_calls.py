@@ -10,13 +10,27 @@ from typing import Any, Literal, Optional
 
 from msgspec import Struct
 
-from consensual.http.client_protocol import CALL_LIMIT, SIZE_LIMIT
+from consensual.http.client_protocol import (
+    CALL_LIMIT,
+    SIZE_LIMIT,
+    TIMEOUT_LIMIT,
+    Execute,
+    OpenSession,
+    Query,
+    Request,
+    Status,
+)
 from consensual.raft.errors import ConsensualError, OutcomeUnknown
 
 WINDOW, WINDOW_SIZE = CALL_LIMIT // 2, SIZE_LIMIT // 2
 """Largest number of calls in progress on a connection, and of characters of their texts. Further
 calls are queued. This is half of what a node allows, because the node also counts calls that the
 client has cancelled."""
+
+NODE_TIMEOUT_SHARE, MIN_MARGIN = 0.95, 0.1
+"""A node gets a shorter timeout than the call has left, so that its error arrives in time: at most
+this share. The difference is at least `MIN_MARGIN` seconds, or a quarter of the remaining time if
+that is less. Examples: of 5 s a node gets 4.75 s, of 1 s 0.9 s, and of 0.2 s 0.15 s."""
 
 Kind = Literal['open session', 'command', 'linearizable query', 'local query', 'status']
 
@@ -107,6 +121,23 @@ class CallsInFlight:
         if call is not None:
             self._size -= call.size
         return call
+
+
+def request_of(call: PendingCall, now: float) -> Request:
+    """Return the request for a call, with a shorter timeout; see `NODE_TIMEOUT_SHARE`."""
+    remaining = call.deadline - now
+    if remaining > 2:
+        timeout = min(remaining * NODE_TIMEOUT_SHARE, TIMEOUT_LIMIT)
+    else:
+        timeout = max(remaining - min(MIN_MARGIN, remaining / 4), 0.001)
+    if call.session is not None:
+        session, sequence, lowest = call.session.number, call.sequence, call.session.lowest
+        return Execute(call.number, session, sequence, lowest, call.name, call.text, timeout)
+    if call.kind == 'open session':
+        return OpenSession(call.number, timeout)
+    if call.kind == 'status':
+        return Status(call.number)
+    return Query(call.number, call.name, call.text, call.kind == 'linearizable query', timeout)
 
 
 def outcome_unknown(call: PendingCall, reason: str) -> OutcomeUnknown:

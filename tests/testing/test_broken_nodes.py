@@ -5,13 +5,14 @@
 
 import asyncio
 from collections.abc import Callable, Iterator
+from itertools import count
 from typing import Any
 
 import pytest
 
 from consensual.raft.core import reads, replication
 from consensual.raft.core.state import State
-from consensual.raft.driver.applier import Applier
+from consensual.raft.driver.entry_commands import EntryCommands
 from consensual.raft.driver.processors import Outcome
 from consensual.raft.errors import StorageCorrupted
 from consensual.testing import Simulation, settle
@@ -36,14 +37,16 @@ def broken_invariants(simulation: Simulation) -> set[str]:
 def test_node_that_stops_applying_commands_is_found(
     simulation: Simulation, monkeypatch: Patch
 ) -> None:
-    """The node reports all entries as applied, but its state does not change after index 12."""
-    original: Callable[..., Any] = Applier.__dict__['_run_processor']
+    """The node reports all entries as applied, but its state stops changing after some."""
+    original = EntryCommands.run
+    reported = count(simulation['n3'].node.status.applied_index)
 
-    def run(self: Any, index: int, entry: Any, command: Any) -> Any:
-        is_skipped = asyncio.get_running_loop() is simulation['n3'].node.loop and index > 12
-        return Outcome(None) if is_skipped else original(self, index, entry, command)
+    def run(self: EntryCommands, *arguments: Any) -> Any:
+        if asyncio.get_running_loop() is simulation['n3'].node.loop and next(reported) > 12:
+            return self.add(Outcome(None))
+        return original(self, *arguments)
 
-    monkeypatch.setattr(Applier, '_run_processor', run)
+    monkeypatch.setattr(EntryCommands, 'run', run)
     for _ in range(20):
         simulation['n1'].execute('add', 1).result()
     settle(simulation)

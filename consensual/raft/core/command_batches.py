@@ -23,10 +23,11 @@ from msgspec import json
 
 from consensual.raft.core.log import BATCH_MARK, Command, OpenSession
 
-MAX_LENGTH, MAX_SIZE = 256, 1 << 15
+MAX_LENGTH, MAX_SIZE = 256, 24 << 10
 """Maximum number of commands in a batch, and of the characters of their parameters.
 
-An entry travels in one message, which a slow link must carry, too."""
+An entry travels in one message. A slow link must carry that, too, and HTTP sends it as one frame.
+"""
 
 Proposal = Union[Command, OpenSession]
 

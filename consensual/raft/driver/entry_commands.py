@@ -125,16 +125,16 @@ class EntryCommands:
             finally:
                 call.is_active = False
             kind = type(outcome.value)
-            if kind in CONSTANTS and outcome.error is None:  # what `add` does, but quickly
+            if kind in CONSTANTS and outcome.error is None:
                 self._checksums.results[action].append(value)
-                outcomes[first_sequence + position] = outcome
             # Ask the type, as `await` does: `__getattr__` of a result can raise or accept any name.
             # To ask takes longer than to compute the checksum, so it is not done for common types.
             elif kind not in COMMON_TYPES and hasattr(kind, '__await__'):
                 awaitable: Awaitable[Any] = value
                 return awaitable
             else:
-                self.add(outcome)
+                self._size += self._checksums.add(action, outcome)
+            outcomes[first_sequence + position] = outcome
             if clock() > end:
                 self.position = position + 1
                 return None
@@ -142,7 +142,7 @@ class EntryCommands:
         return None
 
     def add(self, outcome: Outcome) -> None:
-        """Store the outcome of the command at `position`, and go on to the next one."""
+        """Store the outcome of the command that was awaited, and go on to the next one."""
         self._outcomes[self._command.sequence + self.position] = outcome
         self._size += self._checksums.add(self._actions[self.position], outcome)
         self.position += 1
