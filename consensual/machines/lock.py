@@ -71,7 +71,7 @@ class Lock:
             command, both in seconds of the cluster's clock. Without `owner`: for `acquire`.
 
     A lock is held for `ttl` seconds of the cluster's clock (see `Context.time`), unless it is
-    renewed or released before. A token is the log index of the command that acquired the lock, so
+    renewed or released before. A token is `Context.index` of the command that acquired the lock, so
     each holder has a higher token than all earlier holders. A new cluster that begins with old data
     may use indexes again, so it adds a large number; see `raft.core.epochs`. The protected resource
     must reject requests with a lower token than it has already seen: a paused holder may not notice

@@ -130,8 +130,8 @@ class Node:
         heartbeat: seconds between two messages of a leader to each follower.
         election_timeout: T, in seconds. A follower that receives nothing from the leader for T to
             2 T starts an election. Default: 5 heartbeats.
-        snapshot_every: number of log entries between two snapshots, if the state machine has
-            `snapshot` and `restore`. The log keeps as many of the latest entries, for slow
+        snapshot_every: number of commands between two snapshots, if the state machine has
+            `snapshot` and `restore`. The log keeps as many of the latest commands, for slow
             followers. Large entries make snapshots more frequent, and a large state rarer.
         peers: all nodes, with this one, that form a new cluster by themselves when they start. Pass
             the same list on every node. Nodes with data ignore the list. See docs/concepts.md.

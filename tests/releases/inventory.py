@@ -18,7 +18,7 @@ from consensual.http import client_protocol, handshake, upgrade
 from consensual.machines import KeyValueStore, Lock, store
 from consensual.machines.transactions import Transaction
 from consensual.objects.machine import ObjectMachine
-from consensual.raft.core import messages
+from consensual.raft.core import command_batches, messages
 from consensual.raft.core.log import Entry
 from consensual.raft.driver.member_reports import MemberReport
 from consensual.raft.driver.ports import Context
@@ -106,7 +106,7 @@ def take_inventory() -> Inventory:
         'message versions': [str(messages.PROTOCOL_VERSION)],
         'connections': [upgrade.PROTOCOL],
         'proofs of the peer token': [handshake.VERSION],
-        'commands of each node': [MARKER],
+        'commands of each node': [MARKER, command_batches.ACTION],
         'commands of KeyValueStore': _commands(KeyValueStore().processors),
         'commands of Lock': _commands(Lock().processors),
         'commands of Cluster': _commands(

@@ -49,6 +49,7 @@ TimeoutNow starts an election at once     transfer.handle_timeout_now           
 reads wait for a commit in this term      reads.assign_read_indexes                 thesis §6.4
 reads wait for replies from a quorum      reads.reply_to_confirmed                  thesis §6.4
 a command is applied once                 sessions.Sessions.find                    thesis §6.3
+a batch means the same as its commands    command_batches.pack                      design §4
 a snapshot replaces old log entries       snapshots.compact                         §7
 a follower installs a leader's snapshot   snapshots.install                         §7
 a snapshot is sent in chunks              snapshots.send_chunks                     §7, Figure 13

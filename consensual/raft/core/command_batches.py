@@ -23,6 +23,9 @@ from msgspec import json
 
 from consensual.raft.core.log import BATCH_MARK, Command, OpenSession
 
+ACTION = '@batch'
+"""The action of a batch, for people who read a log."""
+
 MAX_LENGTH, MAX_SIZE = 256, 24 << 10
 """Maximum number of commands in a batch, and of the characters of their parameters.
 
@@ -63,7 +66,7 @@ def _join(commands: list[Command]) -> Command:
     lines = [BATCH_MARK + _encode([command.action for command in commands]).decode()]
     # In JSON text, a line break can only be white space.
     lines += [command.parameters.replace('\n', ' ') for command in commands]
-    return Command(first.session, first.sequence, first.lowest_pending, '@batch', '\n'.join(lines))
+    return Command(first.session, first.sequence, first.lowest_pending, ACTION, '\n'.join(lines))
 
 
 def split(command: Command) -> tuple[list[str], list[str]]:

@@ -345,7 +345,7 @@ class Simulation(Generic[Made]):
 
     @property
     def applied(self) -> Mapping[int, Applied]:
-        """The commands that the largest cluster has applied, with their results, by log index."""
+        """The commands that the largest cluster has applied, with their results, by index."""
         clusters = self._world.checker.world_history.clusters.values()
         return max((cluster.applied for cluster in clusters), key=len, default={})
 
