@@ -274,7 +274,7 @@ class Cluster(Locks, Generic[S]):
 
     async def call(self, action: str, method: 'Method', packed: Any) -> Any:
         """Run a marked method on the cluster. Called by the method itself; see `Caller`."""
-        if not self._preparation.is_complete or self._preparation.voters_without(action):
+        if not self._preparation.allows(action):
             await self._preparation.attempt()  # others may have been upgraded meanwhile
         if method.is_command:
             result = await self.node.execute(action, packed, timeout=self._timeout)

@@ -61,6 +61,8 @@ class Copier(Generic[T]):
     level: how many values contain these ones, if they are parts of a large value.
     decode: returns the value of a JSON text. Raises `ValueError` if the text does not fit to the
         type, or has a field that a class does not have.
+    restore: returns the value of a text with all fields, also if `__post_init__` would change it.
+        Raises `ValueError` if the text does not fit to the type.
     """
 
     def __init__(self, type_: Any, name: str, level: int = 0) -> None:
@@ -80,8 +82,8 @@ class Copier(Generic[T]):
         self._has_sets = any(isinstance(each, _SETS) for each in types)
         self._omits_defaults = any(map(omits_defaults, types))
         self._can_lack_defaults = can_lack_defaults(types)
-        self._runs_code = runs_code(type_)
         self.is_plain = not (self._has_sets or self._omits_defaults or self._can_lack_defaults)
+        self.restore = self._restore if runs_code(type_) else self._decode
         self.decode = self._decode_all if any(map(ignores_fields, types)) else self._decode
 
     def __repr__(self) -> str:
@@ -132,13 +134,7 @@ class Copier(Generic[T]):
             return _encode(describe_state(value, msgspec.json.decode(text)))
         return text
 
-    def restore(self, text: str | bytes) -> T:
-        """Return the value of a text with all fields, also if `__post_init__` would change it.
-
-        Raises `ValueError` if the text does not fit to the type.
-        """
-        if not self._runs_code:
-            return self._decode(text)
+    def _restore(self, text: str | bytes) -> T:
         with suppress(ValueError):
             value = self._decode(text)
             if _encode(value) == (text.encode() if isinstance(text, str) else text):

@@ -21,9 +21,7 @@ from consensual.objects.used_shape import Narrow, UsedShape, find_used_shape
 from consensual.raft import Processor, SupportsSnapshot
 from consensual.raft.core.program import Program
 from consensual.raft.driver.batches import Deferred, Divided, is_large, join
-from consensual.raft.driver.output import guard_output
 from consensual.raft.driver.parameters import SIZE_LIMIT
-from consensual.raft.driver.processors import is_in_processor
 from consensual.raft.driver.slices import finish
 from consensual.raft.errors import ClusterForming, InvalidParameters, InvariantViolated
 
@@ -159,7 +157,6 @@ class MethodMachine:
         run_isolated = isolate(run)
 
         def apply(packed: Any) -> Any:
-            guard_output(is_in_processor)
             if not self.has_initial_state:
                 raise RuntimeError(
                     'the replicated object has no initial state yet: wait for Cluster.ready()'

@@ -73,6 +73,12 @@ class Preparation:
             self._node_id, self._machine.commands
         )
 
+    def allows(self, action: str) -> bool:
+        """Return whether a call needs no further `attempt`."""
+        if self._is_current and self._machine.has_program:  # the usual case
+            return self._machine.has_initial_state
+        return self.is_complete and not self.voters_without(action)
+
     def begin(self) -> Task[None]:
         """Start the attempts unless they are running. Return their task, which raises `NotMember`.
 

@@ -18,8 +18,8 @@ _streams: tuple[Any, ...] = ()
 def guard_output(is_in_command: Callable[[], bool]) -> None:
     """Ignore errors of `print` and of logging while a command is applied.
 
-    Call this again before a command, because a program can replace `sys.stdout` at any time. It is
-    quick if nothing has changed.
+    Call this again before commands run, because a program can replace `sys.stdout` at any time.
+    It is quick if nothing has changed.
 
     is_in_command: returns whether the running code belongs to a command. Other code gets its errors
         as before.
