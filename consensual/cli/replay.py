@@ -30,6 +30,7 @@ from consensual.raft.core.events import (
     SnapshotTaken,
     WriteCompleted,
 )
+from consensual.raft.core.log import Command, Entry, OpenSession, payload_count
 from consensual.raft.core.messages import AppendEntries, Reply, Request
 from consensual.raft.core.state import State
 from consensual.raft.errors import ConsensualError, InvariantViolated
@@ -374,6 +375,10 @@ def _describe_value(value: object) -> str:
             return value.id
         case [str() | Address(), *_]:
             return f'[{" ".join(map(_describe_value, value))}]'
+        case [Entry() | Command() | OpenSession(), *_]:
+            payloads = (each.payload if isinstance(each, Entry) else each for each in value)
+            commands = sum(payload_count(each) for each in payloads if type(each) is Command)
+            return f'({_count(len(value), "item")}, {_count(commands, "command")})'
         case list():
             return f'({_count(len(value), "item")})'
         case bytes():

@@ -17,6 +17,7 @@ from consensual.cli import main
 from consensual.cli.replay import describe_effects, describe_event
 from consensual.raft import errors
 from consensual.raft.core import commitment
+from consensual.raft.core.command_batches import pack
 from consensual.raft.core.effects import Effects, HardState, LogMessage, Write
 from consensual.raft.core.events import (
     DeadlineReached,
@@ -29,6 +30,7 @@ from consensual.raft.core.events import (
     SoloRequested,
     WriteCompleted,
 )
+from consensual.raft.core.log import Command
 from consensual.raft.core.messages import (
     Accepted,
     AppendEntriesReply,
@@ -47,7 +49,6 @@ from consensual.testing.traces.recorder import Trace
 from tests.support.core import (
     address,
     append_entries,
-    command,
     log_of,
     request_pre_vote,
     request_vote,
@@ -373,7 +374,7 @@ EVENT_DESCRIPTIONS: list[tuple[Event, str]] = [
     (
         RequestReceived(1, APPEND),
         'AppendEntries from b: term=4, number=1, prev_log_index=5, prev_log_term=2, '
-        'entries=(1 item), leader_commit=3',
+        'entries=(1 item, 1 command), leader_commit=3',
     ),
     (
         RequestReceived(1, request_vote(term=4, last=(3, 2))),
@@ -388,8 +389,8 @@ EVENT_DESCRIPTIONS: list[tuple[Event, str]] = [
     (RequestReceived(1, TimeoutNow(TO_A, 4)), 'TimeoutNow from b: term=4'),
     (RequestReceived(1, Inquire(TO_A, 'x')), 'Inquire from b: request=x'),
     (
-        RequestReceived(1, Propose(TO_A, [command('x'), command('y')])),
-        'Propose from b: payloads=(2 items)',
+        RequestReceived(1, Propose(TO_A, pack([Command(1, n, 0, 'a', '1') for n in (1, 2, 4)]))),
+        'Propose from b: payloads=(2 items, 3 commands)',
     ),
     (RequestReceived(1, ReadIndex(route('a', 'a'))), 'ReadIndex from itself'),
     (
