@@ -54,6 +54,11 @@ def measure(size: int, repeat: int, *, has_ttl: bool) -> dict[str, float]:
         for number, key in enumerate(keys, 1):
             put(store, key, number)
 
+    def put_by_transactions() -> None:
+        for number in range(1000):
+            parameters = {'success': [{'op': 'put', 'key': f'other/{number}', 'value': 'v' * 30}]}
+            store.processors['transaction'](parameters, context=Context(size + 1, 1, size / 1e4))
+
     first_puts = cpu_time(put_all) / size
     second_puts = cpu_time(put_all) / size
     snapshots = [cpu_time(store.snapshot) for _ in range(repeat)]
@@ -66,6 +71,7 @@ def measure(size: int, repeat: int, *, has_ttl: bool) -> dict[str, float]:
     return {
         'put of a new key': first_puts,
         'put of an existing key': second_puts,
+        'transaction with one put': cpu_time(put_by_transactions) / 1000,
         'get': cpu_time(lambda: [store.queries['get']({'key': key}) for key in keys[:1000]]) / 1000,
         'range of 1,000': median(
             cpu_time(lambda: store.queries['range']({'prefix': 'user/'})) for _ in range(repeat)
