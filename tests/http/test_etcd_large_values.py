@@ -2,14 +2,14 @@
 
 import json
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager
 from pathlib import Path
 from random import Random
 from typing import Any
 
 import pytest
 
-from consensual.http import Receiver, Sender
+from consensual.http import Client, Receiver, Sender
 from consensual.http.etcd.responses import base64
 from consensual.machines import KeyValueStore
 from consensual.raft import Node
@@ -143,6 +143,8 @@ async def test_largest_value_reaches_other_nodes_watchers_files_and_snapshots(
                 received += await response.content.readany()
         events = json.loads(received.splitlines()[1])['result']['events']
         assert events[0]['kv']['value'] == base64(value)
+        async with Client(urls) as own, aclosing(own.watch('a', since=1)) as changes:
+            assert (await anext(changes)).value == value
     async with running(nodes := make_nodes()):
         for node in nodes:
             assert (await node.query('get', {'key': 'a'}, timeout=60))['value'] == value
