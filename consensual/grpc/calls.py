@@ -17,8 +17,11 @@ from consensual.machines.transactions import TOO_LARGE
 
 Context = aio.ServicerContext[bytes, bytes]
 
-MANY_RECORDS = 1000
-"""A response with more records is encoded in a thread, so that it does not delay heartbeats."""
+LARGE_RESPONSE = 1 << 20
+"""A larger response is encoded in a thread, so that it does not delay heartbeats. See `_weigh`."""
+
+RECORD_WEIGHT = 1000
+"""An item of a list takes about as long to encode as so many characters of a value."""
 
 
 class Call:
@@ -71,8 +74,8 @@ class Call:
 
     async def encode(self, fields: Mapping[str, Any]) -> bytes:
         """Return a response. It counts as unread until `release` is called."""
-        if _count_records(fields) > MANY_RECORDS:
-            data = await self._api.convert(messages.encode, self._method.response, fields)
+        if _weigh(fields) > LARGE_RESPONSE:
+            data = await self._api.convert(messages.encode_in_pieces, self._method.response, fields)
         else:
             data = messages.encode(self._method.response, fields)
         if self._method.has_many_responses:  # the client can continue at another member
@@ -99,12 +102,13 @@ class Call:
         self.release()
 
 
-def _count_records(fields: Mapping[str, Any]) -> int:
-    """Return the number of items in all lists of a response."""
-    count = 0
-    for name, value in fields.items():
-        if name == 'responses':  # of the operations of a transaction
-            count += sum(_count_records(each) for item in value for each in item.values())
-        elif isinstance(value, list):
-            count += len(value)
-    return count
+def _weigh(value: Any) -> int:
+    """Return how much work it is to encode a value, in characters. Long lists are not searched."""
+    if isinstance(value, str):
+        return len(value)
+    if isinstance(value, dict):
+        return sum(map(_weigh, value.values()))
+    if isinstance(value, list):
+        weight = RECORD_WEIGHT * len(value)
+        return weight if weight > LARGE_RESPONSE else weight + sum(map(_weigh, value))
+    return 0

@@ -27,6 +27,9 @@ from consensual.http.etcd.requests import OPERATION_LIMIT
 
 Conversion = Callable[[Any], Any]
 
+PIECE = 16
+"""Items of a list that are encoded at once. Each may have a large value."""
+
 FILES = FileDescriptorSet.FromString(
     (files('consensual.grpc') / 'protos' / 'descriptors.binpb').read_bytes()
 ).file
@@ -85,6 +88,20 @@ def decode(name: str, data: bytes) -> dict[str, Any]:
 def encode(name: str, fields: Mapping[str, Any]) -> bytes:
     """Return the message with that type for a JSON value."""
     return class_of(name)(**_from_json(name, fields)).SerializeToString()
+
+
+def encode_in_pieces(name: str, fields: Mapping[str, Any]) -> bytes:
+    """Do the same, for a message with long lists. Call this in a thread.
+
+    protobuf holds the GIL while it encodes a message. But a series of messages is also a message,
+    which has the items of all their lists.
+    """
+    lists = {field: value for field, value in fields.items() if isinstance(value, list)}
+    pieces = [encode(name, {field: fields[field] for field in fields.keys() - lists.keys()})]
+    for field, items in lists.items():
+        for start in range(0, len(items), PIECE):
+            pieces.append(encode(name, {field: items[start : start + PIECE]}))  # noqa: PERF401
+    return b''.join(pieces)
 
 
 def _to_json(name: str, message: Message) -> dict[str, Any]:

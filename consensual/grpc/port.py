@@ -12,8 +12,10 @@ that arrive through a `Relay`, so other processes of the machine cannot use it t
 import socket
 import ssl
 from asyncio import BaseTransport, Protocol, Task, TimerHandle, Transport, get_running_loop, sleep
+from contextlib import suppress
 from typing import Optional, cast
 
+from consensual.grpc.frames import GOAWAY, Frames
 from consensual.http.accepted_connections import detect_loss
 from consensual.http.etcd.errors import UNAVAILABLE, EtcdError
 from consensual.http.fork import close_in_children
@@ -31,8 +33,8 @@ UNAUTHORISED_BYTES = 1 << 16
 AUTHORISATION_TIMEOUT = 5.0
 """Seconds after which such a connection is closed."""
 
-CLOSE_POLL = 0.01
-"""Seconds between two checks whether all connections are closed."""
+READ_SIZE = 1 << 16
+"""Bytes that are read at once."""
 
 
 class Relay(Protocol):
@@ -53,6 +55,8 @@ class Relay(Protocol):
         self._connecting: Optional[Task[None]] = None
         self._deadline: Optional[TimerHandle] = None
         self._peer = ''
+        self._frames = Frames()
+        self._must_send_away = False
 
     def __repr__(self) -> str:
         return f'Relay({self._peer!r}, calls={self.calls})'
@@ -67,6 +71,27 @@ class Relay(Protocol):
         self.is_authorised = True
         self._control_reading()
 
+    def send_away(self) -> None:
+        """Tell the client to make further calls elsewhere.
+
+        grpcio does that only when it stops, and then cancels the calls that are on their way.
+        """
+        self._must_send_away = True
+        self._send_away_if_possible()
+
+    def _send_away_if_possible(self) -> None:
+        if self._frames.is_between and self._client is not None and not self._client.is_closing():
+            self._must_send_away = False
+            self._client.write(GOAWAY)
+
+    def handle_server_data(self, data: bytes) -> None:
+        """Send data of grpcio to the client."""
+        if self._client is not None and not self._client.is_closing():
+            self._client.write(data)
+            self._frames.feed(data)
+            if self._must_send_away:
+                self._send_away_if_possible()
+
     def end_call(self) -> None:
         """Count the end of a call."""
         self.calls -= 1
@@ -80,6 +105,7 @@ class Relay(Protocol):
         self._client = cast('Transport', transport)
         self._port.relays.add(self)
         detect_loss(transport)
+        _tune(transport)
         self._connecting = get_running_loop().create_task(self._connect(self._client))
 
     async def _connect(self, client: Transport) -> None:
@@ -176,11 +202,11 @@ class _ServerSide(Protocol):
         self._client = client
 
     def connection_made(self, transport: BaseTransport) -> None:
+        _tune(transport)
         self._relay.handle_server_connection(cast('Transport', transport))
 
     def data_received(self, data: bytes) -> None:
-        if not self._client.is_closing():
-            self._client.write(data)
+        self._relay.handle_server_data(data)
 
     def pause_writing(self) -> None:
         self._relay.set_server_busy(is_busy=True)
@@ -192,6 +218,17 @@ class _ServerSide(Protocol):
         self._relay.forget_peer()
         if not self._client.is_closing():
             self._client.close()  # after the last responses were sent
+
+
+def _tune(transport: BaseTransport) -> None:
+    """Make a connection fast for small messages."""
+    # Otherwise the system holds a frame back until the one before is acknowledged, for 40 ms.
+    with suppress(OSError):  # the connection is closed
+        transport.get_extra_info('socket').setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    # asyncio allocates 256 KiB for each read. The C library gets such a block from the system each
+    # time, which takes longer than the read.
+    with suppress(AttributeError):  # the transports of uvloop have no such size
+        transport.max_size = READ_SIZE  # type: ignore[attr-defined]
 
 
 class GrpcPort(Port):
@@ -226,14 +263,10 @@ class GrpcPort(Port):
             self._clients[relay] = connection
         relay.authorise()
 
-    async def until_unused(self) -> None:
-        """Wait until all connections are closed."""
-        while self.relays:  # noqa: ASYNC110 - only at a shutdown
-            await sleep(CLOSE_POLL)
-
     async def close(self) -> None:
         """Stop listening, and close all connections."""
         await super().close()
         for relay in [*self.relays]:
             relay.abort()
-        await self.until_unused()
+        while self.relays:  # noqa: ASYNC110 - each leaves in the next turn of the event loop
+            await sleep(0)

@@ -6,7 +6,7 @@ is read.
 """
 
 import ssl
-from asyncio import Task, create_task, current_task, gather, wait
+from asyncio import Task, create_task, current_task, sleep, wait
 from asyncio import timeout as time_limit
 from collections.abc import Mapping
 from contextlib import AsyncExitStack, suppress
@@ -34,6 +34,8 @@ from consensual.http.etcd.errors import (
     error_of,
 )
 from consensual.http.etcd.streams import MESSAGE_LIMIT, Stream
+from consensual.http.port import count_descriptors
+from consensual.http.receiver import CLOSE_DELAY
 from consensual.machines.key_value import REQUEST_LIMIT
 from consensual.raft.errors import ConsensualError, Overloaded
 
@@ -138,6 +140,7 @@ class GrpcServer(grpc.GenericRpcHandler):
         }
         self._handlers = {name: self._make_handler(name) for name in METHODS}
         self._tasks: set[Task[Any]] = set()  # of all open calls
+        self._begun = 0  # calls since the start
         self._call_count = 0  # on authorised connections
         self._server: Optional[aio.Server] = None
         self._observing: Optional[Task[None]] = None
@@ -148,7 +151,9 @@ class GrpcServer(grpc.GenericRpcHandler):
     async def start(self) -> None:
         """Start listening. The node must be running. Raises `OSError`, as `Port.open` does."""
         getLogger('grpc._cython.cygrpc').addFilter(_is_worth_logging)
-        self._server = aio.server(handlers=[self], options=OPTIONS)
+        # Other processes of this machine must not use up the file descriptors at the inner port.
+        limit = 'grpc.max_allowed_incoming_connections', count_descriptors() // 8
+        self._server = aio.server(handlers=[self], options=(*OPTIONS, limit))
         try:
             try:
                 self._port.inner_port = self._server.add_insecure_port(f'{LOOPBACK}:0')
@@ -168,11 +173,17 @@ class GrpcServer(grpc.GenericRpcHandler):
         timeout: seconds to wait for these calls.
         """
         await self._port.stop_listening()
-        if self._server is not None:
-            with suppress(TimeoutError):
-                async with time_limit(timeout):
-                    await gather(self._api.drain(timeout), self._server.stop(timeout))
-                    await self._port.until_unused()
+        for relay in self._port.relays:
+            relay.send_away()
+        with suppress(TimeoutError):
+            async with time_limit(timeout):
+                await self._api.drain(timeout)
+                # grpcio may have calls that it has not passed on yet, and others may be on their
+                # way. So wait until there has been no call for a while.
+                begun = None
+                while self._port.relays and (self._tasks or begun != self._begun):
+                    begun = self._begun
+                    await sleep(CLOSE_DELAY)
 
     async def stop(self) -> None:
         """Close all connections. Does nothing if already stopped."""
@@ -266,6 +277,7 @@ class GrpcServer(grpc.GenericRpcHandler):
             call.release()
 
         self._tasks.add(task)
+        self._begun += 1
         self._call_count += is_counted
         relay.calls += 1
         task.add_done_callback(end)

@@ -15,6 +15,7 @@ import pytest
 import trustme
 from grpc import aio
 
+from consensual.grpc.frames import GOAWAY, Frames
 from consensual.http.access import Access
 from consensual.http.unread_answers import UnreadAnswers
 from consensual.machines.key_value import REQUEST_LIMIT
@@ -260,14 +261,15 @@ async def test_unread_answers_are_limited_and_their_client_is_disconnected() -> 
 
 
 async def test_response_with_many_keys_is_complete(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A thread encodes it."""
+    """A thread encodes it in pieces."""
     async with Stores('a') as cluster, served(cluster['a']) as port:
         for key in A, B:
             await port.client.ask('kv/put', {'key': key})
-        request = {'success': [{'request_range': {'key': A, 'range_end': 'AA=='}}]}
-        answer = await port.client.ask('kv/txn', request)
-        monkeypatch.setattr('consensual.grpc.calls.MANY_RECORDS', 1)
-        assert await port.client.ask('kv/txn', request) == answer
+        request = {'key': A, 'range_end': 'AA=='}
+        answer = await port.client.start('kv/range', request)
+        monkeypatch.setattr('consensual.grpc.calls.LARGE_RESPONSE', 1)
+        monkeypatch.setattr('consensual.grpc.messages.PIECE', 1)
+        assert await port.client.start('kv/range', request) == answer
 
 
 async def test_leases_of_a_stream_are_renewed_in_order() -> None:
@@ -319,13 +321,34 @@ async def test_shutdown_ends_streams_with_an_error_that_lets_clients_change_the_
         socket.create_server(('127.0.0.1', port.port)).close()
 
 
+async def test_shutdown_finishes_the_calls_that_a_client_has_begun() -> None:
+    """Most of them still wait in grpcio, which passes them on one by one."""
+    async with Stores('a') as cluster, served(cluster['a']) as port:
+        await port.client.ask('kv/put', {'key': A})
+        calls = [port.client.start('kv/put', {'key': A}) for _ in range(50)]
+        await asyncio.wait(map(asyncio.ensure_future, calls), return_when=asyncio.FIRST_COMPLETED)
+        await port.server.drain(60)
+        assert [await outcome_of(call) for call in calls] == [{}] * 50
+
+
+async def test_client_is_sent_away_between_two_frames() -> None:
+    data = b'\0\0\0\4\0\0\0\0\0' + b'\0\0\2\0\0\0\0\0\1ab'
+    assert not Frames().is_between
+    for size in range(1, len(data) + 1):
+        frames = Frames()
+        for start in range(0, len(data), size):
+            frames.feed(data[start : start + size])
+            assert frames.is_between is (min(start + size, len(data)) in (9, 20))
+
+
 async def test_silent_connection_does_not_delay_the_shutdown() -> None:
     async with Stores('a') as cluster, served(cluster['a']) as port:
         reader, writer = await asyncio.open_connection('127.0.0.1', port.port)
         writer.write(PREFACE)
         await reader.read(1)
         async with asyncio.timeout(15):  # grpcio itself would wait for 20 s
-            await port.server.drain(0.01)
+            await port.server.drain(60)
+            await reader.readuntil(GOAWAY)
             await port.server.stop()
         await until_closed(reader)
         writer.close()

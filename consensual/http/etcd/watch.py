@@ -264,8 +264,10 @@ class WatchStream:
             for watch in watches:
                 since = watch.since
                 found = await find_changes(self._node, watch.keys, since)
-                if isinstance(found, int) or found[0]:
+                if isinstance(found, int):  # it may have lost changes
                     revision = min(revision, since)
+                elif found[0]:
+                    revision = min(revision, found[0][0].revision - 1)
                 await sleep(0)  # there may be many watches, and many changes to search
             if any(watch.told > revision for watch in watches):
                 return False
