@@ -23,6 +23,7 @@ from benchmarks.systems import (
     INSTALL_ETCD_CLIENT,
     JSON_API,
     Consensual,
+    ConsensualByGrpc,
     Etcd,
     EtcdByPython,
     Floor,
@@ -33,7 +34,10 @@ from benchmarks.systems import (
 
 PARTS = ('load', 'failover', 'sizes')
 SIZES = (3, 5, 7)
-SYSTEMS = {system.__name__: system for system in (Consensual, Etcd, PySyncObj, Floor, FloorOfParts)}
+SYSTEMS = {
+    system.__name__: system
+    for system in (Consensual, ConsensualByGrpc, Etcd, PySyncObj, Floor, FloorOfParts)
+}
 
 Figures = dict[tuple[str, str], list[float]]
 

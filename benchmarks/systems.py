@@ -20,6 +20,13 @@ from consensual.testing.free_ports import free_url
 JSON_API = "256 writers by etcd's JSON API, /s"
 """The row of the table for load by `json_api`."""
 
+GRPC_LOADS = (
+    ('1 writer by gRPC, p50 ms', 'write', 1, 'p50_ms'),
+    ('256 writers by gRPC, /s', 'write', 256, 'per_second'),
+    ('256 readers by gRPC, /s', 'read', 256, 'per_second'),
+)
+"""Load by etcd's client in Go: the row, the operation, the number of callers, and the figure."""
+
 
 class LoadTest(NamedTuple):
     """The options of a cluster, and the measurements that are made on it.
@@ -137,6 +144,11 @@ class Consensual(Members):
         return ''
 
     def start(self) -> None:
+        self.start_nodes()
+        self.client = Worker('worker_network_client.py', *self.urls)
+
+    def start_nodes(self) -> None:
+        """Start the nodes, and create their cluster."""
         for number, url in enumerate(self.urls):
             path = self.directory / f'{number}.db'
             self.workers.append(Worker('worker_network_node.py', url, path))
@@ -145,7 +157,6 @@ class Consensual(Members):
         errors = self.workers[0].call('create_cluster', urls=self.urls[1:])
         if errors != [None, None]:
             raise SystemExit(f'the cluster could not be created: {errors}')
-        self.client = Worker('worker_network_client.py', *self.urls)
 
     def call(self, operation: str, **parameters: Any) -> Any:
         if operation.startswith('client ') and self.client is not None:
@@ -224,6 +235,32 @@ def etcd_load_program() -> Optional[Path]:
     return program
 
 
+def _grpc_loads(column: str) -> tuple[LoadTest]:
+    return (LoadTest({}, [(row, column, *rest) for row, *rest in GRPC_LOADS]),)
+
+
+class ConsensualByGrpc(Consensual):
+    """This library with etcd's gRPC API. Load comes from the same client as for etcd."""
+
+    can_fail_over = False
+    loads = _grpc_loads('consensual, from outside')
+
+    @staticmethod
+    def install_command() -> str:
+        if not importlib.util.find_spec('grpc'):
+            return 'pip install grpcio protobuf'
+        return '' if etcd_load_program() else INSTALL_ETCD_CLIENT
+
+    def start(self) -> None:
+        self.start_nodes()
+        port = free_port()
+        self.leader().call('serve_grpc', port=port)
+        self.client = Worker(etcd_load_program() or '', f'http://127.0.0.1:{port}')
+
+    def call(self, operation: str, **parameters: Any) -> Any:
+        return super().call(f'client {operation}', **parameters)
+
+
 def _etcd_loads(column: str) -> tuple[LoadTest]:
     return (
         LoadTest(
@@ -248,7 +285,7 @@ class Etcd:
     """
 
     can_fail_over = True
-    loads = _etcd_loads('etcd')
+    loads = _etcd_loads('etcd') + _grpc_loads('etcd')
 
     def __init__(self, directory: Path, size: int) -> None:
         self.directory = directory

@@ -17,8 +17,15 @@ TIMEOUT = 30.0
 
 
 class Member:
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Node, receiver: Receiver) -> None:
         self.node = node
+        self.receiver = receiver
+
+    async def serve_grpc(self, port: int) -> None:
+        from consensual.grpc import GrpcServer  # noqa: PLC0415 - the other loads need no grpcio
+
+        self.grpc = GrpcServer(self.node, self.receiver.etcd, '127.0.0.1', port)
+        await self.grpc.start()
 
     async def create_cluster(self, urls: list[str]) -> list[str | None]:
         others = [URL(url) for url in urls]
@@ -57,8 +64,8 @@ async def main(url: URL, path: str) -> None:
     node = Node.from_url(
         url, sender=Sender(url), storage=SQLiteStorage(path), state_machine=KeyValueStore()
     )
-    async with Receiver(node), node:
-        await worker_loop.serve(Member(node))
+    async with Receiver(node) as receiver, node:
+        await worker_loop.serve(Member(node, receiver))
 
 
 if __name__ == '__main__':
