@@ -5,14 +5,16 @@ import json
 import shutil
 import subprocess
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from hashlib import sha256
+from http.client import HTTPConnection
 from pathlib import Path
 from random import Random
 
 import aetcd
 import pytest
 
+from consensual.testing.free_ports import free_url
 from tests.etcd.grpc_connection import GrpcConnection
 from tests.etcd.nodes import TIMEOUT, Nodes, wait_for
 
@@ -179,6 +181,43 @@ async def test_python_client_goes_on_when_the_leader_is_killed(nodes: Nodes) -> 
         await watch.cancel()
         assert (await lease.refresh()).TTL == 600
         assert len([member async for member in client.members()]) == 3
+
+
+@needs_etcdctl
+@pytest.mark.skipif(not shutil.which('traefik'), reason='Traefik is not installed')
+def test_traefik_follows_its_routes_when_the_leader_is_killed(nodes: Nodes) -> None:
+    """The service behind the route is a node that stays."""
+    leader, port = nodes.leader(), free_url().port
+
+    def status_of(path: str) -> int:
+        with closing(HTTPConnection('127.0.0.1', port, timeout=TIMEOUT)) as connection:
+            try:
+                connection.request('GET', path)
+                return connection.getresponse().status
+            except OSError:
+                return 0
+
+    for line in (
+        f'services/node/loadbalancer/servers/0/url {nodes.urls[leader - 1]}',
+        'routers/node/service node',
+        'routers/node/rule Path(`/health`)',
+    ):
+        assert etcdctl(nodes.endpoints, f'put traefik/http/{line}') == 'OK\n'
+    command = [
+        *('traefik', '--global.checknewversion=false', '--global.sendanonymoususage=false'),
+        f'--entrypoints.web.address=127.0.0.1:{port}',
+        f'--providers.etcd.endpoints={",".join(nodes.endpoints)}',
+    ]
+    with subprocess.Popen(command) as traefik:
+        try:
+            wait_for('the route', lambda: status_of('/health') == 200)
+            assert status_of('/version') == 404
+            nodes.kill(leader)
+            etcdctl(nodes.endpoints, 'put traefik/http/routers/node/rule Path(`/version`)')
+            wait_for('the changed route', lambda: status_of('/version') == 200)
+            assert status_of('/health') == 404
+        finally:
+            traefik.kill()
 
 
 def test_node_with_open_streams_ends_in_order(nodes: Nodes) -> None:
