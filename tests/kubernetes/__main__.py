@@ -14,7 +14,12 @@ from tests.kubernetes.experiment import run
 def main(arguments: Sequence[str]) -> int:
     """Print the results; return 1 if one is wrong, 2 if a program is missing, and otherwise 0."""
     parser = argparse.ArgumentParser(prog='python -m tests.kubernetes', description=__doc__)
-    parser.add_argument('--minutes', type=float, default=30, help='at least 3 (default: 30)')
+    parser.add_argument(
+        '--minutes',
+        type=float,
+        default=30,
+        help='at least 3. In a short run, memory still grows, which is reported (default: 30)',
+    )
     parser.add_argument(
         '--kill-every',
         type=float,

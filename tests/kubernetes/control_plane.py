@@ -11,6 +11,7 @@ import subprocess
 from collections.abc import Sequence
 from http.client import HTTPException, HTTPSConnection
 from pathlib import Path
+from threading import get_ident
 from typing import Any, Self
 
 import trustme
@@ -42,6 +43,7 @@ class ControlPlane:
         self.folder = folder
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         self._endpoints = endpoints
+        self._connections: dict[int, HTTPSConnection] = {}  # one for each thread
         self._port = free_url().port or 0
         self._token = secrets.token_hex()
         self._authority = trustme.CA()
@@ -62,6 +64,8 @@ class ControlPlane:
         return self
 
     def __exit__(self, *_: object) -> None:
+        for connection in self._connections.values():
+            connection.close()
         for process in self.processes.values():
             process.kill()
             process.wait()
@@ -119,27 +123,26 @@ class ControlPlane:
             raise ChildProcessError(f'the API server has ended: see its log in {self.folder}')
         return self.ask('GET', '/readyz')[0] == 200
 
-    def send(self, method: str, path: str, body: Any = None) -> HTTPSConnection:
-        """Send a request to the API server; return its connection. Raises `OSError`."""
-        connection = HTTPSConnection('127.0.0.1', self._port, timeout=90, context=self._context)
+    def connect(self) -> HTTPSConnection:
+        """Return a new connection to the API server."""
+        return HTTPSConnection('127.0.0.1', self._port, timeout=90, context=self._context)
+
+    def send(self, connection: HTTPSConnection, method: str, path: str, body: Any = None) -> None:
+        """Send a request to the API server. Raises `OSError`."""
         kind = 'application/merge-patch+json' if method == 'PATCH' else 'application/json'
         headers = {'Authorization': f'Bearer {self._token}', 'Content-Type': kind}
-        try:
-            connection.request(method, path, None if body is None else json.dumps(body), headers)
-        except OSError:
-            connection.close()
-            raise
-        return connection
+        data = None if body is None else json.dumps(body).encode()
+        connection.request(method, path, data, headers)
 
     def ask(self, method: str, path: str, body: Any = None) -> tuple[int, Any]:
         """Return the status and the body of the answer to a request. The status 0 is for none."""
+        connection = self._connections.get(get_ident()) or self.connect()
+        self._connections[get_ident()] = connection
         try:
-            connection = self.send(method, path, body)
-            try:
-                response = connection.getresponse()
-                text = response.read().decode()
-            finally:
-                connection.close()
+            self.send(connection, method, path, body)
+            response = connection.getresponse()
+            text = response.read().decode()
         except (OSError, HTTPException) as error:
+            connection.close()  # the next request opens it again
             return 0, repr(error)
         return response.status, json.loads(text) if text.startswith('{') else text

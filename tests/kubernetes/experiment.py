@@ -15,7 +15,7 @@ import psutil
 from tests.etcd.nodes import Nodes, wait_for
 from tests.kubernetes.control_plane import ControlPlane
 from tests.kubernetes.judge import has_levelled_off, judge_events, judge_revisions, peaks_of
-from tests.kubernetes.load import StoreWatcher, Watcher, Writer
+from tests.kubernetes.load import WRITERS, StoreWatcher, Watcher, Writer
 
 DEPLOYMENTS = '/apis/apps/v1/namespaces/default/deployments'
 LEASES = '/apis/coordination.k8s.io/v1/namespaces/kube-system/leases'
@@ -91,20 +91,21 @@ class Experiment:
         writer, watcher = Writer(plane), Watcher(plane)
         store = StoreWatcher(self._nodes.endpoints)
         stop_writing, stop_watching = Signal(), Signal()
-        with ThreadPoolExecutor(3) as pool:
-            writing = pool.submit(writer.run, stop_writing)
+        with ThreadPoolExecutor(WRITERS + 2) as pool:
+            writing = [pool.submit(writer.run, number, stop_writing) for number in range(WRITERS)]
             watching = pool.submit(watcher.run, stop_watching), pool.submit(store.run)
             try:
                 self._disturb(seconds, kill_every, writer)
                 stop_writing.set()
-                writing.result()
+                for each in writing:
+                    each.result()
                 revision = self._revision()
                 with suppress(TimeoutError):  # the checks say what is missing
                     wait_for(
                         'the watch', lambda: store.changes and store.changes[-1][0] >= revision
                     )
-                    last = writer.acknowledged[-1]
-                    wait_for('the watch', lambda: any(last == e.change for e in watcher.events))
+                    changes = {*writer.acknowledged}
+                    wait_for('the watch', lambda: changes <= {e.change for e in [*watcher.events]})
             finally:
                 stop_writing.set()
                 stop_watching.set()
@@ -181,7 +182,7 @@ class Experiment:
         self._check(
             f'{len(writer.acknowledged)} changes of ConfigMaps were acknowledged, and '
             f'{len(writer.unknown)} failed, with {self._kills} kills of the leader; the longest '
-            f'pause was {writer.longest:.1f} s',
+            f'request took {writer.longest:.1f} s',
             is_right=bool(writer.acknowledged and self._kills),
         )
         self._check(

@@ -17,18 +17,19 @@ from tests.kubernetes.judge import Event
 CONFIG_MAPS = '/api/v1/namespaces/default/configmaps'
 SELECTOR = 'labelSelector=load'
 
-NAMES = 20
-"""Number of ConfigMaps."""
+WRITERS, NAMES = 4, 10
+"""Number of threads that write, and the number of ConfigMaps of each."""
 
-PAUSE = 0.1
-"""Seconds between two changes."""
+PAUSE = 0.2
+"""Seconds from one change of a thread to its next one. A node keeps its log in memory, and compacts
+it every 10,000 commands. So a run must have several times as many until memory levels off."""
 
 
 class Writer:
-    """Creates, changes and deletes ConfigMaps, one at a time.
+    """Creates, changes and deletes ConfigMaps.
 
     acknowledged, unknown: the changes whose requests have succeeded, and failed.
-    longest: the longest time between two acknowledged changes, in seconds.
+    longest: the longest time that a request has taken, in seconds.
     """
 
     def __init__(self, plane: ControlPlane) -> None:
@@ -37,32 +38,35 @@ class Writer:
         self.longest = 0.0
         self._plane = plane
 
-    def run(self, stop: Signal) -> None:
-        """Make changes until the signal is set."""
-        random, last = Random(0), monotonic()
+    def run(self, thread: int, stop: Signal) -> None:
+        """Make changes, one at a time, until the signal is set."""
+        random, start = Random(thread), monotonic()
+        known: dict[str, Any] = {}  # the ConfigMaps after their latest change
         for number in count():
-            if stop.wait(PAUSE):
+            if stop.wait(start + PAUSE - monotonic()):
                 return
-            name = f'load-{random.randrange(NAMES)}'
-            status, present = self._plane.ask('GET', f'{CONFIG_MAPS}/{name}')
-            data = {'change': str(number), 'padding': 'x' * random.randrange(2000)}
-            change = str(number)
+            start, change = monotonic(), f'{thread}.{number}'
+            name = f'load-{thread}-{random.randrange(NAMES)}'
+            path = f'{CONFIG_MAPS}/{name}'
+            status, present = (
+                (200, known.pop(name)) if name in known else self._plane.ask('GET', path)
+            )
+            data = {'change': change, 'padding': 'x' * random.randrange(2000)}
             if status == 404:
                 body = {'metadata': {'name': name, 'labels': {'load': ''}}, 'data': data}
-                status, _ = self._plane.ask('POST', CONFIG_MAPS, body)
+                status, answer = self._plane.ask('POST', CONFIG_MAPS, body)
             elif status != 200:
                 continue
             elif random.random() < 0.1:
                 change = _deletion_of(present)
                 body = {'preconditions': {'uid': present['metadata']['uid']}}
-                status, _ = self._plane.ask('DELETE', f'{CONFIG_MAPS}/{name}', body)
+                status, answer = self._plane.ask('DELETE', path, body)
             else:
-                status, _ = self._plane.ask('PATCH', f'{CONFIG_MAPS}/{name}', {'data': data})
-            if status in (200, 201):
-                self.acknowledged.append(change)
-                self.longest, last = max(self.longest, monotonic() - last), monotonic()
-            else:
-                self.unknown.append(change)
+                status, answer = self._plane.ask('PATCH', path, {'data': data})
+            self.longest = max(self.longest, monotonic() - start)
+            (self.acknowledged if status in (200, 201) else self.unknown).append(change)
+            if status in (200, 201) and answer['kind'] == 'ConfigMap':
+                known[name] = answer
 
 
 def _deletion_of(config_map: dict[str, Any]) -> str:
@@ -85,13 +89,11 @@ class Watcher:
         """Watch until the signal is set. Each request lasts 20 s, and the next one continues it."""
         while not stop.wait(PAUSE) and not self.errors:
             options = f'watch=1&timeoutSeconds=20&{SELECTOR}&resourceVersion={self._version}'
-            with (
-                suppress(OSError, HTTPException),
-                closing(self._plane.send('GET', f'{CONFIG_MAPS}?{options}')) as connection,
-                connection.getresponse() as response,
-            ):
-                for line in response if response.status == 200 else ():
-                    self._record(json.loads(line))
+            with suppress(OSError, HTTPException), closing(self._plane.connect()) as connection:
+                self._plane.send(connection, 'GET', f'{CONFIG_MAPS}?{options}')
+                with connection.getresponse() as response:
+                    for line in response if response.status == 200 else ():
+                        self._record(json.loads(line))
 
     def _record(self, event: dict[str, Any]) -> None:
         item = event['object']

@@ -14,8 +14,8 @@ A, B = Event(2, 'a'), Event(3, 'b')
 @pytest.mark.long
 @pytest.mark.skipif(bool(missing_programs()), reason='Kubernetes or etcdctl is not installed')
 def test_control_plane_works_while_leaders_of_the_store_are_killed(tmp_path: Path) -> None:
-    """`python -m tests.kubernetes` does the same for 30 minutes."""
-    assert run(tmp_path, minutes=6, kill_every=60, show=print) == []
+    """This takes 30 minutes. In a shorter run, the memory of the nodes would still grow."""
+    assert run(tmp_path, minutes=30, kill_every=120, show=print) == []
 
 
 def test_change_whose_request_failed_may_be_reported_or_not() -> None:
