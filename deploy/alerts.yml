@@ -45,7 +45,7 @@ groups:
         annotations:
           summary: "{{ $labels.peer }} misses {{ $value }} entries that the leader has."
       - alert: ConsensualApplyingLags
-        expr: consensual_commit_index{job="consensual"} - consensual_applied_index > 1000
+        expr: consensual_unapplied_commands{job="consensual"} > 1000
         for: 1m
         labels: {severity: warning}
         annotations:

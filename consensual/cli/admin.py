@@ -14,7 +14,7 @@ from urllib.parse import quote
 from msgspec import convert
 from yarl import URL
 
-from consensual.cli.cluster_status import is_same
+from consensual.cli.cluster_status import count_of, is_same
 from consensual.cli.config import url_argument
 from consensual.cli.rest_client import (
     DONE,
@@ -342,7 +342,7 @@ async def warn_of_unapplied_entries(client: RestClient, options: argparse.Namesp
         raise
     except RequestError:  # the command itself reports what is wrong
         return
-    unapplied = status['last_index'] - status['applied_index']
+    unapplied = count_of(status, 'last') - count_of(status, 'applied')
     advice = 'Try again later'
     if status['leader'] is None:
         advice = (

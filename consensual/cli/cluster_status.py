@@ -112,7 +112,7 @@ def why_not_healthy(cluster: Status, voters: int) -> str:
         return 'a membership change is in progress'
     if cluster['voters'] != voters:
         return f'the number of voters is {cluster["voters"]}, not {voters}'
-    committed = max(status.get('commit_index', 0) for status in members)
+    committed = max(count_of(status, 'commit') for status in members)
     for status in members:
         if 'error' in status:
             return str(status['error'])
@@ -120,10 +120,14 @@ def why_not_healthy(cluster: Status, voters: int) -> str:
             return f'{status["url"]} has failed: {status["failure"]}'
         if not is_same(status['leader'], cluster['leader']):
             return f'{status["url"]} does not follow {cluster["leader"]}'
-        if committed - status['applied_index'] > MAX_LAG:
-            lag = committed - status['applied_index']
+        if (lag := committed - count_of(status, 'applied')) > MAX_LAG:
             return f'{status["url"]} has {lag} committed entries left to apply'
     return ''
+
+
+def count_of(status: Status, position: str) -> int:
+    """Return the count 'last', 'commit' or 'applied'. Earlier releases report only the index."""
+    return int(status.get(f'{position}_count') or status.get(f'{position}_index', 0))
 
 
 def describe_obstacles(status: Status) -> str:

@@ -27,7 +27,6 @@ from consensual.cli.terminal import printable
 from consensual.cli.text_input import path_argument
 from consensual.http.client_protocol import TIMEOUT_LIMIT
 from consensual.http.connection_errors import NoResponse, explain
-from consensual.http.limits import ATTACH_LIMIT as ATTACH_LIMIT  # noqa: PLC0414 - for `serve`
 from consensual.raft.errors import InvalidParameters
 from consensual.tls import client_context
 

@@ -26,7 +26,6 @@ from consensual.cli.logs import set_up_logging
 from consensual.cli.ports import Ports, load_grpc
 from consensual.cli.reminders import remind_while_unavailable
 from consensual.cli.rest_client import (
-    ATTACH_LIMIT,
     DONE,
     FAILED,
     MISUSED,
@@ -37,6 +36,7 @@ from consensual.cli.rest_client import (
 )
 from consensual.cli.state_machine import load_state_machine
 from consensual.cli.text_input import path_argument
+from consensual.http.limits import ATTACH_LIMIT
 from consensual.objects.cluster import file_name
 from consensual.raft import Node, Stored
 from consensual.raft.driver.regular_verification import verify_regularly

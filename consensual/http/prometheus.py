@@ -139,6 +139,7 @@ def _role_metric(status: NodeStatus) -> Metric:
 
 
 def _node_metrics(status: NodeStatus, metrics: NodeMetrics) -> Iterator[Metric]:
+    unapplied = max(0, status.commit_count - status.applied_count)
     gauges: tuple[tuple[str, str, float], ...] = (
         ('term', 'Current term.', status.term),
         ('has_leader', '1 if the node knows a leader.', status.leader is not None),
@@ -147,6 +148,7 @@ def _node_metrics(status: NodeStatus, metrics: NodeMetrics) -> Iterator[Metric]:
         ('last_index', 'Index of the last entry in the log.', status.last_index),
         ('commit_index', 'Index of the last entry known to be committed.', status.commit_index),
         ('applied_index', 'Index of the last applied entry.', status.applied_index),
+        ('unapplied_commands', 'Committed commands that are not applied yet.', unapplied),
         ('snapshot_index', 'Index of the last entry in the snapshot.', status.snapshot_index),
         ('snapshot_bytes', 'Size of the snapshot.', metrics.snapshot_size),
         ('log_entries', 'Number of entries in the log.', metrics.log_entries),

@@ -14,7 +14,6 @@ from yarl import URL
 
 from consensual import raft
 from consensual.http.client_protocol import TIMEOUT_LIMIT
-from consensual.http.limits import ATTACH_LIMIT as ATTACH_LIMIT  # noqa: PLC0414 - for `rest`
 from consensual.raft.driver.validation import hide_credentials
 from consensual.raft.errors import InvalidAddress, InvalidParameters, NotMember, TooLarge
 

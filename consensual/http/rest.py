@@ -14,9 +14,9 @@ from consensual import raft
 from consensual.http.access import Access, accept_own_access, refuse_foreign_page
 from consensual.http.backups import Backups
 from consensual.http.event_streams import EventStreams
+from consensual.http.limits import ATTACH_LIMIT, MAX_LAG
 from consensual.http.public_requests import mark_as_public
 from consensual.http.requests import (
-    ATTACH_LIMIT,
     NO_BODY,
     bool_parameter,
     check_cluster,
@@ -52,10 +52,6 @@ CALL_TIMEOUT, CHANGE_TIMEOUT = 5.0, 30.0
 QUERY_GRACE = 1.0
 """Seconds that a query gets beyond its timeout, so that `Node.query` can say what timed out. After
 that, an async query function that is still running is cancelled."""
-
-MAX_LAG = 1000
-"""Largest number of committed entries that a node may still have to apply while it counts as
-ready."""
 
 
 @accept_own_access
@@ -328,7 +324,7 @@ def why_not_ready(node: 'raft.Node') -> Optional[str]:
     It is ready if its cluster accepts commands, it is a voter, it leads or has heard from its
     leader within the election timeout, and it has at most `MAX_LAG` committed entries still to
     apply. Until it knows its commit index, each entry in its log may be committed, so all of them
-    count.
+    count. A batch counts as its commands.
     """
     status, metrics = node.status, node.metrics()
     if status.failure is not None:
@@ -348,7 +344,7 @@ def why_not_ready(node: 'raft.Node') -> Optional[str]:
     if status.applied_index < status.snapshot_index:
         return 'the node is restoring its state from a snapshot'
     is_current = metrics.is_commit_index_current
-    lag = (status.commit_index if is_current else status.last_index) - status.applied_index
+    lag = (status.commit_count if is_current else status.last_count) - status.applied_count
     if lag > MAX_LAG:
         return f'the node has {lag} {"committed " if is_current else ""}entries to apply'
     return None

@@ -18,7 +18,7 @@ MAX_EXPIRED_PER_COMMAND = 64
 """Maximum number of expired records that one command removes."""
 
 Entry = tuple[int, Any]
-"""A log index and a value. The index is the version of the value, or the token of a lock."""
+"""The index of a command, and a value. It is the version of the value, or the token of a lock."""
 
 _encode = msgspec.json.Encoder().encode
 _decoder: msgspec.json.Decoder[Entry] = msgspec.json.Decoder(Entry)

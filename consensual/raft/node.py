@@ -222,9 +222,10 @@ class Node:
     @property
     def status(self) -> NodeStatus:
         """The node's current role, term, leader, membership and log indexes."""
-        life, index = self._lifecycle, self._applier.applied_index
-        differing = self._operations.differing
-        return make_status(self._url, self._address.id, life.state, index, life.failure, differing)
+        life, applier, differing = self._lifecycle, self._applier, self._operations.differing
+        return make_status(
+            self._url, self._address.id, life.state, applier, life.failure, differing
+        )
 
     @property
     def term(self) -> int:

@@ -33,7 +33,7 @@ def remember(
 ) -> None:
     """Keep the commands of a simulation for `find_difference`, unless similar ones were checked.
 
-    applied: the commands by their index in the log.
+    applied: the commands by their index.
     initial_state: see `Environment`.
     """
     try:

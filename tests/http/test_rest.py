@@ -194,7 +194,7 @@ async def test_uncommitted_entries_of_a_new_leader_count_as_lag() -> None:
             assert (await ask(client, 'GET', '/ready')).result == 'ready'
             # The limit for a ready node is 1000 entries.
             calls = [asyncio.create_task(leader.execute('add', n)) for n in range(1100)]
-            await cluster.until(lambda: leader.status.last_index > 1100)
+            await cluster.until(lambda: leader.status.last_count > 1100)
             assert leader.status.commit_index < 100
             refused = await ask(client, 'GET', '/ready')
             assert refused.status == 503
@@ -218,7 +218,7 @@ async def test_node_with_many_committed_entries_to_apply_is_not_ready() -> None:
     ):
         calls = [asyncio.create_task(cluster['a'].execute('wait'))]
         calls += [asyncio.create_task(cluster['a'].execute('add')) for _ in range(1100)]
-        await cluster.until(lambda: cluster['a'].status.commit_index > 1100)
+        await cluster.until(lambda: cluster['a'].status.commit_count > 1100)
         refused = await ask(client, 'GET', '/ready')
         assert refused.status == 503
         assert 'committed entries to apply' in str(refused.error)

@@ -47,7 +47,7 @@ BATCHES = (
     ),
     Mutant(
         'snapshot_in_the_middle_of_a_batch',
-        Edit('driver/applier.py', ' and self._commands is None and not', ' and not'),
+        Edit('driver/applier.py', 'is_in_batch=self._commands is not None', 'is_in_batch=False'),
         'a snapshot has the state at the end of an entry (§7)',
         0,
         killed_by=(BLOCKING, 'test_snapshot_waits_for_the_end_of_a_batch'),

@@ -270,8 +270,8 @@ RESTORING = (
         'captures_within_a_command',
         Edit(
             APPLIER,
-            'not self._is_awaiting and self._commands is None and not',
-            'not',
+            'if not self._is_awaiting and not self.is_restoring:',
+            'if not self.is_restoring:',
         ),
         'a snapshot is not taken while a command is applied (docs/design.md §2)',
         0,

@@ -108,7 +108,7 @@ SERVICES = (
         Edit(
             COMMAND_REQUESTS,
             '                if self._unsent:\n                    self._runtime',
-            '                if [self._resolve(call, Outcome(None)) for call in batch]:\n'
+            '                if [self._resolve(call, Outcome(None)) for call in calls]:\n'
             '                    self._runtime',
         ),
         'success means committed and applied (docs/design.md §2)',

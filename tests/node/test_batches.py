@@ -6,10 +6,11 @@ from typing import Any
 import msgspec
 import pytest
 
+from consensual.http.rest import why_not_ready
 from consensual.raft import MessageKind, Node
-from consensual.raft.errors import OutcomeUnknown, ProcessorFailed, SessionLost
+from consensual.raft.errors import NodeStopped, OutcomeUnknown, ProcessorFailed, SessionLost
 from tests.node.snapshotting_cluster import SnapshottingCluster
-from tests.support.cluster import Cluster, cut, lose_reply
+from tests.support.cluster import Cluster, cut, delay_reply, lose_reply
 from tests.support.marks import in_virtual_time
 
 pytestmark = in_virtual_time
@@ -111,7 +112,7 @@ async def test_snapshot_every_counts_the_commands_in_batches() -> None:
             await asyncio.gather(*submit(cluster['a'], *['add'] * 60))
             await asyncio.sleep(1)
             assert cluster.ledgers['a'].snapshots == snapshots
-        assert cluster['a'].metrics().log_entries == 2
+        assert cluster['a'].metrics().log_entries == 120
 
 
 async def test_callers_get_their_results_while_a_later_command_of_the_batch_waits() -> None:
@@ -193,3 +194,53 @@ async def test_callers_before_a_command_that_stops_the_node_get_their_results() 
         first, *others = await asyncio.gather(*calls, return_exceptions=True)
         assert (first, *map(type, others)) == (1, OutcomeUnknown, OutcomeUnknown)
         assert cluster.ledgers['a'].entries == [0]
+
+
+async def test_counts_of_the_status_can_be_compared_with_the_index_of_a_command() -> None:
+    """Also in the middle of a batch, and on a node that has not applied everything."""
+    async with Cluster('abc') as cluster:
+        await asyncio.gather(*submit(cluster['a'], *['look'] * 50))
+        first = (await cluster['a'].execute('look'))['index']
+        await cluster.until_equal()
+        for ledger in cluster.ledgers.values():
+            ledger.entries.clear()
+        await asyncio.gather(*await begin_batch_with_a_pause(cluster, 'b'))
+        await asyncio.gather(*submit(cluster['a'], 'add', 'add'))
+        await asyncio.sleep(1)
+        for name, applied in ('a', first + 5), ('b', first + 1):
+            status = cluster[name].status
+            counts = status.last_count, status.commit_count, status.applied_count
+            assert counts == (first + 5, first + 5, applied)
+
+
+async def test_node_with_many_commands_to_apply_is_not_ready() -> None:
+    """Although they are in a few entries."""
+    async with Cluster('abc') as cluster:
+        await begin_batch_with_a_pause(cluster, 'b')
+        await asyncio.gather(*submit(cluster['a'], *['add'] * 1000))
+        await asyncio.sleep(1)
+        assert why_not_ready(cluster['b']) == 'the node has 1002 committed entries to apply'
+
+
+async def test_read_does_not_wait_for_the_end_of_a_later_batch() -> None:
+    async with Cluster('abc', processors={'sleep': asyncio.sleep}) as cluster:
+        await cluster['a'].execute('add', 0)
+        await cluster.until_equal()
+        cluster.network.add(delay_reply(0.25), sender='b', kinds=[MessageKind.READ_INDEX])
+        reading = asyncio.create_task(cluster['b'].query('entries'))
+        await asyncio.sleep(0.01)
+        calls = asyncio.gather(*(cluster['a'].execute('sleep', 0.1) for _ in range(40)))
+        assert await asyncio.wait_for(reading, 1) == [0]
+        await calls
+
+
+async def test_copy_fails_on_a_node_that_has_stopped_in_a_batch() -> None:
+    """The batch ends only after the next start."""
+    async with Cluster('a', processors={'sleep': asyncio.sleep}) as cluster:
+        calls = submit(cluster['a'], 'add', 'sleep', 'sleep')
+        await calls[0]
+        taking = asyncio.create_task(cluster['a'].take_snapshot())
+        await cluster['a'].stop()
+        with pytest.raises(NodeStopped):
+            await taking
+        await asyncio.gather(*calls, return_exceptions=True)

@@ -15,6 +15,7 @@ from msgspec import Meta, Struct, json
 
 from consensual.objects.columns import FEW
 from consensual.objects.copying import LEVELS, Comparison, Copier
+from consensual.raft.core.sessions import Sessions
 from consensual.raft.driver.batches import Divided, join
 from consensual.raft.driver.snapshot_codec import (
     decode,
@@ -105,7 +106,7 @@ def write(type_: Any, value: Any, *, is_complete: bool = True) -> list[bytes]:
 
 def read(type_: Any, lines: list[bytes], *, is_complete: bool = True) -> tuple[Any, int]:
     """Return the value of these lines, and the number of steps in which it was restored."""
-    data = b''.join(join_lines([*session_lines({}), *lines]))
+    data = b''.join(join_lines([*session_lines(Sessions()), *lines]))
     state = decode(BytesIO(data), is_divided=True).state['parts']['part']['value']
     return count_steps(Copier(type_, 'the value').restore_in_steps(state, is_complete=is_complete))
 

@@ -88,8 +88,7 @@ tests:
       - {series: 'up{job="consensual", instance="a"}', values: 1x80}
       - {series: 'consensual_elections_total{job="consensual", instance="a"}', values: 0+1x80}
       - {series: 'consensual_peer_lag_entries{job="consensual", instance="a", peer="b"}', values: 20000x80}
-      - {series: 'consensual_commit_index{job="consensual", instance="a"}', values: 5000x80}
-      - {series: 'consensual_applied_index{job="consensual", instance="a"}', values: 0x80}
+      - {series: 'consensual_unapplied_commands{job="consensual", instance="a"}', values: 5000x80}
       - {series: 'consensual_fsync_seconds_bucket{job="consensual", instance="a", le="0.1"}', values: 0x80}
       - {series: 'consensual_fsync_seconds_bucket{job="consensual", instance="a", le="1.0"}', values: 0+9x80}
       - {series: 'consensual_fsync_seconds_bucket{job="consensual", instance="a", le="+Inf"}', values: 0+9x80}

@@ -364,7 +364,8 @@ def test_trace_files_of_real_nodes_can_be_replayed(tmp_path: Path) -> None:
         assert {node for node, _ in replayed.cores} == {name}
         assert len(replayed.cores) == (2 if name == 'c' else 1)
         state = [*replayed.cores.values()][-1].state
-        assert state.log.last_index >= status.last_index > 50
+        assert status.last_count > 50
+        assert state.log.last_index >= status.last_index
         assert state.log.entry_at(status.last_index).term <= status.term <= state.current_term
 
 

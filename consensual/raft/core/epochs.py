@@ -10,7 +10,7 @@ and its numbers with the next multiple of `NUMBERS`. Example::
 
 The term of an entry says to which epoch it belongs, so all nodes use the same numbers.
 
-This assumes that the new cluster lacks less than a million terms and 100,000,000,000 entries. If
+This assumes that the new cluster lacks less than a million terms and 100,000,000,000 commands. If
 several clusters begin with the same old data, one after the other, they have the same epoch. Each
 further `solo()` begins another one. The ids of sessions may repeat, because they count only in one
 cluster, whose id is in every message.

@@ -217,9 +217,9 @@ class Log:
         return self._counts[last - self.base_index] - self._counts[self._position(first)]
 
     def first_index_of_last(self, count: int, last: int) -> int:
-        """Return the last index from which the entries up to `last` count at least that much.
+        """Return the index of the entry with the first of the last `count` commands up to `last`.
 
-        That is `first_index` if all of them count less. See `count`.
+        That is `first_index` if the log has fewer. Other entries count as one command each.
         """
         end = bisect_right(self._counts, self._counts[last - self.base_index] - count)
         return self.base_index + max(1, end)

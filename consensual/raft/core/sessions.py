@@ -62,10 +62,11 @@ class Session(Generic[Outcome]):
 
 
 class Sessions(Generic[Outcome]):
-    """The sessions of all clients, up to that number.
+    """The sessions of all clients.
 
-    batched: how many more commands than entries all batches in the log have had so far. Added to
-        the index of an entry, it gives each command a number of its own: `Context.index`.
+    capacity: the maximum number of sessions.
+    batched: the number of commands in all batches so far, without the first one of each. Added to
+        the index of the next entry, it gives `Context.index` of the first command in that entry.
     """
 
     __slots__ = '_capacity', '_sessions', 'batched'
@@ -101,8 +102,10 @@ class Sessions(Generic[Outcome]):
         that outcome and not apply the command again.
 
         None means that the session is unknown or was evicted, or that the outcome was dropped. Then
-        the command may have been applied before. For a batch, that is so for all its commands.
-        Otherwise it is still so for those below the session's `lowest_pending`.
+        the command may have been applied before.
+
+        A batch gets its session unless the outcomes of all its commands were dropped. The caller
+        must leave out the commands below the session's `lowest_pending`.
 
         This counts as a use of the session, and drops the outcomes that the client has received.
         """

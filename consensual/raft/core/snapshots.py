@@ -39,7 +39,7 @@ def is_due(state: State, applied_index: int, batched: int = 0) -> bool:
     not written again after a few small entries, and snapshots cost at most a few times as much as
     the log itself.
 
-    batched: how many more commands than entries the batches up to `applied_index` have.
+    batched: `Sessions.batched` at `applied_index`.
     """
     log, last_snapshot, covered = state.log, state.snapshot, state.snapshot_index
     if applied_index > state.commit_index:

@@ -44,7 +44,7 @@ class Settings(Struct, frozen=True):
     message_limit: bytes of entries in one AppendEntries; one entry may be larger.
     in_flight_limit: AppendEntries without a reply yet, for each peer.
     uncommitted_limit: bytes of uncommitted entries above which the leader refuses commands.
-    snapshot_every: entries between two snapshots. The log also keeps about as many entries before
+    snapshot_every: commands between two snapshots. The log also keeps about as many of them before
         the latest snapshot, for slow followers.
     chunk_limit: bytes of a snapshot in one InstallSnapshot.
     chunks_in_flight: InstallSnapshot messages without a reply yet, for each peer.

@@ -134,8 +134,14 @@ class Applier:
 
     @property
     def applied_count(self) -> int:
-        """How many entries were applied, if each batch counts as its commands."""
-        return self.applied_index + self._sessions.batched
+        """How many entries were applied, if a batch counts as its commands; see `Context`."""
+        begun = 0 if self._commands is None else self._commands.position
+        return self.applied_index + self.batched + begun
+
+    @property
+    def batched(self) -> int:
+        """See `Sessions`. An entry counts when it is applied completely."""
+        return self._sessions.batched
 
     def start(self, loop: AbstractEventLoop) -> None:
         """Apply entries on that event loop from now on. Raises `fatal_error` if it is set."""
@@ -189,7 +195,7 @@ class Applier:
             self._is_reset_due = True
         else:
             self._reset_state_machine()
-            self._between.run()
+            self._run_between()
 
     def _reset_state_machine(self) -> None:
         self._is_reset_due = False
@@ -246,11 +252,11 @@ class Applier:
                 raise
             return None
         self.checksums.begin(None)
-        self._commands = None  # only now: after a cancelled restore, the rest of them is applied
+        self._commands = None  # not earlier: if a restore is cancelled, the batch goes on
         self.applied_index = self.restored_index = snapshot.index
         self.listener.was_restored(snapshot.index, self._sessions.by_id)
         self.listener.configuration_applied(snapshot.configuration_index, snapshot.configuration)
-        self._between.run()
+        self._run_between()
         self.listener.index_advanced()
         return self.run()
 
@@ -268,16 +274,25 @@ class Applier:
         """Return how many bytes of a snapshot are decoded, and its size; None without one."""
         return None if self._restoring is None else self._restoring.progress
 
-    def call_between_commands(self, call: Callable[[], Result]) -> 'Future[Result]':
-        """Call a function while no entry or snapshot is half applied; immediately if possible.
+    def call_between_commands(
+        self, call: Callable[[], Result], *, is_copy: bool = False
+    ) -> 'Future[Result]':
+        """Call a function while no command or snapshot is half applied; immediately if possible.
+
+        is_copy: the function copies the state at `applied_index`, so it waits for a whole batch.
 
         The returned future receives the function's result or exception, or `NodeStopped` if the
         node stops before the call.
         """
-        future = self._between.add(call)
-        if not self._is_awaiting and self._commands is None and not self.is_restoring:
-            self._between.run()
+        future = self._between.add(call, is_copy=is_copy)
+        if not self._is_awaiting and not self.is_restoring:
+            self._run_between()
+            if self._loop is None:  # a batch that has begun goes on only after the next start
+                self._between.fail(NodeStopped('the node was stopped'))
         return future
+
+    def _run_between(self) -> None:
+        self._between.run(is_in_batch=self._commands is not None)
 
     @property
     def _can_apply(self) -> bool:
@@ -354,8 +369,7 @@ class Applier:
                 self._end_awaited(index, content, await self._await(index, content, awaitable))
                 if self.is_restoring:
                     return self._start_restoring()
-                if self._commands is None:
-                    self._between.run()
+                self._run_between()
                 self.listener.index_advanced()
                 if loop.time() > end:
                     await sleep(0)
@@ -454,22 +468,20 @@ class Applier:
             self._report(index, commands)
         if awaitable is not None:
             return index, commands, awaitable
-        if self._commands is None:
-            self._between.run()
+        self._run_between()
         return None
 
     def _begin_commands(self, index: int, entry: Entry, batch: Command) -> Optional[EntryCommands]:
         """Report the commands of an entry that must not be applied; return the others, if any."""
-        first_number = self.applied_count + 1
-        self._sessions.batched += payload_count(batch) - 1
         session = self._sessions.find(batch)
         if session is None or batch.sequence < session.lowest_pending:
             for command in unpack(batch):
                 if session is None or command.sequence < session.lowest_pending:
                     self.listener.command_rejected(command)
         if session is None:
+            self._sessions.batched += payload_count(batch) - 1
             return None
-        return EntryCommands(index, entry, batch, session, first_number, self.checksums)
+        return EntryCommands(index, entry, batch, session, index + self.batched, self.checksums)
 
     def _report(self, index: int, commands: EntryCommands) -> None:
         """Report the new outcomes. If they are the last ones, the entry is applied."""
@@ -479,3 +491,4 @@ class Applier:
                 self._logger.info('entry %d: %s', index, summarise_failure(error))
         if commands.is_complete:
             self.applied_index, self._commands = index, None
+            self._sessions.batched += commands.position - 1

@@ -12,22 +12,27 @@ class CallsBetweenCommands:
     """The functions that wait for their call, with the futures for their results."""
 
     def __init__(self) -> None:
-        self._waiting: list[tuple[Callable[[], Any], Future[Any]]] = []
+        self._waiting: list[tuple[Callable[[], Any], Future[Any], bool]] = []
 
     def __repr__(self) -> str:
         return f'CallsBetweenCommands({len(self._waiting)})'
 
-    def add(self, call: Callable[[], Result]) -> 'Future[Result]':
-        """Add a function; return a future for its result or exception."""
+    def add(self, call: Callable[[], Result], *, is_copy: bool) -> 'Future[Result]':
+        """Add a function; return a future for its result or exception.
+
+        is_copy: it must not be called in the middle of a batch.
+        """
         future: Future[Result] = get_running_loop().create_future()
-        self._waiting.append((call, future))
+        self._waiting.append((call, future, is_copy))
         return future
 
-    def run(self) -> None:
+    def run(self, *, is_in_batch: bool) -> None:
         """Call all functions, except those whose callers do not wait any more."""
         waiting, self._waiting = self._waiting, []
-        for call, future in waiting:
-            if not future.done():
+        for call, future, is_copy in waiting:
+            if is_copy and is_in_batch:
+                self._waiting.append((call, future, is_copy))
+            elif not future.done():
                 try:
                     future.set_result(call())
                 except StopIteration as error:  # a future cannot contain it
@@ -38,7 +43,7 @@ class CallsBetweenCommands:
     def fail(self, error: ConsensualError) -> None:
         """Raise an error to all callers, because the node stops."""
         waiting, self._waiting = self._waiting, []
-        for _, future in waiting:
+        for _, future, _ in waiting:
             if not future.done():
                 future.set_exception(error)
 

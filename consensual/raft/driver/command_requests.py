@@ -47,7 +47,7 @@ Further ones are refused."""
 COMMAND_OVERHEAD = 256
 """Approximate bytes of memory that a command needs in addition to its text."""
 
-MAX_BATCH_SIZE = 1 << 18
+MAX_MESSAGE_SIZE = 1 << 18
 """Size, in characters, from which on no command is added to a message to a remote leader."""
 
 Payload = Union[Command, OpenSession]
@@ -181,7 +181,7 @@ class CommandRequests(LeaderRequests[PendingCommand]):
         if self._awaiting_session and not self._is_session_requested:
             self._request_session(leader)
         if self._unsent and not self._is_proposing:
-            self._propose_batch(leader)
+            self._propose(leader)
 
     def _request_session(self, leader: Member) -> None:
         self._is_session_requested = True
@@ -263,22 +263,22 @@ class CommandRequests(LeaderRequests[PendingCommand]):
             self._resolve(call, Outcome(None, InvalidParameters(text)))
             return None
 
-    def _propose_batch(self, leader: Member) -> None:
-        """Send the next batch to the leader. A remote leader must reply before the next one."""
-        # If this node is the leader, the batch is not sent in a message, so it has no limit.
+    def _propose(self, leader: Member) -> None:
+        """Send the next commands to the leader. A remote leader must reply before it gets more."""
+        # If this node is the leader, they are not sent in a message, so there is no limit.
         is_local = leader == self._runtime.state.me
-        batch: list[PendingCommand] = []
+        calls: list[PendingCommand] = []
         payloads: list[Payload] = []
         size = 0
-        while self._unsent and (is_local or size < MAX_BATCH_SIZE):
+        while self._unsent and (is_local or size < MAX_MESSAGE_SIZE):
             call = self._unsent.popleft()
             # It may have completed or timed out since it was added.
             if call.payload is not None and not call.future.done():
                 call.is_proposed = True
                 size += call.size
-                batch.append(call)
+                calls.append(call)
                 payloads.append(call.payload)
-        if not batch:
+        if not calls:
             return
 
         def handle_reply(reply: Optional[Reply]) -> None:
@@ -287,7 +287,7 @@ class CommandRequests(LeaderRequests[PendingCommand]):
                 if self._unsent:
                     self._runtime.schedule()
             else:
-                self._unsent.extendleft(reversed(batch))
+                self._unsent.extendleft(reversed(calls))
                 self._retry_later()
 
         if self._check.has_batches:

@@ -163,8 +163,7 @@ class MemberReports:
     def make(self) -> MemberReport:
         """Return this node's own report."""
         runtime, state = self._runtime, self._runtime.state
-        url, applied_index = URL(runtime.address.url), self._applier.applied_index
-        status = make_status(url, state.id, state, applied_index, None)
+        status = make_status(URL(runtime.address.url), state.id, state, self._applier, None)
         metrics = measure_node(state, runtime.settings.election_timeout, runtime.loop.time())
         disk_used, disk_free = runtime.measure_disk() or (None, None)
         return MemberReport(

@@ -16,7 +16,7 @@ from yarl import URL
 from consensual.old_names import with_old_names
 from consensual.raft.core.commitment import is_commit_index_current
 from consensual.raft.core.effects import Effects
-from consensual.raft.core.log import Command, payload_count
+from consensual.raft.core.log import Command, Log, payload_count
 from consensual.raft.core.progress import Progress
 from consensual.raft.core.roles import Follower, Leader
 from consensual.raft.core.state import State
@@ -32,7 +32,7 @@ class PeerMetrics(Struct, frozen=True):
     flow: 'probe' while the leader searches for the last matching entry, 'replicate' while it sends
         entries, 'snapshot' while it sends a snapshot.
     match_index: the last entry known to be stored by the peer.
-    lag: number of entries in the leader's log after `match_index`.
+    lag: number of entries in the leader's log after `match_index`. A batch counts as its commands.
     in_flight: messages with entries or snapshot chunks that the peer has not replied to yet.
     seconds_since_reply: seconds since the peer's last reply.
     snapshot_progress: the share of the snapshot that the peer has received, from 0 to 1; None while
@@ -57,7 +57,8 @@ class NodeMetrics(Struct, frozen=True):
         None if no leader is known.
     is_commit_index_current: True once an entry of the current term is committed. Until then, the
         commit index may be too low.
-    log_entries: number of entries in the log, without compacted ones.
+    log_entries: number of entries in the log, without compacted ones. A batch counts as its
+        commands.
     snapshot_size: size of the latest snapshot in bytes; 0 without a snapshot.
     peers: replication progress of all peers; empty unless the node is the leader.
     """
@@ -78,20 +79,20 @@ def measure_node(state: Optional[State], election_timeout: float, now: float) ->
     """
     if state is None:
         return NodeMetrics(election_timeout)
-    last_index = state.log.last_index
+    log = state.log
     silence: Optional[float] = None
     peers: tuple[PeerMetrics, ...] = ()
     match state.role:
         case Leader() as role:
             silence = 0.0
-            peers = tuple(_measure_peer(peer, last_index, now) for peer in _one_per_node(role))
+            peers = tuple(_measure_peer(peer, log, now) for peer in _one_per_node(role))
         case Follower(last_heard_at=heard_at) if heard_at is not None:
             silence = now - heard_at
     return NodeMetrics(
         election_timeout,
         silence,
         is_commit_index_current(state),
-        last_index - state.log.first_index + 1,
+        log.count(log.first_index, log.last_index),
         len(state.snapshot.data) if state.snapshot is not None else 0,
         peers,
     )
@@ -107,7 +108,8 @@ def _one_per_node(leader: Leader) -> list[Progress]:
     return [*{peer.member.id: peer for peer in by_time}.values()]
 
 
-def _measure_peer(peer: Progress, last_index: int, now: float) -> PeerMetrics:
+def _measure_peer(peer: Progress, log: Log, now: float) -> PeerMetrics:
+    kept = max(peer.match_index, log.base_index)  # the log has the entries after this one
     chunks, progress = 0, None
     if peer.outgoing is not None:
         chunks = len(peer.outgoing.in_flight)
@@ -116,7 +118,7 @@ def _measure_peer(peer: Progress, last_index: int, now: float) -> PeerMetrics:
         URL(peer.member.url),
         peer.flow.value,
         peer.match_index,
-        last_index - peer.match_index,
+        kept - peer.match_index + log.count(kept + 1, log.last_index),
         len(peer.in_flight) + chunks,
         now - peer.last_reply_at,
         progress,

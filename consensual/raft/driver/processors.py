@@ -198,8 +198,8 @@ class ProcessorCall:
 
     is_active: True until the processor returns. A task that the processor creates inherits
         `current_processor`, but may call the node once the processor has returned.
-    index, entry: the log entry of the command.
-    changes: see `Context`.
+    entry: the log entry of the command.
+    index, changes: see `Context`.
     """
 
     __slots__ = 'changes', 'entry', 'index', 'is_active'

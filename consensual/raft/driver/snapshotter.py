@@ -38,11 +38,10 @@ class Snapshotter:
     def before_step(self) -> None:
         """Start a snapshot if the log has grown enough since the last one."""
         applied_index, state = self._applier.applied_index, self._runtime.state
-        count = self._applier.applied_count
         if (
             self._taking is None
-            and count >= self._retry_at_count
-            and snapshots.is_due(state, applied_index, count - applied_index)
+            and self._applier.applied_count >= self._retry_at_count
+            and snapshots.is_due(state, applied_index, self._applier.batched)
             and not self._applier.copies.has_forked
         ):
             if self._applier.machine.can_snapshot:
@@ -86,7 +85,9 @@ class Snapshotter:
         """
         self._runtime.raise_if_stopped()
         await self._applier.copies.until_free()
-        copying, backup = await self._applier.call_between_commands(self._begin_backup)
+        copying, backup = await self._applier.call_between_commands(
+            self._begin_backup, is_copy=True
+        )
         data, checksum = await copying
         snapshot = backup.snapshot and replace(backup.snapshot, data=data, checksum=checksum)
         return replace(backup, snapshot=snapshot)
@@ -113,7 +114,7 @@ class Snapshotter:
     def _begin(self) -> 'Task[None]':
         began_at = self._runtime.loop.time()
         # A reset changes the incarnation, so the core can tell that the snapshot is out of date.
-        beginning = self._applier.call_between_commands(self._begin_copy)
+        beginning = self._applier.call_between_commands(self._begin_copy, is_copy=True)
         self._taking = self._runtime.loop.create_task(self._take(began_at, beginning))
         self._taking.add_done_callback(self._end)
         return self._taking

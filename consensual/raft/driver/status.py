@@ -2,7 +2,7 @@
 
 from asyncio import Queue
 from collections.abc import AsyncGenerator
-from typing import Optional
+from typing import TYPE_CHECKING, Any, Optional
 
 from msgspec import Struct
 from yarl import URL
@@ -14,6 +14,9 @@ from consensual.raft.core.roles import RoleName
 from consensual.raft.core.state import State
 from consensual.raft.core.upgrades import describe
 
+if TYPE_CHECKING:
+    from consensual.raft.driver.applier import Applier
+
 WATCH_LIMIT = 1024
 """Statuses that are buffered for a slow watcher. When there are more, the oldest are dropped."""
 
@@ -21,7 +24,8 @@ WATCH_LIMIT = 1024
 class NodeStatus(Struct, frozen=True):
     """The status of a node at one moment, as this node knows it.
 
-    A stopped node has the role 'detached'; only its url, id, applied_index and failure are known.
+    A stopped node has the role 'detached'; only its url, id, failure and what it has applied are
+    known.
 
     url: the node's address.
     id: host and port of the URL.
@@ -49,6 +53,9 @@ class NodeStatus(Struct, frozen=True):
     in_use: the release and the changes that are in use, such as 'consensual 2'.
     differing: the members whose state differed from that of the majority, or from each other, in
         the latest comparison, if this node has made it.
+    last_count, commit_count, applied_count: like the three indexes, but commands that share an
+        entry count one by one. Compare `Context.index` with these. When `execute` has returned,
+        `applied_count` includes that command, and `applied_index` may not include its entry yet.
     """
 
     url: URL
@@ -71,13 +78,16 @@ class NodeStatus(Struct, frozen=True):
     version: str = __version__
     in_use: str = ''
     differing: tuple[URL, ...] = ()
+    last_count: int = 0
+    commit_count: int = 0
+    applied_count: int = 0
 
 
 def make_status(
     url: URL,
     node_id: str,
     state: Optional[State],
-    applied_index: int,
+    applier: 'Applier',
     failure: Optional[Exception],
     differing: tuple[URL, ...] = (),
 ) -> NodeStatus:
@@ -88,10 +98,16 @@ def make_status(
     differing: see `NodeStatus`.
     """
     failure_text = f'{type(failure).__name__}: {failure}' if failure is not None else None
+    applied_index, applied_count = applier.applied_index, applier.applied_count
     if state is None:
-        return NodeStatus(
-            url, node_id, 'detached', applied_index=applied_index, failure=failure_text
-        )
+        applied: Any = {'applied_index': applied_index, 'applied_count': applied_count}
+        return NodeStatus(url, node_id, 'detached', failure=failure_text, **applied)
+
+    def count_up_to(index: int) -> int:
+        # Batches in a snapshot count only when it is restored.
+        first = max(applied_index, state.log.base_index) + 1
+        return min(index, first - 1) + applier.batched + state.log.count(first, index)
+
     leader = state.leader
     leader_url = None
     if leader == state.id:
@@ -120,6 +136,9 @@ def make_status(
         incoming.received / max(1, incoming.first.size) if incoming is not None else None,
         in_use=describe(state.committed_configuration.change.program),
         differing=differing,
+        last_count=count_up_to(state.log.last_index),
+        commit_count=count_up_to(state.commit_index),
+        applied_count=applied_count,
     )
 
 
