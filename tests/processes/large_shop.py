@@ -1,17 +1,26 @@
-"""A program with a large replicated object, which takes one snapshot after another.
+"""Three nodes with a large replicated object, of which the first takes one snapshot after another.
 
-It prints how many items it has when it is ready, and then the id of each process that copies them.
+Arguments: the folder; `fork` or `slices`; `kill` or `full disk`, which is what ends the program.
+
+The other nodes take no snapshots, so after a restart they apply their whole logs. The program
+prints how many items it has, and how many nodes have the same state. When a snapshot is stored and
+the next one is being taken, it prints the ids of the processes that copy the state. With `full
+disk`, it prints the error of that snapshot instead.
 """
 
 import asyncio
 import os
+import resource
 import sys
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from consensual import Cluster, command, query
+from consensual.raft.driver import state_copies
+from consensual.raft.errors import ConsensualError
 
 NUMBER = 30_000
+URLS = 'memory://a', 'memory://b', 'memory://c'
 
 
 @dataclass
@@ -21,37 +30,69 @@ class Item:
 
 
 @dataclass
-class Shop:
+class Stock:
     items: dict[str, Item] = field(default_factory=dict)
+
+
+@dataclass
+class Shop:
+    stock: Stock = field(default_factory=Stock)
 
     @command
     def fill(self, first: int, number: int) -> None:
         for index in range(first, first + number):
-            self.items[str(index)] = Item(f'item {index}', index)
+            self.stock.items[str(index)] = Item(f'item {index}', index)
+
+    @command
+    def sell(self) -> None:
+        self.stock.items['0'].count -= 1
 
     @query
     def count(self) -> int:
-        return len(self.items)
+        return len(self.stock.items)
 
 
 def children() -> list[str]:
     return Path(f'/proc/self/task/{os.getpid()}/children').read_text().split()
 
 
-async def main() -> None:
-    url = 'memory://a'
-    async with Cluster(url, peers=[url], state=Shop(), data=sys.argv[1], timeout=60) as cluster:
-        for first in range(await cluster.state.count(), NUMBER, 1000):
-            await cluster.state.fill(first, 1000)
-        print(await cluster.state.count(), flush=True)  # noqa: T201
-        while True:
-            await cluster.state.fill(0, 1)
-            taking = asyncio.create_task(cluster.node.take_snapshot())
-            while not taking.done():
-                for child in children():
-                    print(child, flush=True)  # noqa: T201
-                await asyncio.sleep(0.01)
+async def main(folder: str, way: str, end: str) -> None:
+    clusters = [
+        Cluster(
+            url,
+            peers=URLS,
+            state=Shop(),
+            data=Path(folder, url[-1]),
+            timeout=60,
+            may_fork=way == 'fork',
+        )
+        for url in URLS
+    ]
+    await asyncio.gather(*(cluster.start() for cluster in clusters))
+    await asyncio.gather(*(cluster.ready() for cluster in clusters))
+    shop, node = clusters[0].state, clusters[0].node
+    for first in range(await shop.count(), NUMBER, 1000):
+        await shop.fill(first, 1000)
+    print(await shop.count(), len((await node.verify()).agreeing), flush=True)  # noqa: T201
+    await shop.sell()
+    await node.take_snapshot()
+    await shop.sell()
+    if end == 'full disk':
+        resource.setrlimit(resource.RLIMIT_FSIZE, (1, 1))
+        try:
+            await node.take_snapshot()
+        except ConsensualError as error:
+            print(type(error).__name__, flush=True)  # noqa: T201
+        os._exit(0)
+    while True:
+        taking = asyncio.create_task(node.take_snapshot())
+        while not taking.done():
+            await asyncio.sleep(0)
+            if way == 'slices' or children():
+                print(*children(), flush=True)  # noqa: T201
+        await shop.sell()
 
 
 if __name__ == '__main__':
-    asyncio.run(main())
+    state_copies.PAUSE = 0.0  # type: ignore[attr-defined]  # the state is large on any machine
+    asyncio.run(main(*sys.argv[1:]))
