@@ -199,6 +199,10 @@ class KeyValueStore:
         """
         return self._store.snapshot()
 
+    def lend_state(self) -> Any:
+        """Return the same without a copy; see `LendsState`."""
+        return self._store.lend_state()
+
     def restore(self, value: Any) -> None:
         """Replace the state by that of a snapshot.
 

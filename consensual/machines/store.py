@@ -20,6 +20,7 @@ would have to visit it. A command splits the text only if it needs one of the pa
 """
 
 from collections.abc import Callable, Generator, Iterator
+from copy import copy
 from typing import Any, NamedTuple, Optional
 
 from consensual.machines.expiry_times import ExpiryTimes
@@ -332,15 +333,19 @@ class Store:
 
     def snapshot(self) -> dict[str, Any]:
         """Return a copy of the state as JSON types."""
+        return {name: copy(item) for name, item in self.lend_state().items()}
+
+    def lend_state(self) -> dict[str, Any]:
+        """Return the state as JSON types. Later commands change its dicts."""
         return {
             'format': FORMAT,
             'time': self.time,
             'revision': self.revision,
             'is_numbering': self._counts_revisions,
-            'records': dict(self.records),
-            'key_ends': dict(self._key_ends.instants),
-            'leases': dict(self._leases),
-            'lease_ends': dict(self._lease_ends.instants),
+            'records': self.records,
+            'key_ends': self._key_ends.instants,
+            'leases': self._leases,
+            'lease_ends': self._lease_ends.instants,
             'history': self._history.snapshot(),
         }
 

@@ -16,6 +16,7 @@ import pytest
 from msgspec import json
 from yarl import URL
 
+from consensual.machines import KeyValueStore
 from consensual.raft import Node, communication
 from consensual.raft.driver import regular_verification, slices, state_copies
 from consensual.raft.driver.batches import Batches, Divided
@@ -76,7 +77,7 @@ class Words:
 
 
 @asynccontextmanager
-async def open_empty_node(machine: Words, **options: Any) -> AsyncIterator[Node]:
+async def open_empty_node(machine: Any, **options: Any) -> AsyncIterator[Node]:
     nodes: dict[URL, Node] = {}
     sender = communication.Sender(['memory://a'], nodes)
     node = Node.from_url('memory://a', sender=sender, state_machine=machine, **options)
@@ -258,3 +259,41 @@ async def test_large_state_is_compared_every_day_if_commands_do_not_wait(
             await asyncio.sleep(0.01)
         assert ('is the same on' in caplog.text) is may_fork
         verifying.cancel()
+
+
+class CountingStore(KeyValueStore):
+    """Counts its copies."""
+
+    copies = 0
+
+    def snapshot(self) -> Any:
+        self.copies += 1
+        return super().snapshot()
+
+
+class LendingStore(CountingStore):
+    def lend_state(self) -> Any:
+        return super().lend_state()
+
+
+@pytest.mark.parametrize(
+    ('cls', 'may_fork', 'copies'),
+    [
+        pytest.param(LendingStore, True, 0, marks=needs_fork),
+        (LendingStore, False, 1),
+        (CountingStore, True, 1),
+    ],
+)
+async def test_store_is_not_copied_for_a_forked_process_unless_it_has_a_snapshot_of_its_own(
+    cls: type[CountingStore], may_fork: bool, copies: int
+) -> None:
+    """With a million keys, the copy would block the event loop for longer than the fork."""
+    store = cls()
+    async with open_empty_node(store, may_fork=may_fork) as node:
+        await node.solo()
+        await node.execute('put', {'key': 'a', 'value': 1})
+        store.copies = 0
+        backup = await node.operations.back_up()
+        assert store.copies == copies
+        assert backup.snapshot is not None
+        assert json.decode(backup.snapshot.data)['state'] == store.snapshot()

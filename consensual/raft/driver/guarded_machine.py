@@ -6,6 +6,7 @@ from typing import Any, Optional
 from consensual.raft.core.program import Program, changes_of
 from consensual.raft.driver.batches import is_deferred
 from consensual.raft.driver.ports import (
+    LendsState,
     RestoresInSteps,
     StateMachine,
     SupportsSnapshot,
@@ -53,10 +54,13 @@ class GuardedMachine:
             return self.state_machine.use(program, is_restoring=is_restoring)
         return None
 
-    def read_state(self) -> tuple[Iterator[bytes], Iterator[bytes], bool]:
+    def read_state(self, *, can_fork: bool) -> tuple[Iterator[bytes], Iterator[bytes], bool]:
         """Return the lines of the state: those to be read before the next command, and the rest.
 
         Also return whether a single line can take long.
+
+        can_fork: a forked process will read the lines if they are many. Otherwise, a copy of the
+            state is better, because commands can go on while it is read.
 
         Raises `SnapshotUnsupported`, and `SnapshotFailed`, now or while the lines are read.
         """
@@ -65,6 +69,12 @@ class GuardedMachine:
             if isinstance(machine, SupportsViews):
                 view = machine.view()
                 return _explain(encode_in_batches(view)), iter(()), is_deferred(view)
+            if (
+                can_fork
+                and isinstance(machine, LendsState)
+                and not _replaces_only(type(machine), 'snapshot', 'lend_state')
+            ):
+                return encode_copy(machine.lend_state()), iter(()), False
             return iter(()), encode_copy(machine.snapshot()), False
         except Exception as error:
             raise _failure(error) from error
@@ -76,7 +86,9 @@ class GuardedMachine:
         """
         before, machine = self._program, self.check_snapshot_support()
         self.use(program, is_restoring=True)
-        if not isinstance(machine, RestoresInSteps) or _has_newer_restore(type(machine)):
+        if not isinstance(machine, RestoresInSteps) or _replaces_only(
+            type(machine), 'restore', 'restore_in_steps'
+        ):
             return machine.restore(state)
         try:
             yield from machine.restore_in_steps(state)
@@ -94,12 +106,15 @@ class GuardedMachine:
         return self.state_machine
 
 
-def _has_newer_restore(cls: type) -> bool:
-    """Return whether a subclass of the user has replaced `restore`, but not `restore_in_steps`."""
+def _replaces_only(cls: type, method: str, variant: str) -> bool:
+    """Return whether a subclass of the user has replaced a method, but not its variant."""
     return next(
-        'restore' in vars(each) and 'restore_in_steps' not in vars(each)
-        for each in cls.__mro__
-        if {'restore', 'restore_in_steps'} & vars(each).keys()
+        (
+            method in vars(each) and variant not in vars(each)
+            for each in cls.__mro__
+            if {method, variant} & vars(each).keys()
+        ),
+        False,
     )
 
 

@@ -225,6 +225,17 @@ class RestoresInSteps(SupportsSnapshot, Protocol):
 
 
 @runtime_checkable
+class LendsState(SupportsSnapshot, Protocol):
+    """Optional part of a `StateMachine`: a node that can fork needs no copy of the state."""
+
+    def lend_state(self) -> Any:
+        """Return the JSON types of `snapshot`, but not as a copy: later commands may change them.
+
+        The node reads them before the next command, or in a forked process.
+        """
+
+
+@runtime_checkable
 class SupportsViews(RestoresInSteps, Protocol):
     """Optional part of a `StateMachine`: copies a large state without a long pause.
 

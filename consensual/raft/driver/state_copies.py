@@ -61,6 +61,10 @@ class StateCopies:
         """Whether a forked process is copying the state."""
         return bool(self._forked)
 
+    @property
+    def _can_fork(self) -> bool:
+        return self.may_fork and not self._has_fork_failed
+
     async def until_free(self) -> None:
         """Wait until the node may have another forked process."""
         while len(self._forked) >= MAX_FORKED:
@@ -81,7 +85,7 @@ class StateCopies:
         Raises `SnapshotUnsupported`, and `SnapshotFailed`, here or by the future.
         """
         loop = get_running_loop()
-        current, copied, has_long_lines = self._machine.read_state()
+        current, copied, has_long_lines = self._machine.read_state(can_fork=self._can_fork)
         if sessions is not None:
             current = chain(session_lines(sessions), current)
         end = loop.time() + PAUSE
@@ -106,7 +110,7 @@ class StateCopies:
         copied: Iterator[bytes],
     ) -> 'Future[Copy]':
         self.is_state_large = True
-        if self.may_fork and not self._has_fork_failed:
+        if self._can_fork:
             try:
                 forked = ForkedJob(job, chain(lines, current, copied))
             except OSError:  # no memory, or too many processes
