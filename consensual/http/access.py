@@ -8,7 +8,7 @@ import hmac
 import re
 import ssl
 from collections.abc import Collection
-from functools import wraps
+from functools import lru_cache, wraps
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any, Optional, TypeVar
 
@@ -244,6 +244,7 @@ def host_of(request: web.BaseRequest) -> str:
     return _host_in(request.headers.get('Host', '')) or ''
 
 
+@lru_cache(64)  # most requests have the same few hosts
 def _host_in(text: str) -> Optional[str]:
     """Return the host of `HOST`, `HOST:PORT`, `[IPV6]:PORT` or a bare IPv6 address.
 

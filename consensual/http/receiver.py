@@ -168,11 +168,13 @@ class Receiver(_Receiver):
             raise RuntimeError(f'the receiver of {self._node.url} is already running')
         app = web.Application()
         self.install(app)
+        # The middlewares below concern the connection, so a repeated request does not need them.
+        short_way = answer_repeated_requests([*app.middlewares])
         self._port.install(app)  # to limit the number of connections
         app.middlewares.insert(0, answer_public_requests)
         connections = AcceptedConnections()
         connections.install(app)
-        app.middlewares.insert(0, answer_repeated_requests)
+        app.middlewares.insert(0, short_way)
         self._runner = runner = web.AppRunner(
             app, handler_cancellation=True, shutdown_timeout=SHUTDOWN_TIMEOUT
         )

@@ -3,8 +3,8 @@
 A client that sends many requests sends the same head each time, except for its `Content-Length`.
 aiohttp parses and routes the first of them. If that succeeds, the connection remembers the head
 and aiohttp's request. A later request with the same head is only a new body: it is passed to the
-same middlewares and the same handler, which check it as any other. So this module parses no header
-but the length, and knows nothing about hosts, tokens, limits or errors.
+same handler, which checks it as any other. So this module parses no header but the length, and
+knows nothing about hosts, tokens, limits or errors.
 
 This happens in a loop in the outermost middleware. For aiohttp, the loop is one request that takes
 long. So aiohttp cancels it if the connection is lost, waits for it in a shutdown, and makes other
@@ -14,13 +14,15 @@ large or slow request, pipelining, an error, a large response, or a client that 
 
 import re
 from asyncio import Future, TimerHandle, get_running_loop
+from collections.abc import Sequence
 from contextlib import suppress
 from email.utils import formatdate
-from functools import lru_cache
+from functools import lru_cache, partial
 from time import time
 from typing import Any, Optional
 
 from aiohttp import HttpVersion11, web
+from aiohttp.typedefs import Middleware
 
 from consensual.http.accepted_connections import END_OF_HEADERS, HTTPProtocol
 from consensual.http.requests import BODY
@@ -42,7 +44,7 @@ Head = tuple[bytes, bytes]
 """The bytes of a head before the digits of its `Content-Length`, and those after them."""
 
 Call = tuple[web.Request, Handler]
-"""A request that aiohttp has read, and its handler with all other middlewares."""
+"""A request that aiohttp has read, and its handler with the middlewares for a repeated one."""
 
 
 class _Sent(web.StreamResponse):
@@ -57,12 +59,20 @@ class _Sent(web.StreamResponse):
         """Send no body."""
 
 
-@web.middleware
-async def answer_repeated_requests(request: web.Request, handler: Handler) -> web.StreamResponse:
-    """Handle a request, and then those that repeat a head. Add this in front of all middlewares."""
-    protocol = request.protocol
-    assert isinstance(protocol, ShortWayProtocol)  # noqa: S101 - the server has no other one
-    return await protocol.serve(request, handler)
+def answer_repeated_requests(middlewares: Sequence[Middleware]) -> Middleware:
+    """Return the middleware with the loop. Add it in front of all others.
+
+    middlewares: those for each repeated request. The others are skipped: they must have nothing to
+        do once the same head has succeeded on the connection.
+    """
+
+    @web.middleware
+    async def serve(request: web.Request, handler: Handler) -> web.StreamResponse:
+        protocol = request.protocol
+        assert isinstance(protocol, ShortWayProtocol)  # noqa: S101 - the server has no other one
+        return await protocol.serve(request, handler, middlewares)
+
+    return serve
 
 
 class ShortWayProtocol(HTTPProtocol):
@@ -86,7 +96,9 @@ class ShortWayProtocol(HTTPProtocol):
         self._timer: Optional[TimerHandle] = None
         self._is_closing = False
 
-    async def serve(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+    async def serve(
+        self, request: web.Request, handler: Handler, middlewares: Sequence[Middleware]
+    ) -> web.StreamResponse:
         """Handle a request, and the repeated ones after it. Return the response to the last one."""
         try:
             response = await handler(request)
@@ -95,6 +107,9 @@ class ShortWayProtocol(HTTPProtocol):
         if head is None or not self._send(response):
             return response
         if len(self._calls) < HEAD_COUNT:
+            handler = request.match_info.handler
+            for middleware in reversed(middlewares):
+                handler = partial(middleware, handler=handler)
             self._calls[head] = request, handler
         # asyncio allocates 256 KiB for each read. The C library gets such a block from the system
         # each time, which takes longer than the read. The transports of uvloop have no such size.

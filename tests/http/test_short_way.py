@@ -16,7 +16,7 @@ import pytest
 import trustme
 from aiohttp import web
 
-from consensual.http import Receiver, Sender, receiver, requests, short_way, unread_answers
+from consensual.http import Receiver, Sender, port, receiver, requests, short_way, unread_answers
 from consensual.http.etcd.responses import base64
 from consensual.http.short_way import ShortWayProtocol
 from consensual.machines import KeyValueStore
@@ -330,6 +330,16 @@ async def test_head_of_one_connection_means_nothing_on_another(serve: Serve) -> 
         parsed = server.parsed
         await server.ask(other, C)
         assert server.parsed == parsed + len(C)
+
+
+async def test_limit_of_clients_holds_also_after_a_login(
+    serve: Serve, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A login is a public request, which gives its connection no place among those of clients."""
+    monkeypatch.setattr(port, 'CLIENT_SHARE', 1.5 / port.count_descriptors())
+    login = post('/v3/auth/authenticate', b'{"password":"sesame"}')
+    async with serve() as server, server.connect(A, A), server.connect(login, login) as other:
+        assert (await server.ask(other, B)).status == 503
 
 
 async def test_host_is_checked_in_each_request(serve: Serve) -> None:

@@ -6,7 +6,6 @@ field can have its name in camel case, too. Unknown fields are ignored.
 
 import binascii
 import re
-from base64 import b64decode
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Union
 
@@ -63,7 +62,8 @@ def characters(value: Any) -> str:
     if not isinstance(value, str):
         raise _wrong_type(value, '[]uint8')
     try:
-        return b64decode(value.replace('\n', '').replace('\r', ''), validate=True).decode('latin-1')
+        text = value.replace('\n', '').replace('\r', '')
+        return binascii.a2b_base64(text, strict_mode=True).decode('latin-1')
     except (binascii.Error, ValueError):
         raise EtcdError(INVALID, 'illegal base64 data') from None
 
