@@ -25,6 +25,7 @@ class Connection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
         self.transport = transport
+        transport.max_size = 1 << 16  # asyncio's 256 KiB take longer to allocate than to read
 
     def connection_lost(self, _: Exception | None) -> None:
         if not self._answered.done():
@@ -63,9 +64,10 @@ async def write(address: str, callers: int, seconds: float) -> dict:
     loop = asyncio.get_running_loop()
     opened = [await loop.create_connection(Connection, url.host, url.port) for _ in range(callers)]
     connections = [connection for _, connection in opened]
+    requests = [put_request(url, index) for index in range(load.KEYS)]
 
     async def put(index: int) -> None:
-        await connections[index % callers].send(put_request(url, index))
+        await connections[index % callers].send(requests[index % load.KEYS])
 
     try:
         return await load.run_for(callers, seconds, put)
