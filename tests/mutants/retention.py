@@ -18,8 +18,8 @@ RETAINED = (
         'expired_keys_stay_in_old_logs',
         Edit(
             STORE,
-            "if 'consensual 2' in context.changes:\n            self._delete_some",
-            'if True:\n            self._delete_some',
+            "if 'consensual 2' in context.changes:\n                self._delete_some",
+            'if True:\n                self._delete_some',
         ),
         'a log of an earlier release leads to the same state',
         0,
