@@ -52,9 +52,10 @@ class Node:
             '--data-dir',
             str(folder / 'data'),
         ]
-        self.process = subprocess.Popen(
-            [*command, '--peers', *urls], stdout=subprocess.PIPE, stderr=self.log
-        )
+        with (folder / 'turns').open('wb') as turns:  # a pipe would block the node when it is full
+            self.process = subprocess.Popen(
+                [*command, '--peers', *urls], stdout=turns, stderr=self.log
+            )
 
     def kill(self) -> None:
         """Kill the process."""
@@ -72,8 +73,8 @@ class Node:
     def turns(self) -> list[tuple[float, float]]:
         """Kill the process. Return when its long turns ended, and their CPU time in seconds."""
         self.kill()
-        assert self.process.stdout is not None
-        return [tuple(json.loads(line)) for line in self.process.stdout]
+        lines = (self.folder / 'turns').read_text().splitlines()
+        return [tuple(json.loads(line)) for line in lines]
 
 
 class Crowd:
