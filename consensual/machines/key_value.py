@@ -95,6 +95,11 @@ class _Cas(_Key):
             )
 
 
+class _Base64Put(Struct, forbid_unknown_fields=True):
+    key: Annotated[bytes, Meta(min_length=1)]
+    value: bytes
+
+
 class _Range(Struct, forbid_unknown_fields=True):
     prefix: str
     after: str = ''
@@ -128,6 +133,7 @@ class _Compact(Struct, forbid_unknown_fields=True):
 
 
 _put_decoder, _cas_decoder = msgspec.json.Decoder(_Put), msgspec.json.Decoder(_Cas)
+_base64_put_decoder = msgspec.json.Decoder(_Base64Put)
 _transaction_decoder = msgspec.json.Decoder(Transaction)
 
 
@@ -172,6 +178,7 @@ class KeyValueStore:
             'revoke': self._revoke,
             'compact': self._compact,
             'expire': self._expire,
+            'base64_put': self._base64_put,
             'base64_transaction': self._base64_transaction,
         }
         self.queries: Mapping[str, Processor] = {
@@ -256,6 +263,15 @@ class KeyValueStore:
         return self._run(request, limit)
 
     _transaction.decode = Raw  # type: ignore[attr-defined]
+
+    def _base64_put(self, parameters: Any, *, context: Context) -> int:
+        """Do the same as a `base64_transaction` with one plain put. Return only the revision."""
+        request = decode_text('base64_put', parameters, _base64_put_decoder)
+        self._store.begin(context)
+        return self._store.write(request.key.decode('latin-1'), request.value.decode('latin-1'))
+
+    _base64_put.decode = Raw  # type: ignore[attr-defined]
+    _base64_put.release = 2  # type: ignore[attr-defined]
 
     def _base64_transaction(self, parameters: Any, *, context: Context) -> Any:
         """Do the same as `transaction`, with keys and values as base64. The result is the same."""

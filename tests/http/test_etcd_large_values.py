@@ -88,6 +88,7 @@ async def test_commands_of_release_1_are_sent_while_it_is_in_use(
     monkeypatch.setattr(node_module, 'describe', lambda *_: None)
     async with Stores('a') as cluster, served(cluster['a']) as client:
         assert cluster['a'].status.in_use == 'consensual 1'
+        assert await ask(client, 'kv/put', put('\0')) == (200, {})
         assert await ask(client, 'kv/put', put('\0' * 170_000)) == (200, {})
         assert await ask(client, 'kv/put', put('\0' * 180_000)) == TOO_LARGE
 

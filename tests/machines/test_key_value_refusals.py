@@ -49,6 +49,8 @@ REJECTED: list[tuple[str, Any, str]] = [
     ('base64_transaction', {'success': [{'op': 'put', 'key': 'a'}]}, 'keys and values as base64'),
     ('base64_transaction', {'compare': [{'key': '===='}]}, 'keys and values as base64'),
     ('base64_transaction', {'compare': [{'key': 'YQ==', 'end': 'éé=='}]}, 'as base64'),
+    ('base64_put', {'key': '', 'value': ''}, r'base64_put takes \{key, value\}: .* length >= 1'),
+    ('base64_put', {'key': 'YQ==', 'value': 'a'}, 'Invalid base64'),
     ('get', None, r'get takes \{key\}: Expected `object`, got `null`'),
     ('get', 'a', 'got `str`'),
     ('get', {'key': ''}, 'not 0'),

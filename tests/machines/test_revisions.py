@@ -180,6 +180,17 @@ def test_base64_transaction_does_the_same_as_transaction(store: DrivenMachine) -
         assert store.machine.snapshot() == other.machine.snapshot()
 
 
+def test_base64_put_does_the_same_as_a_transaction_with_one_put(store: DrivenMachine) -> None:
+    """It ends the time to live of a key, and takes a key from its lease."""
+    store.put(key='a', value=1, ttl=5)
+    store.transaction(success=[put('b', lease=store.grant(ttl=5)['id'])])
+    other = store.copy(KeyValueStore())
+    for key, encoded in ('a', 'YQ=='), ('b', 'Yg=='), ('\xff', '/w=='):
+        result = other.transaction(success=[put(key, '\0\xff"')])
+        assert store.base64_put(key=encoded, value='AP8i') == result['revision']
+        assert store.machine.snapshot() == other.machine.snapshot()
+
+
 def test_json_value_that_is_larger_than_a_usual_command_is_decoded(store: DrivenMachine) -> None:
     store.transaction(success=[put('a', '[' + '[],' * 500_000 + '1]')])
     assert store.get(key='a')['value'][-2:] == [[], 1]

@@ -21,6 +21,7 @@ from consensual.http.access import Access, refuse_foreign_page
 from consensual.http.etcd import requests, responses
 from consensual.http.etcd.backups import BackupFiles
 from consensual.http.etcd.cluster import VERSION, check_alarm_request, id_of, members_of, status_of
+from consensual.http.etcd.commands import Commands
 from consensual.http.etcd.elections import Elections
 from consensual.http.etcd.errors import (
     FAILED_PRECONDITION,
@@ -43,16 +44,12 @@ from consensual.http.public_requests import mark_as_public
 from consensual.http.requests import read_body
 from consensual.http.responses import Handler
 from consensual.http.unread_answers import UnreadAnswers
-from consensual.machines.key_value import ENCODED_LIMIT, LEASE_LIMIT, REQUEST_LIMIT
+from consensual.machines.key_value import ENCODED_LIMIT, LEASE_LIMIT
 from consensual.machines.transactions import (
     COMPACTED,
-    TOO_LARGE,
     Operation,
     Transaction,
-    count_bytes,
-    to_base64,
 )
-from consensual.raft.driver.parameters import SIZE_LIMIT
 from consensual.raft.errors import ConsensualError
 
 if TYPE_CHECKING:
@@ -81,9 +78,6 @@ LOGIN_LIMIT = 1 << 14
 """Largest body of a login, in bytes. Anybody can send one, so it must not take much memory. A token
 has less than half of this size, because it must fit into a header."""
 
-SHORT_COMMAND = 1 << 10
-"""A command with up to so many bytes is sent as it is, even if base64 would make it shorter."""
-
 Call = Callable[[Any], Awaitable[dict[str, Any]]]
 """Handles a request: takes its JSON value, and returns the fields of the response."""
 
@@ -111,6 +105,7 @@ class EtcdApi:
     ) -> None:
         self._node = node
         self._access = access
+        self._commands = Commands(node)
         self.unread = UnreadAnswers() if unread is None else unread
         self.open_requests = OpenRequests(STOPPED)
         self.grpc_port: Optional[int] = None
@@ -307,34 +302,16 @@ class EtcdApi:
 
     async def _put(self, value: Any) -> dict[str, Any]:
         request = requests.read_put(value)
-        result = await self._apply(Transaction(success=(request,)))
-        if not request.has_previous:  # as usual: the response has no other fields
-            return {'header': self.header(result['revision'])}
-        return self._operation_response(request, result)
+        if (parameters := self._commands.for_plain_put(request)) is not None:
+            return {'header': self.header(await self._node.execute('base64_put', parameters))}
+        return self._operation_response(request, await self._apply(Transaction(success=(request,))))
 
     async def _delete(self, value: Any) -> dict[str, Any]:
         request = requests.read_delete(value)
         return self._operation_response(request, await self._apply(Transaction(success=(request,))))
 
     async def _apply(self, transaction: Transaction) -> Any:
-        """Apply a transaction that writes, by the shorter of the two commands for it."""
-        action, text = 'transaction', _encode(transaction)
-        if len(text) > SHORT_COMMAND:
-            size = count_bytes(transaction)
-            if size > REQUEST_LIMIT:
-                raise invalid(TOO_LARGE)
-            # Only `base64_transaction` may be larger than other commands.
-            fits = len(action) + len(text) <= SIZE_LIMIT
-            if (not fits or len(text) > size * 4 // 3) and self._has_base64():
-                other = _encode(to_base64(transaction))
-                if not fits or len(other) < len(text):
-                    action, text = 'base64_transaction', other
-        return _checked(await self._node.execute(action, msgspec.Raw(text)))
-
-    def _has_base64(self) -> bool:
-        """Return whether all members have the command `base64_transaction`."""
-        release = self._node.status.in_use.partition(',')[0]
-        return release not in ('', 'consensual 1') and 'base64_transaction' in self._node.processors
+        return _checked(await self._node.execute(*self._commands.for_transaction(transaction)))
 
     def _operation_response(self, operation: Operation, result: Any) -> dict[str, Any]:
         """Return the response for a transaction that has only this operation."""
