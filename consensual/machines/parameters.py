@@ -22,7 +22,7 @@ Seconds = Annotated[float, Meta(gt=0, le=TTL_LIMIT)]
 """A time to live: the seconds until a key or a lock expires."""
 
 Index = Annotated[int, Meta(ge=1)]
-"""A log index: the version of a value, or the token of a lock."""
+"""The index of a command: the version of a value, or the token of a lock."""
 
 Parameters = TypeVar('Parameters', bound=Struct)
 
