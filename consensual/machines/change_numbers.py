@@ -24,7 +24,7 @@ class ChangeNumbers:
     def __init__(self) -> None:
         self._first = self._end = 0
         self._numbers: dict[str, list[int]] = {}
-        self._keys = SortedKeys()
+        self._keys = SortedKeys[str]()
 
     def __repr__(self) -> str:
         return f'ChangeNumbers({self._end - self._first} changes of {len(self._numbers)} keys)'

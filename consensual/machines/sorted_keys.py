@@ -3,30 +3,35 @@
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Collection, Generator, Iterable, Iterator
 from itertools import islice
-from typing import Optional
+from typing import Any, Generic, Optional, TypeVar
 
 SPLIT = 1024
 """Number of keys at which a block is split into two."""
 
 
-class SortedKeys:
-    """Distinct strings, sorted by code points.
+Key = TypeVar('Key', bound=Any)
+
+
+class SortedKeys(Generic[Key]):
+    """Distinct strings, sorted by code points, or pairs of a number and a string.
+
+    lowest: no key is below this.
 
     Adding or removing a key takes a few microseconds, even among a million keys.
 
     `_blocks[i]` holds the keys from `_lower_bounds[i]` up to, but not including,
     `_lower_bounds[i + 1]`, in order. A lower bound stays when its key is removed. The first block
-    always exists, and its lower bound is ''. Other blocks are never empty.
+    always exists, and its lower bound is `lowest`. Other blocks are never empty.
     """
 
     __slots__ = '_blocks', '_lower_bounds'
 
-    def __init__(self, keys: Iterable[str] = ()) -> None:
-        self._blocks = [*_divide(sorted(keys))] or [[]]
-        self._lower_bounds = ['', *(block[0] for block in self._blocks[1:])]
+    def __init__(self, keys: Iterable[Key] = (), lowest: Any = '') -> None:
+        self._blocks: list[list[Key]] = [*_divide(sorted(keys))] or [[]]
+        self._lower_bounds: list[Key] = [lowest, *(block[0] for block in self._blocks[1:])]
 
-    @classmethod
-    def build(cls, keys: Collection[str]) -> Generator[None, None, 'SortedKeys']:
+    @staticmethod
+    def build(keys: Collection[str]) -> Generator[None, None, 'SortedKeys[str]']:
         """Sort many keys in short steps.
 
         Some of the keys divide the others into groups, which are sorted one after another.
@@ -37,7 +42,7 @@ class SortedKeys:
             groups[bisect_right(bounds, key)].append(key)
             if not number % SPLIT:
                 yield
-        result = cls()
+        result = SortedKeys[str]()
         result._blocks.clear()
         for group in groups:
             group.sort()
@@ -50,7 +55,13 @@ class SortedKeys:
     def __repr__(self) -> str:
         return f'SortedKeys({sum(map(len, self._blocks))} in {len(self._blocks)} blocks)'
 
-    def add(self, key: str) -> None:
+    @property
+    def first(self) -> Optional[Key]:
+        """The lowest key; None if there is none."""
+        block = self._blocks[0] or self._blocks[min(1, len(self._blocks) - 1)]
+        return block[0] if block else None
+
+    def add(self, key: Key) -> None:
         """Add a key. It must not be present."""
         position = bisect_right(self._lower_bounds, key) - 1
         block = self._blocks[position]
@@ -61,7 +72,7 @@ class SortedKeys:
             self._blocks.insert(position + 1, upper)
             self._lower_bounds.insert(position + 1, upper[0])
 
-    def remove(self, key: str) -> None:
+    def remove(self, key: Key) -> None:
         """Remove a key. It must be present."""
         position = bisect_right(self._lower_bounds, key) - 1
         block = self._blocks[position]
@@ -69,7 +80,7 @@ class SortedKeys:
         if not block and position:  # the first block stays, even if it is empty
             del self._blocks[position], self._lower_bounds[position]
 
-    def between(self, low: str, high: Optional[str] = None) -> Iterator[str]:
+    def between(self, low: Key, high: Optional[Key] = None) -> Iterator[Key]:
         """Yield the keys from `low` up to, but not including, `high`, in order; None for no end.
 
         Do not add or remove keys while iterating.
@@ -86,7 +97,7 @@ class SortedKeys:
             yield from block[start:end]
 
 
-def _divide(ordered: list[str]) -> Iterator[list[str]]:
+def _divide(ordered: list[Key]) -> Iterator[list[Key]]:
     half = SPLIT // 2  # blocks that are half full have room for more keys
     for start in range(0, len(ordered), half):
         yield ordered[start : start + half]

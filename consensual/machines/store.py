@@ -107,7 +107,7 @@ class Store:
         self._index = 0  # of the present command
         self._is_changed = False  # the present command has changed something
         self.records: dict[str, str] = {}
-        self._order = SortedKeys()
+        self._order = SortedKeys[str]()
         self._key_ends = ExpiryTimes()  # of keys with a time to live of their own
         self._leases: dict[str, float] = {}  # the time to live of each lease
         self._lease_ends = ExpiryTimes()
@@ -137,7 +137,7 @@ class Store:
             self._history = ChangeHistory(first_revision)
             self.on_change()
         self.time, self._index = context.time, context.index
-        if self._key_ends.may_expire(self.time) or self._lease_ends.may_expire(self.time):
+        if self._key_ends.has_expired(self.time) or self._lease_ends.has_expired(self.time):
             if 'consensual 2' in context.changes:
                 self._delete_some_expired()
             else:

@@ -1,17 +1,15 @@
-"""A table with keys that may expire, in which the state machines keep their state.
+"""A table with keys that may expire, in which `Lock` keeps its locks.
 
 The table does not read a clock: its time is that of the latest command. So a key expires at the
 same command on every node.
 """
 
-from collections.abc import Iterator
 from math import inf
 from typing import Any, Optional
 
 import msgspec
 
 from consensual.machines.expiry_times import ExpiryTimes
-from consensual.machines.sorted_keys import SortedKeys
 from consensual.raft.errors import InvalidParameters
 
 MAX_EXPIRED_PER_COMMAND = 64
@@ -41,8 +39,6 @@ class Table:
         self.time = 0.0
         self._records: dict[str, str] = {}
         self._expiries = ExpiryTimes()
-        # The keys of all records. None after `restore`, until `scan` needs them in order.
-        self._order: Optional[SortedKeys] = SortedKeys()
 
     def __repr__(self) -> str:
         return f'Table({len(self._records)} records at {self.time:.3f} s)'
@@ -51,7 +47,7 @@ class Table:
         """Set the time to that of the present command, and remove some expired records."""
         self.time = time
         for key in self._expiries.pop_expired(time, MAX_EXPIRED_PER_COMMAND):
-            self._remove(key)
+            del self._records[key]
 
     def find(self, key: str) -> Optional[Entry]:
         """Return the entry of a key; None if it is missing or expired."""
@@ -76,9 +72,6 @@ class Table:
         ttl: seconds until the key expires; None for never.
         """
         record = _encode((index, value)).decode()
-        # The keys of expired records are in `_order`, too, until the records are removed.
-        if self._order is not None and key not in self._records:
-            self._order.add(key)
         self._records[key] = record
         if ttl is None:
             self._expiries.discard(key)
@@ -91,20 +84,8 @@ class Table:
             return False
         existed = not self._expiries.is_expired(key, self.time)
         self._expiries.discard(key)
-        self._remove(key)
+        del self._records[key]
         return existed
-
-    def scan(self, low: str) -> Iterator[tuple[str, Entry, int]]:
-        """Yield the keys from `low` on, in order, each with its entry and the length of its record.
-
-        Do not change the table while iterating.
-        """
-        if self._order is None:
-            self._order = SortedKeys(self._records)
-        for key in self._order.between(low):
-            if not self._expiries.is_expired(key, self.time):
-                record = self._records[key]
-                yield key, _decoder.decode(record), len(record)
 
     def snapshot(self) -> dict[str, Any]:
         """Return a copy of the state as JSON types, without expired entries."""
@@ -125,13 +106,6 @@ class Table:
             )
         self.time, self._records = value['time'], dict(value['records'])
         self._expiries = ExpiryTimes(dict(value['expiries']))
-        self._order = None  # so that restoring is quick: the next `scan` sorts the keys
-
-    def _remove(self, key: str) -> None:
-        """Remove the record of a key, but not its expiry time."""
-        del self._records[key]
-        if self._order is not None:
-            self._order.remove(key)
 
 
 def is_table_snapshot(value: Any) -> bool:

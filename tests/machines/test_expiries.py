@@ -1,13 +1,12 @@
 """`ExpiryTimes`: which keys have expired, in which order they are removed, and the cost."""
 
-from itertools import pairwise
+import tracemalloc
+from itertools import pairwise, product
 
-import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from consensual.machines.expiry_times import OUTDATED_AT_LEAST, ExpiryTimes
-from tests.support.work import count_calls
+from consensual.machines.expiry_times import ExpiryTimes
 
 KEYS = st.sampled_from('abcdef')
 INSTANTS = st.sampled_from([0.0, 1.0, 2.5, 7.0])
@@ -52,10 +51,7 @@ def test_expiry_times_behave_like_a_dict(
 
 
 def test_pop_expired_returns_as_many_keys_as_there_are_up_to_the_limit() -> None:
-    """Otherwise a node that has restored a snapshot, and has another heap, would return others.
-
-    The heap keeps the items of keys that were discarded. These outdated items do not count.
-    """
+    """Keys that were discarded do not count. A node that has restored a snapshot lacks them."""
     expiries = ExpiryTimes({f'{number}': float(number) for number in range(10)})
     assert expiries.pop_expired(4.0, limit=3) == ['0', '1', '2']
     expiries.discard('3')
@@ -63,25 +59,21 @@ def test_pop_expired_returns_as_many_keys_as_there_are_up_to_the_limit() -> None
     assert expiries.pop_expired(4.0, 1) == []
 
 
-def test_many_outdated_items_are_not_removed_one_by_one() -> None:
-    """That would take five times as long as a new heap."""
-    expiries = ExpiryTimes({f'{number}': 1.0 for number in range(10_000)})
-    expiries.pop_expired(0.0)  # creates the heap
-    for number in range(4000):
-        expiries.discard(f'{number}')
-    with count_calls() as calls:
-        assert expiries.pop_expired(1.0, 1) == ['4000']
-    assert calls[0] < 3 * OUTDATED_AT_LEAST
-
-
-@pytest.mark.parametrize('renewals', [1, 20_000])
-def test_size_of_the_heap_does_not_depend_on_the_number_of_changes(renewals: int) -> None:
-    expiries = ExpiryTimes({'a': 0.0})
-    expiries.pop_expired(-1.0)  # creates the heap
-    for number in range(renewals):
-        expiries.put('a', float(number))
-        expiries.put('b', 1e9)
-        expiries.discard('b')
-    heap_size = int(repr(expiries).split(' keys, ')[1].split(' ')[0])
-    assert 1 <= heap_size <= 2 * OUTDATED_AT_LEAST + 3
-    assert expiries.pop_expired(renewals, heap_size) == ['a']
+def test_memory_that_a_change_needs_does_not_depend_on_the_number_of_keys() -> None:
+    """So no command orders all keys again, however many of them were renewed or deleted."""
+    keys = [f'{number}' for number in range(20_000)]
+    expiries = ExpiryTimes(dict.fromkeys(keys, 1.0))
+    assert expiries.earliest == 1.0
+    most = 0
+    tracemalloc.start()
+    try:
+        for instant, key in product((2.0, 3.0), keys):
+            tracemalloc.reset_peak()
+            before, _ = tracemalloc.get_traced_memory()
+            expiries.put(key, instant)
+            assert expiries.pop_expired(0.0) == []
+            most = max(most, tracemalloc.get_traced_memory()[1] - before)
+    finally:
+        tracemalloc.stop()
+    assert most < len(keys)
+    assert expiries.earliest == 3.0
