@@ -62,10 +62,6 @@ class ExpiryTimes:
         """Return whether the expiry time of a key is `now` or earlier."""
         return self.instants.get(key, inf) <= now
 
-    def has_expired(self, now: float) -> bool:
-        """Return whether a key has expired."""
-        return self.earliest is not None and self.earliest <= now
-
     def expired_keys(self, now: float) -> list[str]:
         """Return all keys that have expired, the earliest first."""
         items = self._order.between(_LOWEST)

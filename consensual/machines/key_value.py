@@ -15,6 +15,7 @@ from msgspec import UNSET, Meta, Raw, Struct, UnsetType
 
 from consensual.machines.history import Change
 from consensual.machines.parameters import (
+    KEY_LIMIT,
     Index,
     Seconds,
     check_key,
@@ -72,7 +73,8 @@ class _Key(Struct, forbid_unknown_fields=True):
     key: str
 
     def __post_init__(self) -> None:
-        check_key(self.key)
+        if not (self.key.isascii() and 0 < len(self.key) <= KEY_LIMIT):
+            check_key(self.key)
 
 
 class _Put(_Key):

@@ -28,6 +28,7 @@ from consensual.machines.history import Change, ChangeHistory
 from consensual.machines.parameters import first_number
 from consensual.machines.sorted_keys import SortedKeys
 from consensual.machines.table import is_table_snapshot
+from consensual.raft.core import epochs
 from consensual.raft.driver.ports import Context
 from consensual.raft.errors import InvalidParameters
 
@@ -127,6 +128,24 @@ class Store:
 
         counts_revisions: False for commands that exist in the logs of earlier versions.
         """
+        if context.term >= epochs.TERMS or (counts_revisions and not self._counts_revisions):
+            self._begin_numbers(context, counts_revisions=counts_revisions)
+        time = self.time = context.time
+        self._index = context.index
+        key_end, lease_end = self._key_ends.earliest, self._lease_ends.earliest
+        if (key_end is not None and key_end <= time) or (
+            lease_end is not None and lease_end <= time
+        ):
+            if 'consensual 2' in context.changes:
+                self._delete_some_expired()
+            else:
+                self._delete_all_expired()
+        self._is_changed = False
+        if self._history.is_too_long:
+            self._history.trim()  # not while a command runs, as it may read the history
+
+    def _begin_numbers(self, context: Context, *, counts_revisions: bool) -> None:
+        """Begin to count revisions, or begin those of a new epoch, if it is time for that."""
         first_revision = first_number(context)
         is_new_epoch = self.revision < first_revision
         if (counts_revisions or is_new_epoch) and not self._counts_revisions:
@@ -136,15 +155,6 @@ class Store:
             self.revision = first_revision
             self._history = ChangeHistory(first_revision)
             self.on_change()
-        self.time, self._index = context.time, context.index
-        if self._key_ends.has_expired(self.time) or self._lease_ends.has_expired(self.time):
-            if 'consensual 2' in context.changes:
-                self._delete_some_expired()
-            else:
-                self._delete_all_expired()
-        self._is_changed = False
-        if self._history.is_too_long:
-            self._history.trim()  # not while a command runs, as it may read the history
 
     def _delete_all_expired(self) -> None:
         """Do what `consensual 1` does: delete all keys that have expired, then end all leases."""

@@ -15,29 +15,29 @@ class WatchedRanges(Generic[Watcher]):
     whose stem is a beginning of that key. The stem of a single key is the key itself, and that of
     all keys with a prefix is the prefix.
 
-    `_ranges`, `_stems`: the range of each watcher, and its stem.
+    `ranges`, `_stems`: the range of each watcher, and its stem.
     `_groups`: the watchers of each stem.
     `_lengths`: the number of stems of each length.
     """
 
     def __init__(self) -> None:
-        self._ranges: dict[Watcher, tuple[str, Optional[str]]] = {}
+        self.ranges: dict[Watcher, tuple[str, Optional[str]]] = {}
         self._stems: dict[Watcher, str] = {}
         self._groups: dict[str, dict[Watcher, None]] = {}  # the order of a set would be random
         self._lengths: Counter[int] = Counter()
 
     def __repr__(self) -> str:
-        return f'WatchedRanges({len(self._ranges)} with {len(self._groups)} stems)'
+        return f'WatchedRanges({len(self.ranges)} with {len(self._groups)} stems)'
 
     def __len__(self) -> int:
-        return len(self._ranges)
+        return len(self.ranges)
 
     def __iter__(self) -> Iterator[Watcher]:
         """Yield all watchers."""
-        return iter(self._ranges)
+        return iter(self.ranges)
 
     def __contains__(self, watcher: Watcher) -> bool:
-        return watcher in self._ranges
+        return watcher in self.ranges
 
     def add(self, watcher: Watcher, low: str, high: Optional[str]) -> None:
         """Add a watcher. It must not be present."""
@@ -46,11 +46,11 @@ class WatchedRanges(Generic[Watcher]):
             self._groups[stem] = {}
             self._lengths[len(stem)] += 1
         self._groups[stem][watcher] = None
-        self._ranges[watcher], self._stems[watcher] = (low, high), stem
+        self.ranges[watcher], self._stems[watcher] = (low, high), stem
 
     def remove(self, watcher: Watcher) -> None:
         """Remove a watcher. It must be present."""
-        del self._ranges[watcher]
+        del self.ranges[watcher]
         stem = self._stems.pop(watcher)
         del self._groups[stem][watcher]
         if not self._groups[stem]:
@@ -70,7 +70,7 @@ class WatchedRanges(Generic[Watcher]):
             watcher
             for stem in stems
             for watcher in self._groups[stem]
-            if has_key_in(keys, *self._ranges[watcher])
+            if has_key_in(keys, *self.ranges[watcher])
         ]
 
 

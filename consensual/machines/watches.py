@@ -184,7 +184,7 @@ class Watches:
 
     def _handle_change(self) -> None:
         """Look for calls soon. So the changes of a command cause one search for such calls."""
-        if self._waiting and not self._is_waking:
+        if self._waiting.ranges and not self._is_waking:
             self._is_waking = True
             get_running_loop().call_soon(self.wake)
 

@@ -27,9 +27,9 @@ from consensual.raft.driver.parameters import CheckedText
 from consensual.raft.driver.peer_client import PeerClient
 from consensual.raft.driver.ports import Observer, Processor, Sender, StateMachine, Storage
 from consensual.raft.driver.processors import (
+    admit,
     collect_processors,
     describe,
-    encode_command,
     forbid_in_processor,
 )
 from consensual.raft.driver.recording import Recorder
@@ -94,9 +94,7 @@ class Node:
         self._applier.copies.may_fork &= may_fork
         self._metrics_reporter = MetricsReporter(self._applier)
         self._operations = Operations(url, self._lifecycle, self._applier, settings)
-        self._client_sessions = ClientSessions(
-            self._address.id, self._lifecycle, self._applier, self._processors
-        )
+        self._client_sessions = ClientSessions(self._address.id, self._lifecycle, self._applier)
 
     @classmethod
     def from_url(  # noqa: PLR0913 - all but two have defaults
@@ -366,7 +364,7 @@ class Node:
         """
         run = await self._lifecycle.running()
         forbid_in_processor('execute')
-        text = encode_command(action, parameters, self._processors, self._address.id)
+        text = admit(action, parameters, self._applier.prepared, self._address.id)
         call = run.command_requests.submit(action, text, check_timeout(timeout))
         call.is_complete = type(parameters) is CheckedText
         try:

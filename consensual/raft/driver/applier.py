@@ -83,7 +83,7 @@ class Applier:
     applied_index: the index of the last entry that was applied.
     restored_index: the index of the last entry in the latest snapshot that was restored.
     resets: how often the state was erased.
-    processors, machine: those of the node.
+    processors, prepared, machine: those of the node.
     copies: the copies that are being made of the state.
     checksums: those of the outcomes.
     on_stop: called when a run of the node ends.
@@ -103,7 +103,7 @@ class Applier:
         # Until a run sets its own.
         self.listener = ApplyListener(lambda _: (), *[lambda *_: None] * 6)
         self.processors = processors
-        self._prepared = {name: prepare(processor) for name, processor in processors.items()}
+        self.prepared = {name: prepare(processor) for name, processor in processors.items()}
         self.machine = GuardedMachine(state_machine)
         self.copies = StateCopies(self.machine, self.run)
         self.checksums = OutcomeChecksums()
@@ -463,7 +463,7 @@ class Applier:
             return None
         self._processor_call.changes = self.machine.changes
         try:
-            awaitable = commands.run(self._prepared, self._processor_call, loop.time, end)
+            awaitable = commands.run(self.prepared, self._processor_call, loop.time, end)
         finally:  # if a command stops the node, the callers of earlier ones still get their results
             self._report(index, commands)
         if awaitable is not None:

@@ -7,11 +7,12 @@ was applied already is not applied again: the client receives the stored outcome
 """
 
 from asyncio import Future
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Optional
 
 from consensual.raft.core.log import Command
-from consensual.raft.driver.processors import check_command, forbid_in_processor
+from consensual.raft.driver import parameters
+from consensual.raft.driver.processors import admit, forbid_in_processor
 from consensual.raft.driver.validation import check_timeout
 from consensual.raft.errors import InvalidParameters, NodeStopped, NotMember
 
@@ -19,7 +20,6 @@ if TYPE_CHECKING:
     from consensual.raft.driver.applier import Applier
     from consensual.raft.driver.command_requests import PendingCommand
     from consensual.raft.driver.lifecycle import Lifecycle, Run
-    from consensual.raft.driver.ports import Processor
 
 MAX_COUNTER = 2**63 - 1
 """The highest session id and sequence number that a log entry can contain; see `core.log`."""
@@ -49,17 +49,10 @@ class ClientSessions:
     the `future` of the call that they return receives the result.
     """
 
-    def __init__(
-        self,
-        node_id: str,
-        lifecycle: 'Lifecycle',
-        applier: 'Applier',
-        processors: Mapping[str, 'Processor'],
-    ) -> None:
+    def __init__(self, node_id: str, lifecycle: 'Lifecycle', applier: 'Applier') -> None:
         self._node_id = node_id
         self._lifecycle = lifecycle
         self._applier = applier
-        self._processors = processors
 
     def __repr__(self) -> str:
         return f'ClientSessions({self._node_id})'
@@ -113,7 +106,7 @@ class ClientSessions:
         applied: the session is unknown or evicted, or another command had a higher `lowest`.
         """
         run = self._running()
-        text = check_command(action, text, self._processors, self._node_id)
+        text = admit(action, text, self._applier.prepared, self._node_id, parameters.check)
         if not 0 <= lowest <= sequence <= MAX_COUNTER or not 0 <= session <= MAX_COUNTER:
             raise InvalidParameters(
                 f'invalid numbers for {action!r}: session {session}, sequence {sequence}, lowest '

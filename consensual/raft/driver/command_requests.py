@@ -382,7 +382,8 @@ class CommandRequests(LeaderRequests[PendingCommand]):
         for call in list(self._pending.values()):
             if isinstance(call.payload, Command) and call.payload.session == old_session:
                 if is_all_seen or not call.is_proposed:
-                    self._remove_pending(call)
+                    del self._pending[call.key]
+                    self._pending_size -= call.size
                     call.payload = call.key = None
                     call.is_proposed = False
                     to_resend[call] = None
@@ -422,14 +423,11 @@ class CommandRequests(LeaderRequests[PendingCommand]):
         del self._calls[call]
         self._waiting_size -= call.size + COMMAND_OVERHEAD
         if self._pending.get(call.key) is call:  # not a duplicate of it
-            self._remove_pending(call)
+            del self._pending[call.key]
+            self._pending_size -= call.size
         else:
             self._backlog.pop(call, None)
             self._awaiting_session.pop(call, None)
-
-    def _remove_pending(self, call: PendingCommand) -> None:
-        del self._pending[call.key]
-        self._pending_size -= call.size
 
     def _timeout_error(self, call: PendingCommand) -> ConsensualError:
         if call.is_proposed:

@@ -63,8 +63,8 @@ def encode(action: str, parameters: Any, size_limit: int = SIZE_LIMIT) -> str:
     return data.decode()
 
 
-def check(action: str, text: str, size_limit: int = SIZE_LIMIT) -> None:
-    """Check parameters that are already JSON text. Raises the errors of `encode`."""
+def check(action: str, text: str, size_limit: int = SIZE_LIMIT) -> str:
+    """Check parameters that are already JSON text, and return it. Raises the errors of `encode`."""
     try:
         data = text.encode()
         decode(data)
@@ -74,6 +74,7 @@ def check(action: str, text: str, size_limit: int = SIZE_LIMIT) -> None:
         ) from error
     if len(data) + len(action) > _ALWAYS_WITHIN_BOUNDS:
         _check_bounds(action, data, size_limit)
+    return text
 
 
 def _check_bounds(action: str, data: bytes, size_limit: int) -> None:

@@ -9,7 +9,7 @@ from pathlib import Path
 from traceback import walk_tb
 from typing import Any, Optional
 
-from msgspec import Struct
+from msgspec import Raw, Struct
 
 from consensual.log_text import escape
 from consensual.raft.core.log import Entry
@@ -95,18 +95,30 @@ class PreparedProcessor(Struct, frozen=True):
 
     decode: decodes the parameters of a command from JSON text. Raises `ValueError` if it cannot.
     takes_context: see `takes_context`.
+    check, size_limit: see `Processor`.
+    takes_any_json: `text_for_log` has nothing to do.
     """
 
     function: Processor
     decode: Callable[[str], Any]
     takes_context: bool
+    check: Optional[Callable[[], None]]
+    size_limit: int
+    takes_any_json: bool
 
 
 def prepare(processor: Processor) -> PreparedProcessor:
     """Look up once what is the same for all commands."""
     guard_output(is_in_processor)
     decode = getattr(processor, 'decode', parameters.decode)
-    return PreparedProcessor(processor, decode, takes_context(processor))
+    return PreparedProcessor(
+        processor,
+        decode,
+        takes_context(processor),
+        getattr(processor, 'check', None),
+        getattr(processor, 'size_limit', SIZE_LIMIT),
+        decode in (parameters.decode, Raw) and not hasattr(processor, 'empty'),
+    )
 
 
 def missing_processor(index: int, action: str) -> UnknownAction:
@@ -136,41 +148,31 @@ def takes_context(processor: Processor) -> bool:
     return parameter is not None and parameter.kind is inspect.Parameter.KEYWORD_ONLY
 
 
-def encode_command(
-    action: Any, value: Any, processors: Mapping[str, Processor], node_id: str
+def admit(
+    action: Any,
+    value: Any,
+    processors: Mapping[str, PreparedProcessor],
+    node_id: str,
+    encode: Callable[[str, Any, int], str] = parameters.encode,
 ) -> str:
-    """Check a command of this process; return its parameters as the log is to have them.
+    """Check a command, and return its parameters as the log is to have them.
 
-    Raises the errors of `_admit`, `parameters.encode` and `text_for_log`.
-    """
-    processor = _admit(action, processors, node_id)
-    text = parameters.encode(action, value, getattr(processor, 'size_limit', SIZE_LIMIT))
-    return text if type(value) is CheckedText else text_for_log(action, text, processor)
+    encode: makes JSON text of the value; `parameters.check` if it is text from another process.
 
-
-def check_command(action: str, text: str, processors: Mapping[str, Processor], node_id: str) -> str:
-    """Do the same as `encode_command` for JSON text from another process."""
-    processor = _admit(action, processors, node_id)
-    parameters.check(action, text, getattr(processor, 'size_limit', SIZE_LIMIT))
-    return text_for_log(action, text, processor)
-
-
-def _admit(action: Any, processors: Mapping[str, Processor], node_id: str) -> Processor:
-    """Return the processor of a command that may enter the log now.
-
-    Raises `UnknownAction` if the node has no processor with that name. If the processor has an
-    attribute `check`, that function is called. It raises a `ClusterError` or `CallerError`, for
-    example because the program of another member does not have the command.
+    Raises `UnknownAction` if the node has no processor with that name, the error of its function
+    `check`, and the errors of `encode` and `text_for_log`.
     """
     processor = processors.get(action) if isinstance(action, str) else None
     if processor is None:
         raise UnknownAction(
             f'unknown action {action!r} on {node_id}; available: {sorted(processors)}'
         )
-    check = getattr(processor, 'check', None)
-    if check is not None:
-        check()
-    return processor
+    if processor.check is not None:
+        processor.check()
+    text = encode(action, value, processor.size_limit)
+    if processor.takes_any_json or type(value) is CheckedText:
+        return text
+    return text_for_log(action, text, processor.function)
 
 
 def text_for_log(action: str, text: str, processor: Processor) -> str:
@@ -228,7 +230,7 @@ def forbid_in_processor(call: str) -> None:
 
     call: the name of the node's method that calls this, for the error text.
     """
-    if is_in_processor():
+    if (running := current_processor.get()) is not None and running.is_active:
         raise WaitingInsideProcessor(
             f'{call} inside a processor would wait for that processor to return: '
             'make the call outside of the processors, after this command has returned'
