@@ -1,7 +1,7 @@
 """Applies committed entries to the state machine, one after another, in log order.
 
 A processor is a function of the user that applies a command. If it is asynchronous, it is awaited
-in a task, and nothing else is applied until it returns. After 1 ms of applying, the other tasks of
+in a task, and nothing else is applied until it returns. After 5 ms of applying, the other tasks of
 the event loop can run, also in the middle of a batch.
 """
 
@@ -38,11 +38,11 @@ from consensual.raft.driver.processors import (
 from consensual.raft.driver.state_copies import Copy, StateCopies
 from consensual.raft.errors import ConsensualError, InvariantViolated, NodeStopped, UnknownAction
 
-MAX_LOOP_TIME = 0.001
+MAX_LOOP_TIME = 0.005
 """Maximum time of applying without a pause, in seconds.
 
-In the pause, callers whose commands were applied can send the next ones. With 1 ms instead of 5,
-256 writers do 1.1 times as many commands.
+In the pause, callers whose commands were applied send the next ones. So a shorter time cuts their
+batches into smaller ones.
 """
 
 AwaitedEntry = tuple[int, Union[EntryCommands, Reconfiguration], Awaitable[Any]]
