@@ -8,21 +8,74 @@ import weakref
 from asyncio import Future, get_running_loop
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from os import PathLike, fsdecode
 from pathlib import Path
-from queue import SimpleQueue
+from queue import Empty, SimpleQueue
 from shutil import disk_usage
-from threading import Thread
+from threading import Lock, Thread
+from time import monotonic
 from typing import Any, Optional, Union
 
+from consensual.raft.core.log import payload_size
 from consensual.raft.driver.ports import Stored, Write
 from consensual.raft.driver.threads import own_threads
 from consensual.raft.errors import InvalidParameters, StorageFailed, StorageLocked
 from consensual.storage.sqlite_schema import PIECE_BYTES
 from consensual.storage.sqlite_writer import Database
 
-Job = tuple[Callable[..., Any], tuple[Any, ...], 'Future[Any]']
-"""A function for the thread to call, its arguments, and the future of its result."""
+PATIENCE = 0.001
+"""Seconds for which the event loop waits for a small write, if the previous one was that quick.
+
+To wake the loop from the thread takes about as long as a write to a fast disk. A slow or stalled
+disk delays the loop once by this time. Then the loop goes on, and sends its heartbeats."""
+
+SMALL_ENTRY = 512
+"""Bytes. A larger entry is probably a batch, and then the event loop has other work to do."""
+
+
+class Job:
+    """A function for the thread to call, and the future of its result.
+
+    The first one to take `_claim` decides how the result gets to the event loop: the thread, if it
+    ends while the loop waits, or the loop, when it stops waiting.
+    """
+
+    def __init__(self, call: Callable[[], Any], *, is_awaited: bool) -> None:
+        self.call = call
+        self.future: Future[Any] = get_running_loop().create_future()
+        self._claim = Lock()
+        self._outcome: SimpleQueue[tuple[Optional[BaseException], Any]] = SimpleQueue()
+        if not is_awaited:
+            self._claim.acquire()
+
+    def wait(self) -> None:
+        """Block the event loop until the job has ended, but for `PATIENCE` at most."""
+        try:
+            self._settle(*self._outcome.get(timeout=PATIENCE))
+        except Empty:
+            if not self._claim.acquire(blocking=False):  # the job has ended just now
+                self._settle(*self._outcome.get())
+
+    def report(self, error: Optional[BaseException], result: Any) -> None:
+        """Pass the outcome to the event loop. Called by the thread."""
+        if self._claim.acquire(blocking=False):
+            return self._outcome.put((error, result))
+        loop = self.future.get_loop()
+        try:
+            loop.call_soon_threadsafe(self._settle, error, result)
+        except RuntimeError:  # the loop is closed, so no caller is waiting
+            if not loop.is_closed():
+                raise
+
+    def _settle(self, error: Optional[BaseException], result: Any) -> None:
+        if self.future.done():  # the caller was cancelled
+            return
+        if error is None:
+            self.future.set_result(result)
+        else:
+            self.future.set_exception(error)
+
 
 Jobs = SimpleQueue[Optional[Job]]
 """The jobs of a thread. None ends the thread."""
@@ -86,11 +139,18 @@ class SQLiteStorage:
         the write. The awaitable raises `StorageFull` or `StorageFailed`. After that, every later
         write fails, too, until the storage is closed and loaded again.
 
+        While the disk is fast, this call waits up to `PATIENCE` for a write of one small entry.
+
         Raises `StorageFailed` if the storage is not loaded.
         """
         if self._writer is None:
             raise StorageFailed(f'{self!r} is not open: call load() before write()')
-        return self._writer.submit(self._writer.database.write, write)
+        is_small = (
+            write.snapshot is None
+            and len(write.entries) == 1
+            and payload_size(write.entries[0].payload) <= SMALL_ENTRY
+        )
+        return self._writer.submit(self._writer.database.write, write, may_wait=is_small)
 
     async def stage(self, data: bytes) -> None:
         """Write the data of a future snapshot in pieces, so that other writes do not wait for it.
@@ -153,6 +213,7 @@ class _Writer:
     def __init__(self, storage: SQLiteStorage, *, previous: 'Optional[_Writer]') -> None:
         self.database = Database(storage.path)
         self.jobs: Jobs = SimpleQueue()
+        self._is_quick = False
         self._finalizer = weakref.finalize(storage, self.jobs.put, None)
         self._finalizer.atexit = False  # useless: the interpreter does not wait for the thread
         # The thread gets no reference to the storage: it would prevent its garbage collection.
@@ -169,15 +230,29 @@ class _Writer:
         self._finalizer.detach()  # calling it would do nothing in an exit handler of the program
         self.jobs.put(None)
 
-    def submit(self, job: Callable[..., Any], *arguments: Any) -> 'Future[Any]':
+    def submit(
+        self, call: Callable[..., Any], *arguments: Any, may_wait: bool = False
+    ) -> 'Future[Any]':
         """Queue a job and return a future of its result.
+
+        may_wait: wait for the job, if the previous such job was quick; see `PATIENCE`.
 
         Raises `StorageFailed` in a forked process, where the thread does not exist.
         """
         self.database.check_process()
-        future: Future[Any] = get_running_loop().create_future()
-        self.jobs.put((job, arguments, future))
-        return future
+        is_awaited = may_wait and self._is_quick
+        work = partial(call, *arguments)
+        job = Job(partial(self._measure, work) if may_wait else work, is_awaited=is_awaited)
+        self._is_quick &= not may_wait  # until the thread has measured this job
+        self.jobs.put(job)
+        if is_awaited:
+            job.wait()
+        return job.future
+
+    def _measure(self, work: Callable[[], None]) -> None:
+        began = monotonic()
+        work()
+        self._is_quick = monotonic() - began < PATIENCE
 
 
 async def _wait_until_closed(closed: 'Future[None]', thread: Thread) -> None:
@@ -202,35 +277,15 @@ def _run_jobs(database: Database, jobs: Jobs, previous_thread: Optional[Thread])
         previous_thread.join()
     try:
         while (job := jobs.get()) is not None:
-            call, arguments, future = job
             try:
-                result = call(*arguments)
+                result = job.call()
             except BaseException as error:  # noqa: BLE001 - passed on to the caller
-                _report(future, error, None)
+                job.report(error, None)
             else:
-                _report(future, None, result)
+                job.report(None, result)
             # Drop the references, or a large write would stay in memory until the next job.
-            del job, call, arguments, future
+            del job
             result = None
             database.checkpoint_if_due()
     finally:
         database.close()  # does nothing if `SQLiteStorage.close` has queued this as a job
-
-
-def _report(future: 'Future[Any]', error: Optional[BaseException], result: Any) -> None:
-    """Set the result of a future from the writer's thread."""
-    loop = future.get_loop()
-    try:
-        loop.call_soon_threadsafe(_settle, future, error, result)
-    except RuntimeError:  # the loop is closed, so no caller is waiting
-        if not loop.is_closed():
-            raise
-
-
-def _settle(future: 'Future[Any]', error: Optional[BaseException], result: Any) -> None:
-    if future.done():  # the caller was cancelled
-        return
-    if error is None:
-        future.set_result(result)
-    else:
-        future.set_exception(error)

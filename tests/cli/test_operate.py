@@ -152,7 +152,8 @@ async def test_verify_fails_if_no_states_could_be_compared(
         raise RuntimeError('no copy')
 
     async with cluster_served(2) as nodes:
-        monkeypatch.setattr(KeyValueStore, 'snapshot', snapshot)
+        for method in 'snapshot', 'lend_state':
+            monkeypatch.setattr(KeyValueStore, method, snapshot)
         assert await consensual('verify', '--node', nodes[0].url) == 1
         assert 'No states could be compared' in capsys.readouterr().out
 

@@ -307,7 +307,7 @@ DURABLE = (
         'unfinished_write_counts_as_done',
         Edit(
             RUNTIME,
-            '        if writing is None:\n',
+            '        if writing is None or has_succeeded(writing):\n',
             '        if True:\n',
         ),
         'a write is durable when the storage says so (docs/design.md §3)',

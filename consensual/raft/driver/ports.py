@@ -5,7 +5,7 @@ Users can write their own implementations. So the driver must expect any excepti
 """
 
 from abc import ABC, abstractmethod
-from asyncio import current_task
+from asyncio import Future, current_task
 from collections.abc import Awaitable, Callable, Collection, Generator, Mapping
 from typing import Any, Optional, Protocol, TypeVar, Union, runtime_checkable
 
@@ -352,6 +352,13 @@ class DirectEndpoint(Protocol):
 async def result_of(value: Union[Result, Awaitable[Result]]) -> Result:
     """Return what a method of a port returned; if it is awaitable, await it first."""
     return await value if isinstance(value, Awaitable) else value
+
+
+def has_succeeded(awaitable: Awaitable[Any]) -> bool:
+    """Return whether it is a future that has its result already."""
+    if not isinstance(awaitable, Future) or not awaitable.done():
+        return False
+    return not awaitable.cancelled() and awaitable.exception() is None
 
 
 def is_being_cancelled() -> bool:

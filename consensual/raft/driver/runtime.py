@@ -44,6 +44,7 @@ from consensual.raft.driver.ports import (
     MessageKind,
     SnapshotStaging,
     Storage,
+    has_succeeded,
     is_being_cancelled,
     result_of,
 )
@@ -236,8 +237,7 @@ class RaftRuntime:
 
     def measure_disk(self) -> Optional[tuple[int, int]]:
         """Return how much of the disk is used and free; see `MeasuredStorage`."""
-        storage = self._storage
-        return storage.measure_disk() if isinstance(storage, MeasuredStorage) else None
+        return self._storage.measure_disk() if isinstance(self._storage, MeasuredStorage) else None
 
     @property
     def state(self) -> State:
@@ -459,7 +459,7 @@ class RaftRuntime:
             writing = self._storage.write(write)
         except Exception as error:
             raise _storage_error(error) from error
-        if writing is None:
+        if writing is None or has_succeeded(writing):
             self.metrics_reporter.record_write(self.loop.time() - began_at)
             return True
         self._writing = ensure_future(writing)

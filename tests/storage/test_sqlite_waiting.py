@@ -1,0 +1,62 @@
+"""The event loop waits for a small write only while the disk is fast."""
+
+from pathlib import Path
+from threading import Event
+from typing import Any
+
+import pytest
+
+from consensual.raft import Write
+from consensual.raft.core.log import Command, Entry
+from consensual.raft.errors import StorageFailed
+from consensual.storage import sqlite
+from consensual.storage.sqlite_writer import Database
+from tests.storage.sqlite_files import loaded, make
+
+pytestmark = pytest.mark.asyncio
+
+LONG = 30.0
+"""A patience within which any disk is fast."""
+
+
+def write_of(index: int, text: str = '1') -> Write:
+    return Write(index, first_index=index, entries=[Entry(7, 9.0, Command(1, index, 0, 'a', text))])
+
+
+async def test_small_write_to_a_fast_disk_is_durable_when_the_call_returns(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """If it fails, the error is still that of the awaitable."""
+    monkeypatch.setattr(sqlite, 'PATIENCE', LONG)
+    async with loaded(await make(tmp_path / 'node.db')) as (storage, _):
+        await storage.write(write_of(9))
+        assert storage.write(write_of(10)).done()
+        large = storage.write(write_of(11, '1' * 1000))
+        assert not large.done()
+        await large
+        failing = storage.write(write_of(99))
+        with pytest.raises(StorageFailed):
+            await failing
+
+
+async def test_disk_that_stalls_delays_the_event_loop_only_once(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    may_write, write = Event(), Database.write
+
+    def stall(*arguments: Any) -> None:
+        assert may_write.wait(LONG / 2)
+        write(*arguments)
+
+    monkeypatch.setattr(sqlite, 'PATIENCE', LONG)
+    async with loaded(await make(tmp_path / 'node.db')) as (storage, _):
+        await storage.write(write_of(9))
+        monkeypatch.setattr(Database, 'write', stall)
+        monkeypatch.setattr(sqlite, 'PATIENCE', 0.001)
+        first = storage.write(write_of(10))
+        monkeypatch.setattr(sqlite, 'PATIENCE', LONG)
+        second = storage.write(write_of(11))
+        assert not first.done()
+        may_write.set()
+        await first
+        await second
