@@ -397,7 +397,8 @@ class KeyValueStore:
         # A linearizable read reflects all revisions that a client may know. A later one is from
         # before `solo()`, which a node that has lost its cluster calls.
         if request.since <= self._store.revision:
-            found = await self._watches.find(prefix, end_of(prefix), request.since, request.wait)
+            keys = prefix, end_of(prefix)
+            found = await self._watches.find(*keys, request.since, request.wait, is_polled=True)
         if found is None:
             return {'error': COMPACTED, 'compacted_revision': self._store.compacted_revision}
         return _describe_changes(*found)

@@ -7,6 +7,7 @@ So it can go on at another node after a failure.
 from asyncio import Future, get_running_loop, sleep
 from collections import Counter, deque
 from collections.abc import AsyncGenerator, Awaitable, Callable
+from math import inf
 from typing import Any, Optional, Union
 
 from msgspec import Struct
@@ -34,7 +35,12 @@ TURN = 100
 """Number of calls of `Watches.find` that go on in one turn of the event loop."""
 
 FAR = 1000
-"""A call that is so many revisions behind has a turn of its own."""
+"""Calls that are so many revisions behind share a turn only until they find as many changes."""
+
+STALE = 4000
+"""A watcher whose keys do not change learns the present revision after so many others.
+
+With a revision that the history does not have any more, it could not go on after a failover."""
 
 RETRY_DELAY = 0.5
 """Seconds until a watcher tries again after an error of the cluster."""
@@ -100,12 +106,13 @@ class _Call:
     """A call of `Watches.find`.
 
     revision: none of its keys was changed after `since` and up to this revision.
+    stale_at: from this revision on, the call returns although none of its keys was changed.
     """
 
-    __slots__ = 'future', 'high', 'low', 'revision', 'since'
+    __slots__ = 'future', 'high', 'low', 'revision', 'since', 'stale_at'
 
-    def __init__(self, low: str, high: Optional[str], since: int) -> None:
-        self.low, self.high = low, high
+    def __init__(self, low: str, high: Optional[str], since: int, stale_at: float) -> None:
+        self.low, self.high, self.stale_at = low, high, stale_at
         self.since = self.revision = since
         self.future: Future[None] = get_running_loop().create_future()
 
@@ -137,26 +144,27 @@ class Watches:
         return f'Watches({len(self._waiting)} waiting, {len(self._due)} due)'
 
     async def find(
-        self, low: str, high: Optional[str], since: int, seconds: float
+        self, low: str, high: Optional[str], since: int, seconds: float, *, is_polled: bool = False
     ) -> Optional[tuple[list[Change], int]]:
         """Return the next changes of some keys after a revision. If there are none, wait for them.
 
         low, high: the keys, as for `Store.keys`.
         since: the revision. It may be one that this node has not reached yet.
         seconds: the longest time to wait. After that, the list of changes is empty.
+        is_polled: also return an empty list after `STALE` revisions.
 
         Returns the changes, and the revision to pass as `since` in the next call. Returns None if
         some of the changes are not in the history any more.
         """
         end = get_running_loop().time() + seconds
-        call = _Call(low, high, since)
+        call = _Call(low, high, since, since + STALE if is_polled else inf)
         if self._is_far_behind(call):
             self._continue_soon([call])
             await call.future
         while call.revision + 1 >= self._store.compacted_revision:
             changes = self._store.changes_after(call.revision, low, high)
             remaining = end - get_running_loop().time()
-            if changes or remaining <= 0:
+            if changes or remaining <= 0 or self._store.revision >= call.stale_at:
                 return _first_part(changes, max(since, self._store.revision))
             await self._wait(call, remaining)
         return None
@@ -196,6 +204,9 @@ class Watches:
             found = self._waiting.find(
                 sorted({change.key for change in self._store.changes_after(seen)})
             )
+            if seen // FAR != (now := self._store.revision) // FAR:  # not for each change
+                stale = (call for call in self._waiting if now >= call.stale_at)
+                found = [*dict.fromkeys([*found, *stale])]
         else:  # the store was replaced, or there were too many changes: all calls must look again
             found, seen = [*self._waiting], 0
         for call in found:
@@ -214,11 +225,15 @@ class Watches:
 
     def _begin_turn(self) -> None:
         """Let the next calls look at the changes in this turn of the event loop."""
+        found = 0
         for _ in range(min(TURN, len(self._due))):
             call = self._due.popleft()
             call.go_on()
-            if self._is_far_behind(call):
-                break  # it may find many changes
+            if self._is_far_behind(call) and call.revision + 1 >= self._store.compacted_revision:
+                changes = self._store.changes_after(call.revision, call.low, call.high)
+                call.revision = changes[0].revision - 1 if changes else self._store.revision
+                if (found := found + len(changes)) > FAR:
+                    break
         if self._due:
             get_running_loop().call_soon(self._begin_turn)
 

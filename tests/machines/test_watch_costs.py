@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from consensual.machines import KeyValueStore
+from consensual.machines.history import HISTORY_LENGTH
 from tests.machines.driven import DrivenMachine
 from tests.support.work import count_calls
 
@@ -99,3 +100,27 @@ async def test_watches_of_one_key_go_on_in_several_turns(store: DrivenMachine) -
 
     watching = [changes(store, prefix='a', since=1, wait=60) for _ in range(250)]
     assert await finish_in_turns([*watching, put()]) == [1, 100, 100, 50]
+
+
+async def test_quiet_watches_that_are_far_behind_share_their_turns(store: DrivenMachine) -> None:
+    """One by one, they would wait until a busy store has dropped the changes that they need."""
+    for number in range(1500):
+        store.put(key='busy', value=number)
+    store.put(key='quiet', value=1)
+    behind = [changes(store, prefix='quiet', since=1) for _ in range(150)]
+    assert await finish_in_turns(behind) == [100, 50]
+
+
+async def test_quiet_watcher_learns_the_revision_before_the_history_ends(
+    store: DrivenMachine,
+) -> None:
+    """With its old revision, it could not go on at another node after a failover."""
+    since = store.put(key='quiet', value=1)['version']
+    waiting = asyncio.ensure_future(changes(store, prefix='quiet', since=since, wait=60))
+    for number in range(HISTORY_LENGTH * 6 // 10):
+        store.put(key='busy', value=number)
+        if not number % 100:
+            await asyncio.sleep(0)
+    assert waiting.done()
+    assert waiting.result()['changes'] == []
+    assert waiting.result()['revision'] > since + HISTORY_LENGTH // 4
