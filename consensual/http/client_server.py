@@ -8,6 +8,7 @@ from asyncio import CancelledError, Future, Task, ensure_future, get_running_loo
 from collections.abc import Awaitable
 from contextlib import suppress
 from functools import partial
+from inspect import iscoroutine
 from operator import attrgetter
 from typing import Any, Optional
 
@@ -450,7 +451,10 @@ class _Client:
     def _start_query(self, query: Query, result: Awaitable[Any]) -> None:
         """Answer a query when its result is ready."""
         answer = partial(self._answer_when_done, query.number, query.name)
-        self._start_task(_without_exit(query.name, result)).add_done_callback(answer)
+        task = self._start_task(_without_exit(query.name, result))
+        if iscoroutine(result):  # a task that is cancelled before its first step does not await it
+            task.add_done_callback(lambda _: result.close())
+        task.add_done_callback(answer)
 
 
 async def _without_exit(name: str, result: Awaitable[Any]) -> Any:

@@ -4,6 +4,7 @@ See `client_protocol` for the messages.
 """
 
 import asyncio
+import inspect
 import time
 from contextlib import suppress
 
@@ -242,6 +243,26 @@ async def test_lost_connection_cancels_its_calls() -> None:
                 reads = [query('entries', number=n, timeout=30.0) for n in range(50)]
                 wire.send(*reads, OpenSession(99, 30.0))
                 await asyncio.sleep(0)
+
+
+@in_loop
+async def test_query_that_is_cancelled_before_its_first_step_is_closed() -> None:
+    """Its client can leave at that moment. Python would warn that it was never awaited."""
+    coroutine = asyncio.sleep(0)
+
+    def cancel_new_tasks(earlier: set[asyncio.Task[object]]) -> None:
+        for task in asyncio.all_tasks() - earlier:
+            task.cancel()
+
+    def begin(_: object) -> object:
+        asyncio.get_running_loop().call_soon(cancel_new_tasks, asyncio.all_tasks())
+        return coroutine
+
+    async with ServedCluster(1) as cluster, wire_to(cluster.members[0]) as wire:
+        cluster.members[0].node.queries['begin'] = begin
+        (answer,) = await wire.ask(query('begin', number=1))
+        assert isinstance(answer, Failure)
+        assert inspect.getcoroutinestate(coroutine) == inspect.CORO_CLOSED
 
 
 @in_loop
