@@ -273,9 +273,12 @@ RESTORING = (
             'if not self._is_awaiting and not self.is_restoring:',
             'if not self.is_restoring:',
         ),
-        'a snapshot is not taken while a command is applied (docs/design.md §2)',
+        'the state is not read while a command is applied (docs/design.md §2)',
         0,
-        killed_by=(TAKING_TESTS, 'test_snapshot_waits_for_the_running_processor'),
+        killed_by=(
+            'tests/node/test_reads.py',
+            'test_read_that_waits_for_a_processor_fails_if_the_node_is_reset_meanwhile',
+        ),
     ),
     Mutant(
         'applies_while_it_restores',

@@ -25,10 +25,10 @@ def submit(node: Node, *actions: str) -> list['asyncio.Task[Any]']:
 
 
 async def begin_batch_with_a_pause(cluster: Cluster, name: str) -> list['asyncio.Task[Any]']:
-    """Begin three commands. On the node `name`, the second one waits for the gate."""
+    """Begin three commands. On the node `name`, the second and the third wait for the gate."""
     cluster.before_stop = cluster.ledgers[name].gate.set
     cluster.ledgers[name].gate.clear()
-    calls = submit(cluster['a'], 'add', 'add when open', 'add')
+    calls = submit(cluster['a'], 'add', 'add when open', 'add when open')
     await cluster.until(lambda: cluster.ledgers[name].entries == [0])
     return calls
 
@@ -132,7 +132,10 @@ async def test_node_that_stops_in_a_batch_goes_on_with_its_next_command() -> Non
         cluster.ledgers['b'].gate.set()
         await stopping
         assert cluster.ledgers['b'].entries == [0, 1]
+        cluster.ledgers['b'].gate.clear()
         await cluster['b'].start()
+        await asyncio.sleep(1)  # meanwhile the node learns again that the batch is committed
+        cluster.ledgers['b'].gate.set()
         await cluster['b'].execute('add', 3)
         assert cluster.ledgers['b'].entries == [0, 1, 2, 3]
         assert cluster['b'].status.applied_index == cluster['b'].status.commit_index
