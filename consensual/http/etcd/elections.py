@@ -238,7 +238,7 @@ class Elections:
         Otherwise the client would get the lock later, and would not know it.
 
         The key stays if another request with the same lease has written it before or since. That
-        request may have been told that it has the lock.
+        request may have reported that it has the lock.
         """
         with suppress(EtcdError, ConsensualError):  # the key is deleted when its lease ends
             revision = (await entering)['revision']

@@ -1,7 +1,7 @@
 """A stream of changes, with one or more watches of a client.
 
 Each request on the stream creates or cancels a watch, or asks for its progress. After a failure,
-the client continues at another member, from the last revision that it was told. So a revision in a
+the client continues at another member, from the last revision that it received. So a revision in a
 message must be exact: with a greater one the client would miss changes, and with a smaller one it
 would get changes twice.
 """
@@ -27,7 +27,7 @@ from consensual.machines.transactions import Keys
 from consensual.machines.watches import POLL_TIME, WATCH_LIMIT
 
 PROGRESS_INTERVAL = 5.0
-"""Seconds without a change after which a watch with `progress_notify` is told the revision."""
+"""Seconds without a change after which a watch with `progress_notify` receives the revision."""
 
 PROGRESS_DELAY = 0.05
 """Seconds until a progress request is tried again, if no revision is true for all watches."""
@@ -97,14 +97,14 @@ class _Watch:
     """One watch of a stream.
 
     since: the client has all changes up to this revision.
-    told: the greatest revision after which the client may continue by now.
+    reported: the greatest revision that the client has received, and may continue after.
     """
 
-    __slots__ = 'id', 'keys', 'options', 'since', 'told'
+    __slots__ = 'id', 'keys', 'options', 'reported', 'since'
 
     def __init__(self, watch_id: int, keys: Keys, options: dict[str, Any], since: int) -> None:
         self.id, self.keys, self.options = watch_id, keys, options
-        self.since = self.told = since
+        self.since = self.reported = since
 
 
 class WatchStream:
@@ -227,7 +227,7 @@ class WatchStream:
                     return await self._send(watch.id, 0, canceled=True, compact_revision=str(found))
                 changes, watch.since = found
                 if events := _events(changes, watch.options):
-                    watch.told = watch.since
+                    watch.reported = watch.since
                     await self._send(watch.id, watch.since, events=events)
             if changes:
                 continue
@@ -249,7 +249,7 @@ class WatchStream:
         """Tell the client the revision up to which a watch has no further changes."""
         async with self._sending:
             if watch.since <= await self._revision():  # a watch may begin in the future
-                watch.told = watch.since
+                watch.reported = watch.since
                 await self._send(watch.id, watch.since)
 
     async def _report_progress(self) -> bool:
@@ -269,10 +269,10 @@ class WatchStream:
                 elif found[0]:
                     revision = min(revision, found[0][0].revision - 1)
                 await sleep(0)  # there may be many watches, and many changes to search
-            if any(watch.told > revision for watch in watches):
+            if any(watch.reported > revision for watch in watches):
                 return False
             for watch in watches:
-                watch.told, watch.since = revision, max(watch.since, revision)
+                watch.reported, watch.since = revision, max(watch.since, revision)
             await self._send(ALL, revision)
             return True
 
