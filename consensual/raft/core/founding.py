@@ -80,7 +80,11 @@ def is_discovering(state: State) -> bool:
 def ask_others(state: State) -> None:
     """End a round of questions and begin the next one. Called every election timeout."""
     if state.discovery.round:
-        _report_obstacles(state)
+        # Keep the obstacles that the round has shown, and warn if they have changed.
+        found = _obstacles_of_cluster(state) if state.is_attached else _obstacles_of_round(state)
+        if found and found != state.obstacles:
+            state.warn(f'{state.id} waits for the other nodes: {"; ".join(found)}')
+        state.obstacles = found
         if not state.is_attached and len(state.discovery.replies) < len(_others(state)):
             # Not all nodes replied. That is enough to join a cluster, but not to found one.
             _found_or_join(state)
@@ -416,11 +420,3 @@ def _way_out(sound: str, damaged: NodeId) -> str:
         f'stop {damaged}, and move its files aside. Then run "consensual solo --node {sound}", or '
         f'solo() in its program, and start {damaged} again'
     )
-
-
-def _report_obstacles(state: State) -> None:
-    """Keep the obstacles that the round has shown, and warn if they have changed."""
-    obstacles = _obstacles_of_cluster(state) if state.is_attached else _obstacles_of_round(state)
-    if obstacles and obstacles != state.obstacles:
-        state.warn(f'{state.id} waits for the other nodes: {"; ".join(obstacles)}')
-    state.obstacles = obstacles

@@ -20,13 +20,7 @@ was before.
 from math import ceil, inf
 
 from consensual.raft.core import joint, replication
-from consensual.raft.core.configuration import (
-    Address,
-    Configuration,
-    Incarnation,
-    Member,
-    NodeId,
-)
+from consensual.raft.core.configuration import Address, Configuration, Member, NodeId
 from consensual.raft.core.events import RequestId
 from consensual.raft.core.messages import (
     AppendEntries,
@@ -71,21 +65,15 @@ def inquire_new_nodes(state: State, attachment: PendingAttachment) -> None:
         route = Route(
             state.cluster_id, state.id, state.incarnation, node_id, receiver_incarnation=''
         )
-        previous = _previous_incarnations(state, node_id)
-        state.durability.send_during_write(
-            Inquire(route, attachment.request, previous, attachment.incarnation_to_replace)
+        previous = dict.fromkeys(  # the node's incarnations in all known configurations, each once
+            member.incarnation
+            for entry in state.configurations
+            for member in entry.configuration.members
+            if member.id == node_id
         )
-
-
-def _previous_incarnations(state: State, node_id: NodeId) -> list[Incarnation]:
-    """Return the incarnations of a node in all configurations that this node knows."""
-    incarnations = {
-        member.incarnation: None
-        for entry in state.configurations
-        for member in entry.configuration.members
-        if member.id == node_id
-    }
-    return [*incarnations]
+        state.durability.send_during_write(
+            Inquire(route, attachment.request, [*previous], attachment.incarnation_to_replace)
+        )
 
 
 def handle_inquire(state: State, call: RequestId, request: Inquire) -> None:

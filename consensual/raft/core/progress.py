@@ -64,9 +64,6 @@ class InFlight(dict[int, tuple[float, int]]):
         self.size = 0
         self.window = FIRST_WINDOW
 
-    def __repr__(self) -> str:
-        return f'InFlight({len(self)} messages, {self.size} of {self.window} bytes)'
-
     def add(self, number: int, size: int, now: float) -> None:
         """Add the message with that number."""
         self[number] = now, size

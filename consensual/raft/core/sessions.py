@@ -9,6 +9,7 @@ nodes have the same ones. The driver defines the type of an outcome.
 
 from collections import OrderedDict
 from collections.abc import Mapping
+from dataclasses import dataclass, field
 from typing import Generic, Optional, TypeVar
 
 from consensual.raft.core.log import Command, payload_count
@@ -30,6 +31,7 @@ def acknowledge(session_id: int, newest: int) -> Command:
     return Command(session_id, newest, newest + 1, '@acknowledge', 'null')
 
 
+@dataclass(slots=True, eq=False)
 class Session(Generic[Outcome]):
     """The outcomes of one client's commands, kept for retries.
 
@@ -37,11 +39,8 @@ class Session(Generic[Outcome]):
     outcomes: the outcomes of applied commands from `lowest_pending` on, by the commands' numbers.
     """
 
-    __slots__ = 'lowest_pending', 'outcomes'
-
-    def __init__(self) -> None:
-        self.lowest_pending = 0
-        self.outcomes: dict[int, Outcome] = {}
+    lowest_pending: int = 0
+    outcomes: dict[int, Outcome] = field(default_factory=dict)
 
     def forget_below(self, lowest: int) -> None:
         """Drop the outcomes of all commands below number `lowest`: the client has received them.
@@ -92,8 +91,7 @@ class Sessions(Generic[Outcome]):
 
     def restore(self, session_id: int, lowest: int, outcomes: dict[int, Outcome]) -> None:
         """Add a session from a snapshot. Call this for the least recently used one first."""
-        session = self._sessions[session_id] = Session()
-        session.lowest_pending, session.outcomes = lowest, outcomes
+        self._sessions[session_id] = Session(lowest, outcomes)
 
     def find(self, command: Command) -> Optional[Session[Outcome]]:
         """Return the session of a command, or None if the command must not be applied.

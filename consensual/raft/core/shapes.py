@@ -126,14 +126,12 @@ class Comparison:
                 if new.state[prefix] is None:
                     yield f'data without {place} (it cannot have its own snapshot() and restore())'
                 else:
-                    yield self._add(new.state[prefix], self._fields(new.state[prefix]), place)
+                    record: Any = new.types[new.state[prefix]]
+                    yield self._add(new.state[prefix], record.fields, place)
             elif (new.state[prefix] is None) is not (old.state[prefix] is None):
                 yield f'the earlier way to write snapshots of {place}'
             elif new.state[prefix] is not None:
                 yield self._compare(new.state[prefix], old.state[prefix], place)
-
-    def _fields(self, record: int) -> tuple[Field, ...]:
-        return self._new.types[record].fields  # type: ignore[union-attr]
 
     def _compare(self, new: Any, old: Any, place: Place) -> str:
         """Return what a new type lacks to read all values of an old one; '' if nothing."""

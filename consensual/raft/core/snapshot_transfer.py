@@ -3,12 +3,14 @@
 See `snapshots` for when chunks are sent, and for what a follower does with a complete snapshot.
 """
 
+from dataclasses import dataclass, field
 from zlib import crc32
 
 from consensual.raft.core.effects import Snapshot
 from consensual.raft.core.messages import InstallSnapshot
 
 
+@dataclass(slots=True, eq=False)
 class OutgoingSnapshot:
     """A snapshot that a leader sends to one peer.
 
@@ -18,18 +20,11 @@ class OutgoingSnapshot:
     is_paused: a chunk was lost, so the transfer waits for the next heartbeat.
     """
 
-    __slots__ = 'in_flight', 'is_paused', 'offset', 'received', 'snapshot'
-
-    def __init__(self, snapshot: Snapshot) -> None:
-        self.snapshot = snapshot
-        self.offset = self.received = 0
-        self.in_flight: set[int] = set()
-        self.is_paused = False
-
-    def __repr__(self) -> str:
-        return (
-            f'OutgoingSnapshot({self.snapshot.index}, {self.received} of {len(self.snapshot.data)})'
-        )
+    snapshot: Snapshot = field(repr=False)
+    offset: int = 0
+    received: int = 0
+    in_flight: set[int] = field(default_factory=set)
+    is_paused: bool = False
 
     def end_message(self, number: int) -> None:
         """Remove a message from those in flight.
