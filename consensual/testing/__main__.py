@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Optional
 
-from consensual.testing.soak import Plan, Report, draw_plan, run_plan
+from consensual.testing.soak import Report, draw_plan, run_plan
 
 PROGRESS_INTERVAL = 5.0
 """Seconds of real time between two progress messages."""
@@ -82,7 +82,16 @@ def _run_soak(first: int, count: int, seconds: float, trace_folder: Path) -> int
             report = run_plan(plan)
             total.add(report)
             if report.broken:
-                return _report_violations(plan, total, trace_folder)
+                print(total, *total.broken, sep='\n')
+                # Repeat the simulation for a trace. The first run did not record one, to be faster.
+                path = trace_folder / f'soak-{seed}.trace'
+                simulation = plan.simulate(is_traced=True)
+                run_plan(plan, simulation=simulation)
+                simulation.save_trace(path)
+                print(f'violations: {len(total.broken)}')
+                print(f'to see the trace: python -m consensual replay {path}')
+                print(f'to repeat it: {_soak_command(seed, 1, seconds)}')
+                return 1
             if time.monotonic() > last_progress + PROGRESS_INTERVAL:
                 last_progress = time.monotonic()
                 print(f'… {seed + 1 - first} of {count}: {total}', file=sys.stderr, flush=True)
@@ -98,24 +107,6 @@ def _run_soak(first: int, count: int, seconds: float, trace_folder: Path) -> int
     print(f'{total.node_seconds / elapsed:.0f} node-seconds per second of real time')
     print('violations: 0')
     return 0
-
-
-def _report_violations(plan: Plan, total: Report, trace_folder: Path) -> int:
-    """Print the violations and save a trace; return the exit status.
-
-    The simulation is repeated for the trace. The first run did not record one, to be faster.
-    """
-    print(total)
-    for broken in total.broken:
-        print(broken)
-    path = trace_folder / f'soak-{plan.seed}.trace'
-    simulation = plan.simulate(is_traced=True)
-    run_plan(plan, simulation=simulation)
-    simulation.save_trace(path)
-    print(f'violations: {len(total.broken)}')
-    print(f'to see the trace: python -m consensual replay {path}')
-    print(f'to repeat it: {_soak_command(plan.seed, 1, plan.seconds)}')
-    return 1
 
 
 def _soak_command(seed: int, seeds: int, seconds: float) -> str:

@@ -266,30 +266,25 @@ def run_plan(plan: Plan, *, simulation: Optional[Simulation] = None) -> Report:
         simulation.run(plan.seconds)
         clients.stop()
         settle(simulation)
-        report = _make_report(plan, simulation, clients)
-        report.seconds = simulation.now - begun
-        report.node_seconds = report.seconds * len(simulation.names)
-        return report
+        result = check(simulation.history, KeyValue(), max_steps=SEARCH_STEPS)
+        if isinstance(result, Violation):
+            simulation.world.checker.report('linearizable', str(result))
+        world_history = simulation.world.checker.world_history
+        seconds = simulation.now - begun
+        return Report(
+            seeds=1,
+            seconds=seconds,
+            node_seconds=seconds * len(simulation.names),
+            steps=simulation.timeline.steps,
+            faults=len(plan.schedule),
+            messages=simulation.network.carried,
+            acknowledged=clients.acknowledged,
+            read=clients.read,
+            changes=sum(cluster.changes for cluster in world_history.clusters.values()),
+            taken=world_history.snapshots_taken,
+            installed=world_history.snapshots_installed,
+            undecided=int(isinstance(result, Undecided)),
+            broken=[*simulation.broken],
+        )
     finally:
         simulation.close()
-
-
-def _make_report(plan: Plan, simulation: Simulation, clients: Clients) -> Report:
-    """Check the history, and return all results except for the durations."""
-    result = check(simulation.history, KeyValue(), max_steps=SEARCH_STEPS)
-    if isinstance(result, Violation):
-        simulation.world.checker.report('linearizable', str(result))
-    world_history = simulation.world.checker.world_history
-    return Report(
-        seeds=1,
-        steps=simulation.timeline.steps,
-        faults=len(plan.schedule),
-        messages=simulation.network.carried,
-        acknowledged=clients.acknowledged,
-        read=clients.read,
-        changes=sum(cluster.changes for cluster in world_history.clusters.values()),
-        taken=world_history.snapshots_taken,
-        installed=world_history.snapshots_installed,
-        undecided=int(isinstance(result, Undecided)),
-        broken=[*simulation.broken],
-    )

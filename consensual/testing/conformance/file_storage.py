@@ -104,7 +104,11 @@ class FileStorageConformance:
             for _ in range(3):
                 text = random.randbytes(16).hex()
                 await storage.append(entry_of(text))
-                places = _find(text.encode(), self.directory)
+                places = [
+                    (path, offset)
+                    for path, data in read_files(self.directory).items()
+                    if (offset := data.find(text.encode())) >= 0
+                ]
                 if not places:
                     pytest.skip('no file in self.directory contains the text of an entry')
                 assert any(page_cache.is_on_disk(*place, len(text)) for place in places), (
@@ -124,7 +128,19 @@ class FileStorageConformance:
                 before, model = read_files(self.directory), storage.model.copy()
                 write = Write(0, None, 6, entries_of(3, 'cut off'))
                 await storage.apply(write)
-                path, old_size = _find_appended(before, read_files(self.directory))
+                after = read_files(self.directory)
+                changed = [
+                    path
+                    for path, data in after.items()
+                    # SQLite creates its file -shm anew.
+                    if data != before.get(path) and not path.name.endswith('-shm')
+                ]
+                if len(changed) != 1 or not after[changed[0]].startswith(
+                    before.get(changed[0], b'')
+                ):
+                    # Then it is unknown which states the files can have after a crash.
+                    pytest.skip('a write does not just append to one file in self.directory')
+                path, old_size = changed[0], len(before.get(changed[0], b''))
                 added = path.stat().st_size - old_size
                 os.truncate(path, old_size + max(1, int(part * added)))
                 storage.model = model
@@ -229,28 +245,6 @@ async def _check_usable(storage: StorageUnderTest, situation: str) -> None:
 
 def _storage_of(suite: Any) -> StorageUnderTest:
     return StorageUnderTest(suite)
-
-
-def _find(text: bytes, directory: Path) -> list[tuple[Path, int]]:
-    """Return the files that contain the text, and its position in each."""
-    found = [(path, data.find(text)) for path, data in read_files(directory).items()]
-    return [(path, offset) for path, offset in found if offset >= 0]
-
-
-def _find_appended(before: dict[Path, bytes], after: dict[Path, bytes]) -> tuple[Path, int]:
-    """Return the only file that a write has changed, and its size before.
-
-    Skip the test if there is no such file, or if the write did not only append to it: then it is
-    unknown which states the files can have after a crash.
-    """
-    changed = [
-        path
-        for path, data in after.items()
-        if data != before.get(path) and not path.name.endswith('-shm')  # SQLite creates it anew
-    ]
-    if len(changed) != 1 or not after[changed[0]].startswith(before.get(changed[0], b'')):
-        pytest.skip('a write does not just append to one file in self.directory')
-    return changed[0], len(before.get(changed[0], b''))
 
 
 @contextmanager

@@ -30,8 +30,15 @@ class ForwardedConnections:
 
     def __enter__(self) -> Self:
         def connect(opened: socket.socket, address: Address) -> None:
-            is_forwarded = opened.family in _LOOPBACK and opened.type == socket.SOCK_STREAM
-            _connect(opened, self._forwarder_of(opened, address) if is_forwarded else address)
+            if opened.family not in _LOOPBACK or opened.type != socket.SOCK_STREAM:
+                return _connect(opened, address)
+            if address not in self._forwarders:
+                forwarder = socket.create_server(
+                    (_LOOPBACK[opened.family], 0), family=opened.family
+                )
+                self._forwarders[address] = forwarder
+                Thread(target=self._accept, args=(forwarder, address), daemon=True).start()
+            return _connect(opened, self._forwarders[address].getsockname())
 
         self._stack.enter_context(patch.object(socket.socket, 'connect', connect))
         return self
@@ -79,15 +86,6 @@ class ForwardedConnections:
                 filler.setblocking(False)
                 with suppress(BlockingIOError):
                     _connect(filler, full.getsockname())
-
-    def _forwarder_of(self, opened: socket.socket, address: Address) -> Address:
-        """Return the address that forwards to this one."""
-        if address not in self._forwarders:
-            forwarder = socket.create_server((_LOOPBACK[opened.family], 0), family=opened.family)
-            self._forwarders[address] = forwarder
-            Thread(target=self._accept, args=(forwarder, address), daemon=True).start()
-        name: Address = self._forwarders[address].getsockname()
-        return name
 
     def _accept(self, forwarder: socket.socket, address: Address) -> None:
         """Connect each new connection to the address, until the forwarder is closed."""

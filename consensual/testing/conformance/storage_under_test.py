@@ -199,7 +199,10 @@ class StorageUnderTest:
 
         The parameters are those of `reopen_and_check`.
         """
-        await self._crash()
+        storage, self._storage = self.opened, None
+        self._crashed.append(storage)
+        await result_of(self._hooks.crash(storage, self.name))
+        await self._open()
         self._settle(unfinished)
         self.check_same(self.loaded, situation)
 
@@ -244,12 +247,6 @@ class StorageUnderTest:
             ) from error
         self._storage = storage
         self._number = 0
-
-    async def _crash(self) -> None:
-        storage, self._storage = self.opened, None
-        self._crashed.append(storage)
-        await result_of(self._hooks.crash(storage, self.name))
-        await self._open()
 
     def _numbered(self, write: Write) -> Write:
         self._number += 1
@@ -438,8 +435,10 @@ def random_write(random: Random, model: StorageModel) -> Write:
     hard_state, snapshot, log_start = model.hard_state, None, None
     if hard_state is None or random.random() < 0.05:
         return Write(0, HardState(f'{random.getrandbits(64):x}'), 1, _random_entries(random))
-    if random.random() < 0.1:
-        return _random_installation(random, model)
+    if random.random() < 0.1:  # a follower installs a snapshot in place of its whole log
+        index = model.end - 1 + random.randint(1, 50)
+        snapshot = _random_snapshot(random, index)
+        return Write(0, None, index + 1, _random_entries(random), snapshot, index + 1)
     if random.random() < 0.5:
         hard_state = replace(
             hard_state,
@@ -466,13 +465,6 @@ def random_write(random: Random, model: StorageModel) -> Write:
     if lowest < model.end and random.random() < 0.4:
         first_index = random.randint(lowest, model.end)
     return Write(0, hard_state, first_index, _random_entries(random), snapshot, log_start)
-
-
-def _random_installation(random: Random, model: StorageModel) -> Write:
-    """Return the write of a follower that installs a snapshot in place of its whole log."""
-    index = model.end - 1 + random.randint(1, 50)
-    snapshot = _random_snapshot(random, index)
-    return Write(0, None, index + 1, _random_entries(random), snapshot, index + 1)
 
 
 def _random_snapshot(random: Random, index: int) -> Snapshot:

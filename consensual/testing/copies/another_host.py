@@ -72,7 +72,12 @@ def imitate() -> None:
     for name in 'localtime', 'gmtime', 'ctime':
         setattr(time, name, _of_now(getattr(time, name)))
     time.sleep = _sleep
-    _replace_now()
+    # Replace `datetime.now` and `utcnow`; `today` uses `time.time` itself. Only the garbage
+    # collector gives access to the attributes of a class written in C. Python may remember an
+    # attribute that was used before, so this has to come before the first use.
+    (attributes,) = (each for each in gc.get_referents(vars(datetime)) if isinstance(each, dict))
+    for name in 'now', 'utcnow':
+        attributes[name] = classmethod(_moved(attributes[name]))
     names = socket.gethostname, platform.node
     socket.gethostname, platform.node = (_renamed(function) for function in names)
     _drop_assertions()
@@ -127,17 +132,6 @@ def _of_now(function: Callable[[float], Any]) -> Callable[..., Any]:
 
 def _renamed(function: Callable[[], str]) -> Callable[[], str]:
     return lambda: 'another' if _has_other_name else function()
-
-
-def _replace_now() -> None:
-    """Replace `datetime.now` and `utcnow`. `today` uses `time.time` itself.
-
-    Only the garbage collector gives access to the attributes of a class written in C. Python may
-    remember an attribute that was used before, so this has to come first.
-    """
-    (attributes,) = (each for each in gc.get_referents(vars(datetime)) if isinstance(each, dict))
-    for name in 'now', 'utcnow':
-        attributes[name] = classmethod(_moved(attributes[name]))
 
 
 def _moved(method: Any) -> Callable[..., datetime]:

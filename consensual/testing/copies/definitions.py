@@ -91,23 +91,17 @@ class _Pickler(pickle.Pickler):
         ]
         path = os.path.abspath(path)  # noqa: PTH100 - links must stay as they are
         line = min((each.__code__.co_firstlineno for each in functions), default=0)
-        variables = {} if '<locals>' not in value.__qualname__ else _variables_of(functions)
+        variables = {}  # those around the functions, if they are data that can be sent
+        for function in functions if '<locals>' in value.__qualname__ else ():
+            cells = function.__closure__ or ()
+            for variable, cell in zip(function.__code__.co_freevars, cells, strict=True):
+                with suppress(Exception):  # such as a list of open files
+                    if isinstance(cell.cell_contents, DATA):
+                        variables[variable] = dumps(cell.cell_contents)
         name = value.__module__
         if name == '__main__':  # after `python -m package.module`, relative imports need that name
             name = f'{MAIN}{getattr(getattr(module, "__spec__", None), "name", "")}'
         return _find, (name, path, value.__qualname__, line, variables)
-
-
-def _variables_of(functions: list[Any]) -> dict[str, bytes]:
-    """Return the variables around some functions, if they are data that can be sent."""
-    variables = {}
-    for function in functions:
-        cells = function.__closure__ or ()
-        for name, cell in zip(function.__code__.co_freevars, cells, strict=True):
-            with suppress(Exception):  # such as a list of open files
-                if isinstance(cell.cell_contents, DATA):
-                    variables[name] = dumps(cell.cell_contents)
-    return variables
 
 
 def _find(module_name: str, path: str, name: str, line: int, variables: dict[str, bytes]) -> Any:

@@ -75,22 +75,21 @@ class HiddenState:
     def _add(self, description: str, get: Callable[..., Any], *arguments: Any) -> None:
         """Watch a variable, and what its value refers to."""
         with suppress(Exception):  # such as a proxy that is used outside of a web request
-            self._watch(description, get, *arguments)
-            self._visit_value(get(*arguments))
-
-    def _watch(self, description: str, get: Callable[..., Any], *arguments: Any) -> None:
-        value = get(*arguments)
-        if isinstance(value, CONSTANTS):
-            self.constants[description] = repr(value)
-        if isinstance(value, Iterator):
-            self._suspects[description] = lambda: True
-        elif (
-            not isinstance(value, type) and _is_of_user(type(value)) and hasattr(value, '__dict__')
-        ):
-            before = _copy_if_possible(vars(value))
-            self._suspects[description] = lambda: _copy_if_possible(vars(value)) != before
-        if isinstance(value, DATA):
-            self._getters.setdefault(description, lambda: get(*arguments))
+            value = get(*arguments)
+            if isinstance(value, CONSTANTS):
+                self.constants[description] = repr(value)
+            if isinstance(value, Iterator):
+                self._suspects[description] = lambda: True
+            elif (
+                not isinstance(value, type)
+                and _is_of_user(type(value))
+                and hasattr(value, '__dict__')
+            ):
+                before = _copy_if_possible(vars(value))
+                self._suspects[description] = lambda: _copy_if_possible(vars(value)) != before
+            if isinstance(value, DATA):
+                self._getters.setdefault(description, lambda: get(*arguments))
+            self._visit_value(value)
 
     def _visit_value(self, value: Any) -> None:
         """Find the variables that a function, a class or a module can use."""

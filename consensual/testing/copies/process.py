@@ -188,7 +188,14 @@ def _answer(make: Callable[[], Any], request: Request) -> Report:
         hidden, suspects = variables.find_changes(), variables.find_suspects()
         if not parts:  # tests let a state machine record its calls, for example
             hidden, suspects = [], hidden + suspects
-        is_changed_later = _is_changed_later(machine, steps)
+        # Commands may have started threads, which change the state later.
+        threads = [each for each in threading.enumerate() if each is not threading.main_thread()]
+        for thread in threads:
+            thread.join(THREAD_TIME)
+        is_changed_later = bool(threads and steps) and _read(machine) != (
+            steps[-1].state,
+            steps[-1].problem,
+        )
         return Report(steps, state, hidden, suspects, variables.constants, is_changed_later)
     steps, length = [], -(-len(request.calls) // MOST_RESTARTS)
     for start in range(0, len(request.calls), length):
@@ -205,14 +212,6 @@ def _answer(make: Callable[[], Any], request: Request) -> Report:
         if steps[-1].problem:
             break
     return Report(steps, state)
-
-
-def _is_changed_later(machine: Any, steps: list[Step]) -> bool:
-    """Wait for the threads that commands have started. Return whether they changed the state."""
-    threads = [thread for thread in threading.enumerate() if thread is not threading.main_thread()]
-    for thread in threads:
-        thread.join(THREAD_TIME)
-    return bool(threads and steps) and _read(machine) != (steps[-1].state, steps[-1].problem)
 
 
 def _run(coroutine: Coroutine[Any, Any, Result]) -> Result:

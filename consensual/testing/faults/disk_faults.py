@@ -16,7 +16,6 @@ from consensual.raft.core.configuration import Incarnation
 from consensual.raft.core.effects import Write
 from consensual.raft.core.roles import Leader
 from consensual.testing.faults.fault import Fault, call_later, find_running
-from consensual.testing.simulation.disk import Disk
 from consensual.testing.simulation.simulated_node import SimulatedNode
 from consensual.testing.simulation.simulation import Simulation
 
@@ -141,21 +140,21 @@ class LoseDisksInTurn(Fault, frozen=True):
                 call_later(simulation, self.seconds, swap_losses)
 
         def swap_losses() -> None:
-            if node.disk is not old_disk and simulation.heals == heals:
-                other = find_running(simulation, self.other)
-                _swap_losses(simulation, node, old_disk, None if other is node else other)
+            if node.disk is old_disk or simulation.heals != heals:
+                return
+            other, replaced = (
+                find_running(simulation, self.other),
+                {node.name: old_disk.incarnation},
+            )
+            if (
+                other
+                and other is not node
+                and keeps_majority(simulation, replaced | {other.name: ''})
+            ):
+                other.restart(with_disk=False)
+            node.restart(disk=old_disk if keeps_majority(simulation, replaced) else None)
 
         call_later(simulation, self.seconds, start_with_empty_disk)
-
-
-def _swap_losses(
-    simulation: Simulation, node: SimulatedNode, old_disk: Disk, other: Optional[SimulatedNode]
-) -> None:
-    """Start a crashed node with its old disk. At the same time, the other one loses its disk."""
-    replaced = {node.name: old_disk.incarnation}
-    if other is not None and keeps_majority(simulation, replaced | {other.name: ''}):
-        other.restart(with_disk=False)
-    node.restart(disk=old_disk if keeps_majority(simulation, replaced) else None)
 
 
 def _is_learner(simulation: Simulation, name: str) -> bool:

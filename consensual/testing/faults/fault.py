@@ -44,8 +44,4 @@ def find_running(simulation: Simulation, name: str) -> Optional[SimulatedNode]:
 
 def call_later(simulation: Simulation, seconds: float, callback: Callable[[], object]) -> None:
     """Call `callback` after `seconds` of virtual time, and ignore its result."""
-    simulation.timeline.call_later(seconds, _call, callback)
-
-
-def _call(callback: Callable[[], object]) -> None:
-    callback()
+    simulation.timeline.call_later(seconds, callback)

@@ -4,36 +4,14 @@ A schedule is data: it can be printed, saved, replayed, and shrunk by Hypothesis
 """
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from random import Random
 
 from msgspec import Struct
 
 from consensual.old_names import with_old_names
-from consensual.testing.faults import (
-    LEADER,
-    AnyFault,
-    Attach,
-    Crash,
-    CrashAtWrite,
-    CutOneWay,
-    Detach,
-    Disturb,
-    FailWrite,
-    FillDisk,
-    Isolate,
-    LoseDisksInTurn,
-    LoseDiskTemporarily,
-    LoseEntries,
-    Partition,
-    Pause,
-    SetClockRate,
-    SlowDisk,
-    SlowDown,
-    StallDisk,
-    Stop,
-    TakeSnapshot,
-    Transfer,
-)
+from consensual.testing import faults
+from consensual.testing.faults import LEADER, AnyFault
 from consensual.testing.simulation.network import LinkConditions
 from consensual.testing.simulation.simulation import Simulation
 
@@ -110,32 +88,35 @@ class _FaultGenerator:
         self._member_names = [*names]
         self._all_names = [*names, *spare_nodes]
         self._leader_probability = random.choice((0.1, 0.3, 0.8))
-        # How often each kind is drawn in comparison with the others, and the method that draws it.
+        name, duration, outage = self._draw_name, self._draw_duration, self._draw_outage
+        member = partial(random.choice, self._member_names)
+        any_node = partial(random.choice, self._all_names)
+        # For each kind: how often it is drawn in comparison with the others, and how. Another order
+        # of the kinds, or of the random choices for one kind, changes the schedules of all seeds.
         kinds: list[tuple[int, Callable[[], AnyFault]]] = [
             (4, self._partition),
             (3, self._isolate),
             (2, self._cut_one_way),
             (3, self._disturb),
-            (2, self._pause),
-            (1, self._slow_down),
-            (1, self._set_clock_rate),
-            (4, self._crash),
-            (1, self._stop),
+            (2, lambda: faults.Pause(name(), duration())),
+            (1, lambda: faults.SlowDown(name(), random.choice((0.005, 0.02, 0.1)), duration())),
+            (1, lambda: faults.SetClockRate(any_node(), random.uniform(0.5, 2.0))),
+            (4, lambda: faults.Crash(name(), duration(), with_disk=random.random() < 0.93)),
+            (1, lambda: faults.Stop(name(), duration())),
             (3, self._crash_at_write),
-            (1, self._fail_write),
-            (1, self._fill_disk),
+            (1, lambda: faults.FailWrite(name(), self._draw_bool(), duration())),
+            (1, lambda: faults.FillDisk(name(), duration())),
             (1, self._slow_disk),
-            (1, self._stall_disk),
-            (1, self._lose_disk_temporarily),
+            (1, lambda: faults.StallDisk(name(), random.choice((0.7, 2.0)))),
+            (1, lambda: faults.LoseDiskTemporarily(member(), outage())),
             (2, self._lose_disks_in_turn),
-            (2, self._lose_entries),
+            (2, lambda: faults.LoseEntries(member(), random.randint(1, 5), outage())),
             (3, self._attach),
             (3, self._detach),
             (2, self._transfer),
             (2, self._take_snapshot),
         ]
-        self._kinds = [(weight, draw) for weight, draw in kinds if random.random() < 0.7]
-        self._kinds = self._kinds or kinds  # at least one kind is needed
+        self._kinds = [kind for kind in kinds if random.random() < 0.7] or kinds  # at least one
 
     def draw(self) -> AnyFault:
         """Draw one fault."""
@@ -179,52 +160,61 @@ class _FaultGenerator:
 
     def _leader_crashes(self) -> list[AnyFault]:
         if self._draw_bool():
-            return [Crash(LEADER, self._draw_outage())]
+            return [faults.Crash(LEADER, self._draw_outage())]
         number, is_durable = self._random.randint(1, 3), self._draw_bool()
-        return [CrashAtWrite(LEADER, number, is_durable, self._draw_outage())]
+        return [faults.CrashAtWrite(LEADER, number, is_durable, self._draw_outage())]
 
     def _leader_is_cut_off(self) -> list[AnyFault]:
         ways = self._random.choice(('both', 'in', 'out'))
-        return [Isolate(LEADER, self._draw_outage(), ways)]
+        return [faults.Isolate(LEADER, self._draw_outage(), ways)]
 
     def _leader_is_frozen(self) -> list[AnyFault]:
         """A leader is paused, and is cut off from newer messages when it resumes (thesis §6.4)."""
-        return [Pause(LEADER, self._draw_outage()), Isolate(LEADER, 2.0 + self._draw_outage())]
+        return [
+            faults.Pause(LEADER, self._draw_outage()),
+            faults.Isolate(LEADER, 2.0 + self._draw_outage()),
+        ]
 
     def _successor_is_paused(self) -> list[AnyFault]:
         """The target of a leadership transfer gets the request too late (thesis §3.10)."""
         successor = self._random.choice(self._all_names)
-        return [Pause(successor, self._draw_outage()), Transfer(LEADER, successor)]
+        return [faults.Pause(successor, self._draw_outage()), faults.Transfer(LEADER, successor)]
 
     def _election_is_slow(self) -> list[AnyFault]:
         """Vote requests and votes arrive after a later term has begun (§5.1)."""
         noise = LinkConditions(duplicate=0.3, delay=1.0)
-        return [Disturb(noise, 2.0 + self._draw_outage()), Crash(LEADER, self._draw_outage())]
+        return [
+            faults.Disturb(noise, 2.0 + self._draw_outage()),
+            faults.Crash(LEADER, self._draw_outage()),
+        ]
 
     def _new_node_is_down(self) -> list[AnyFault]:
         """A node crashes just before it is attached, so the leader gets no reply from it."""
         newcomer = self._random.choice(self._all_names)
-        return [Crash(newcomer, 0.5 * self._random.random()), Attach(LEADER, newcomer)]
+        return [
+            faults.Crash(newcomer, 0.5 * self._random.random()),
+            faults.Attach(LEADER, newcomer),
+        ]
 
     def _disk_is_lost(self) -> list[AnyFault]:
         """A node restarts with an empty disk, and the leader has to add it again."""
         name = self._random.choice(self._member_names)
-        return [Crash(name, self._random.uniform(0.05, 0.5), with_disk=False)]
+        return [faults.Crash(name, self._random.uniform(0.05, 0.5), with_disk=False)]
 
     def _disks_stall(self) -> list[AnyFault]:
         """All disks stall, as those of virtual machines on one host do."""
         seconds = self._random.uniform(0.3, 2.0)
-        return [StallDisk(name, seconds) for name in self._member_names]
+        return [faults.StallDisk(name, seconds) for name in self._member_names]
 
     def _follower_falls_behind(self) -> list[AnyFault]:
         """The leader compacts its log while a node is away. The node may need a snapshot (§7)."""
         name = self._random.choice(self._member_names)
         if self._draw_bool():
             return [
-                TakeSnapshot(LEADER),
-                Crash(name, self._draw_outage(), with_disk=self._draw_bool()),
+                faults.TakeSnapshot(LEADER),
+                faults.Crash(name, self._draw_outage(), with_disk=self._draw_bool()),
             ]
-        return [TakeSnapshot(LEADER), Isolate(name, self._draw_outage())]
+        return [faults.TakeSnapshot(LEADER), faults.Isolate(name, self._draw_outage())]
 
     def _any_single_fault(self) -> list[AnyFault]:
         """One fault that does not belong to a longer scenario."""
@@ -247,90 +237,56 @@ class _FaultGenerator:
     def _draw_bool(self) -> bool:
         return self._random.random() < 0.5
 
-    def _partition(self) -> Partition:
+    def _partition(self) -> faults.Partition:
         names = self._random.sample(self._all_names, len(self._all_names))
         size = self._random.randint(1, len(names) - 1)
         groups = [names[:size], names[size:]]
         if self._random.random() < 0.3:
             groups[0].append(names[size])  # this node is in both groups, and still reaches all
         seconds = self._draw_duration()
-        return Partition(tuple(map(tuple, groups)), seconds, is_refusing=self._draw_bool())
+        return faults.Partition(tuple(map(tuple, groups)), seconds, is_refusing=self._draw_bool())
 
-    def _isolate(self) -> Isolate:
+    def _isolate(self) -> faults.Isolate:
         ways = self._random.choice(('both', 'in', 'out'))
         name, seconds = self._draw_name(), self._draw_duration()
-        return Isolate(name, seconds, ways, is_refusing=self._draw_bool())
+        return faults.Isolate(name, seconds, ways, is_refusing=self._draw_bool())
 
-    def _cut_one_way(self) -> CutOneWay:
+    def _cut_one_way(self) -> faults.CutOneWay:
         source, target = self._random.sample(self._all_names, 2)
-        return CutOneWay(source, target, self._draw_duration())
+        return faults.CutOneWay(source, target, self._draw_duration())
 
-    def _disturb(self) -> Disturb:
+    def _disturb(self) -> faults.Disturb:
         drop, duplicate = self._random.choices((0.0, 0.05, 0.3), k=2)
         delay = self._random.choice((0.0, 0.02, 0.2, 1.0))
-        return Disturb(LinkConditions(drop, duplicate, delay), self._draw_duration())
+        return faults.Disturb(LinkConditions(drop, duplicate, delay), self._draw_duration())
 
-    def _pause(self) -> Pause:
-        return Pause(self._draw_name(), self._draw_duration())
-
-    def _slow_down(self) -> SlowDown:
-        return SlowDown(
-            self._draw_name(), self._random.choice((0.005, 0.02, 0.1)), self._draw_duration()
-        )
-
-    def _set_clock_rate(self) -> SetClockRate:
-        return SetClockRate(self._random.choice(self._all_names), self._random.uniform(0.5, 2.0))
-
-    def _crash(self) -> Crash:
-        return Crash(
-            self._draw_name(), self._draw_duration(), with_disk=self._random.random() < 0.93
-        )
-
-    def _stop(self) -> Stop:
-        return Stop(self._draw_name(), self._draw_duration())
-
-    def _crash_at_write(self) -> CrashAtWrite:
-        return CrashAtWrite(
+    def _crash_at_write(self) -> faults.CrashAtWrite:
+        return faults.CrashAtWrite(
             number=self._random.randint(1, 5),
             name=self._draw_name(),
             is_durable=self._draw_bool(),
             seconds=self._draw_duration(),
         )
 
-    def _fail_write(self) -> FailWrite:
-        name, is_written = self._draw_name(), self._draw_bool()
-        return FailWrite(name, is_written, self._draw_duration())
-
-    def _fill_disk(self) -> FillDisk:
-        return FillDisk(self._draw_name(), self._draw_duration())
-
-    def _slow_disk(self) -> SlowDisk:
+    def _slow_disk(self) -> faults.SlowDisk:
         write_time = self._random.choice((0.0, 0.0, 0.005, 0.05, 0.3))  # 0.0: fast again
-        return SlowDisk(self._random.choice(self._all_names), write_time)
+        return faults.SlowDisk(self._random.choice(self._all_names), write_time)
 
-    def _stall_disk(self) -> StallDisk:
-        return StallDisk(self._draw_name(), self._random.choice((0.7, 2.0)))
-
-    def _lose_disk_temporarily(self) -> LoseDiskTemporarily:
-        return LoseDiskTemporarily(self._random.choice(self._member_names), self._draw_outage())
-
-    def _lose_disks_in_turn(self) -> LoseDisksInTurn:
+    def _lose_disks_in_turn(self) -> faults.LoseDisksInTurn:
         name, other = self._random.sample(self._member_names, 2)
-        return LoseDisksInTurn(name, LEADER if self._draw_bool() else other, self._draw_outage())
+        return faults.LoseDisksInTurn(
+            name, LEADER if self._draw_bool() else other, self._draw_outage()
+        )
 
-    def _lose_entries(self) -> LoseEntries:
-        name = self._random.choice(self._member_names)
-        return LoseEntries(name, self._random.randint(1, 5), self._draw_outage())
+    def _attach(self) -> faults.Attach:
+        return faults.Attach(self._draw_name(), self._random.choice(self._all_names))
 
-    def _attach(self) -> Attach:
-        return Attach(self._draw_name(), self._random.choice(self._all_names))
+    def _detach(self) -> faults.Detach:
+        return faults.Detach(self._draw_name(), self._draw_name())
 
-    def _detach(self) -> Detach:
-        return Detach(self._draw_name(), self._draw_name())
-
-    def _transfer(self) -> Transfer:
+    def _transfer(self) -> faults.Transfer:
         target = None if self._draw_bool() else self._random.choice(self._all_names)
-        return Transfer(self._draw_name(), target)
+        return faults.Transfer(self._draw_name(), target)
 
-    def _take_snapshot(self) -> TakeSnapshot:
-        return TakeSnapshot(self._draw_name())
+    def _take_snapshot(self) -> faults.TakeSnapshot:
+        return faults.TakeSnapshot(self._draw_name())

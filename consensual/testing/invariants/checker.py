@@ -33,7 +33,6 @@ from consensual.testing.invariants.fingerprint import difference, fingerprint
 from consensual.testing.invariants.records import (
     Application,
     Applied,
-    ClusterHistory,
     CommandKey,
     PreviousTurn,
     Turn,
@@ -197,7 +196,8 @@ class NodeChecker:
 
     def __init__(self, checker: InvariantChecker, name: str, disk: Disk) -> None:
         self.name = name
-        self.logger = _make_logger(self)
+        self.logger = logging.Logger(f'simulation.{name}', logging.ERROR)  # noqa: LOG001 - not shared
+        self.logger.addHandler(_Handler(self))
         self.applied: Counter[CommandKey] = Counter()
         self.applied_in: dict[CommandKey, str] = {}
         self.acknowledged: Counter[CommandKey] = Counter()
@@ -280,8 +280,9 @@ class NodeChecker:
             past.disks[state.incarnation] = self._disk
         is_first = state.incarnation != self._previous.incarnation
         if is_first:
-            if effects.reset:
-                self._forget_applied()
+            if effects.reset:  # the state machine begins again at index 0
+                self._last_applied_at = 0, 0.0
+                self._applying = self._restoring = None
             self._previous = PreviousTurn(state.incarnation)
             past.disks[state.incarnation] = self._disk
         previous, configurations = self._previous, self._previous.configurations
@@ -294,6 +295,16 @@ class NodeChecker:
             configurations = [*kept, restore.configuration_index]
         if changed_from is not None:  # find the configurations among the new entries
             configurations = configurations_of(configurations, changed_from, state.log)
+        clusters = past.clusters
+        if state.cluster_id not in clusters:
+            # `Node.solo` makes a node leave its cluster and form a new one. The history of the new
+            # cluster begins with what the node had committed in the old one.
+            old_id = previous.cluster_id
+            if not old_id and self._disk.incarnation == state.incarnation:
+                old_id = self._disk.cluster_id  # no turn since the start: the disk has the old id
+            if old_id:
+                committed = max(previous.commit_index, state.snapshot_index)
+                clusters[state.cluster_id].inherit(clusters[old_id], committed)
         return Turn(
             self.name,
             state,
@@ -301,7 +312,7 @@ class NodeChecker:
             previous,
             self._disk,
             past,
-            self._cluster_history(state),
+            clusters[state.cluster_id],
             is_first,
             is_new_cluster=state.cluster_id != previous.cluster_id,
             is_leader=type(state.role) is Leader,
@@ -310,22 +321,6 @@ class NodeChecker:
             requests=self._requests,
             last_replies=self._last_replies,
         )
-
-    def _cluster_history(self, state: State) -> ClusterHistory:
-        """Return the history of the node's cluster.
-
-        `Node.solo` makes a node leave its cluster and form a new one. The history of the new
-        cluster begins with what the node had committed in the old one.
-        """
-        clusters, previous = self._checker.world_history.clusters, self._previous
-        if state.cluster_id not in clusters:
-            old_id = previous.cluster_id
-            if not old_id and self._disk.incarnation == state.incarnation:
-                old_id = self._disk.cluster_id  # no turn since the start: the disk has the old id
-            if old_id:
-                committed = max(previous.commit_index, state.snapshot_index)
-                clusters[state.cluster_id].inherit(clusters[old_id], committed)
-        return clusters[state.cluster_id]
 
     def _remember(self, turn: Turn) -> None:
         """Store the node's state, with which the next turn is compared."""
@@ -337,9 +332,12 @@ class NodeChecker:
         previous.durable_index = state.durability.durable_index
         if turn.effects.restore_snapshot is not None:
             previous.emitted = turn.effects.restore_snapshot.index
+            # In the first turn after a start, the snapshot comes from the node's own disk.
+            turn.world_history.snapshots_installed += not turn.is_first
+        elif state.snapshot_index > previous.snapshot_index:
+            turn.world_history.snapshots_taken += 1
         previous.emitted += len(turn.effects.committed)
         previous.electorate = state.voter_groups
-        self._count_snapshots(turn)
         previous.snapshot_index = state.snapshot_index
         # Copy only the entries that have changed: the log can be long.
         if turn.changed_from is not None:
@@ -351,14 +349,6 @@ class NodeChecker:
             log = state.log
             previous.base_index = log.base_index
             previous.log = log.entries(log.first_index, log.last_index)
-
-    def _count_snapshots(self, turn: Turn) -> None:
-        past = turn.world_history
-        if turn.effects.restore_snapshot is not None:
-            # In the first turn after a start, the snapshot comes from the node's own disk.
-            past.snapshots_installed += not turn.is_first
-        elif turn.state.snapshot_index > turn.previous.snapshot_index:
-            past.snapshots_taken += 1
 
     # commands
 
@@ -467,11 +457,6 @@ class NodeChecker:
         """The index of the last command that was applied here, or of a later restored snapshot."""
         return self._last_applied_at[0]
 
-    def _forget_applied(self) -> None:
-        """Begin again at index 0, because the node resets its state machine."""
-        self._last_applied_at = 0, 0.0
-        self._applying = self._restoring = None
-
 
 class _Handler(logging.Handler):
     """Reports the errors that a node logs."""
@@ -486,12 +471,6 @@ class _Handler(logging.Handler):
         self._node_checker.report_failure(
             f'{record.getMessage()} {error!r}' if error else record.getMessage()
         )
-
-
-def _make_logger(node_checker: NodeChecker) -> logging.Logger:
-    logger = logging.Logger(f'simulation.{node_checker.name}', logging.ERROR)  # noqa: LOG001 - not shared
-    logger.addHandler(_Handler(node_checker))
-    return logger
 
 
 def _command_text(key: CommandKey) -> str:

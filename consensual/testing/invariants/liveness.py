@@ -8,7 +8,7 @@ it learns of its removal.
 
 from typing import Optional
 
-from consensual.raft.core.configuration import Configuration, Member, VoterGroups
+from consensual.raft.core.configuration import Configuration
 from consensual.raft.core.founding import is_discovering
 from consensual.raft.core.state import State
 from consensual.testing.invariants.checker import InvariantChecker
@@ -225,15 +225,11 @@ def _can_progress(simulation: Simulation, cluster_id: str) -> bool:
     voters = {member for configuration in configurations for member in configuration.all_voters}
     deciding = [most_complete, *(node for node in attached if state_of(node).me in voters)]
     return all(
-        _has_majority(configuration.voter_groups, alive)
+        2 * sum(member in alive for member in group) > len(group)
         for node in deciding
         for configuration in _possible_configurations(state_of(node))
+        for group in configuration.voter_groups  # a joint change has two groups
     )
-
-
-def _has_majority(voter_groups: VoterGroups, alive: set[Member]) -> bool:
-    """Return whether a majority of each group of voters is alive. A joint change has two groups."""
-    return all(2 * sum(member in alive for member in group) > len(group) for group in voter_groups)
 
 
 def _running_members(simulation: Simulation, cluster_id: str) -> list[SimulatedNode]:
@@ -283,7 +279,14 @@ def _why_not_at_rest(simulation: Simulation, cluster_id: str) -> Optional[str]:
     configurations = _possible_configurations(state_of(leader))
     if len(configurations) != 1 or not configurations[0].is_stable:
         return f'a membership change is not complete: {leader} has {configurations}'
-    if without_data := _nodes_without_data(simulation, configurations[0]):
+    # A node with the name of a voter but no data has lost its disk. The leader has to add it again.
+    names = {member.id for member in configurations[0].voters}
+    without_data = [
+        node
+        for node in simulation.running
+        if node.name in names and not state_of(node).cluster_id and not state_of(node).is_attached
+    ]
+    if without_data:
         return f'nodes that lost their data were not added again: {without_data}'
     for node in members:
         status, state = node.status, state_of(node)
@@ -292,18 +295,3 @@ def _why_not_at_rest(simulation: Simulation, cluster_id: str) -> Optional[str]:
         if not state.log.last_index == status.commit_index == status.applied_index:
             return f'{node} has not applied all entries of its log'
     return None
-
-
-def _nodes_without_data(
-    simulation: Simulation, configuration: Configuration
-) -> list[SimulatedNode]:
-    """Return the nodes that have the name of a voter but no data: they have lost their disks.
-
-    The leader has to add them again, first as learners.
-    """
-    names = {member.id for member in configuration.voters}
-    return [
-        node
-        for node in simulation.running
-        if node.name in names and not state_of(node).cluster_id and not state_of(node).is_attached
-    ]

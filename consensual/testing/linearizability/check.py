@@ -133,7 +133,12 @@ def check(
     Raises `ValueError` for a request that the model does not know, and `TypeError` when the
     model's states are not hashable.
     """
-    partitions, not_done = _group_by_partition(history, model)
+    # By partition: the operations that may have taken effect, and those that were not done.
+    partitions: dict[Hashable, list[Operation]] = {}
+    not_done: dict[Hashable, list[Operation]] = {}
+    for operation in sorted(history, key=lambda operation: operation.called):
+        groups = not_done if isinstance(operation.outcome, NotDone) else partitions
+        groups.setdefault(model.partition(operation.request), []).append(operation)
     searches = deque((key, Search(part, model)) for key, part in partitions.items())
     deadline = None if timeout is None else monotonic() + timeout
     steps = 0
@@ -154,21 +159,6 @@ def check(
                 model, key, partitions[key], search.furthest(), steps, not_done.get(key, [])
             )
     return Linearizable(steps)
-
-
-_Partitions = dict[Hashable, list[Operation]]
-
-
-def _group_by_partition(
-    history: Iterable[Operation], model: Model[Any]
-) -> tuple[_Partitions, _Partitions]:
-    """Group by partition the operations that may have taken effect, and those not done."""
-    partitions: _Partitions = {}
-    not_done: _Partitions = {}
-    for operation in sorted(history, key=lambda operation: operation.called):
-        groups = not_done if isinstance(operation.outcome, NotDone) else partitions
-        groups.setdefault(model.partition(operation.request), []).append(operation)
-    return partitions, not_done
 
 
 def _make_violation(

@@ -32,7 +32,9 @@ def explain(
     In the text, each operation has a mark: its number in `order`, a letter if it is stuck, or a
     question mark and a number if its outcome is unknown and it is not in `order`.
     """
-    states = _states(model, order)
+    states = [model.init()]  # before, between and after the operations of `order`
+    for operation in order:
+        states.append(model.step(states[-1], operation.request)[0])
     cause = probable_cause(model, order, states, stuck[0], not_done)
     placed = set(map(id, order))
     unknown = [
@@ -47,17 +49,24 @@ def explain(
         (str(number), operation, f'then {model.describe_state(states[number])}')
         for number, operation in enumerate(order[start:], start + 1)
     ]
-    candidates = [
-        (mark, operation, _describe_expected(model, states[-1], operation))
-        for mark, operation in zip(ascii_uppercase, stuck[:MAX_SHOWN], strict=False)
-    ]
+    candidates = []
+    for mark, operation in zip(ascii_uppercase, stuck[:MAX_SHOWN], strict=False):
+        _, expected = model.step(states[-1], operation.request)
+        note = f'but the model allows {model.describe_output(expected)}'
+        candidates.append((mark, operation, note))
     unplaced = [
         (f'?{number}', operation, 'may have taken effect, but that would not help')
         for number, operation in enumerate(unknown[-MAX_SHOWN:], 1)
     ]
+    of = '' if partition is None else f', partition {partition!r}'
+    headline = [
+        f'Not linearizable ({type(model).__name__}{of}, {len(operations)} operations).',
+        f'No order of the operations explains the result that client {stuck[0].client} got at '
+        f'{stuck[0].returned:.6f} s: {_call_text(model, stuck[0])}',
+    ]
     return '\n'.join(
         chain(
-            _headline(model, partition, operations, stuck[0]),
+            headline,
             [f'Probable cause: {cause}.'] if cause else [],
             ['', f'The end of the valid order that gets furthest ({len(order)} operations):'],
             [f'  before  {model.describe_state(states[start])}'],
@@ -69,30 +78,6 @@ def explain(
             _timeline([(mark, operation) for mark, operation, _ in shown + candidates + unplaced]),
         )
     )
-
-
-def _headline(
-    model: Model[Any], partition: Hashable, operations: Sequence[Operation], failed: Operation
-) -> list[str]:
-    of = '' if partition is None else f', partition {partition!r}'
-    return [
-        f'Not linearizable ({type(model).__name__}{of}, {len(operations)} operations).',
-        f'No order of the operations explains the result that client {failed.client} got at '
-        f'{failed.returned:.6f} s: {_call_text(model, failed)}',
-    ]
-
-
-def _states(model: Model[Any], order: Sequence[Operation]) -> list[Any]:
-    """Return the states before, between and after the operations."""
-    states = [model.init()]
-    for operation in order:
-        states.append(model.step(states[-1], operation.request)[0])
-    return states
-
-
-def _describe_expected(model: Model[Any], state: Any, operation: Operation) -> str:
-    _, expected = model.step(state, operation.request)
-    return f'but the model allows {model.describe_output(expected)}'
 
 
 def _call_text(model: Model[Any], operation: Operation) -> str:

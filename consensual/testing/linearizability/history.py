@@ -185,12 +185,7 @@ def _to_json(operation: Operation) -> dict[str, Any]:
             record |= {'outcome': 'not done', 'reason': reason}
         case Unknown(reason):
             record |= {'outcome': 'unknown', 'reason': reason}
-    _check_json(record)
-    return record
-
-
-def _check_json(record: dict[str, Any]) -> None:
-    """Raise `ValueError` if JSON would change the record, for example a dict's key 1 to '1'."""
+    # JSON must not change the record, as it changes the key 1 of a dict to '1'.
     try:
         is_equal = frozen(json.loads(json.dumps(record, allow_nan=False))) == frozen(record)
     except (TypeError, ValueError):
@@ -199,6 +194,7 @@ def _check_json(record: dict[str, Any]) -> None:
         raise ValueError(
             f'{record} cannot be saved as JSON: use JSON types in requests and outputs'
         )
+    return record
 
 
 def _from_json(record: Mapping[str, Any]) -> Operation:

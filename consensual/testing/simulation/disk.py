@@ -159,7 +159,14 @@ class Disk:
         if self._writes_until_crash:
             self._writes_until_crash -= 1
             if not self._writes_until_crash:
-                return self._crash_during(write, process)
+                is_durable, on_crash = self._planned_crash
+                if is_durable:
+                    self._apply(write)
+                # The node's own code is running now, so it cannot be killed here. Pause it, so that
+                # it does nothing more, and crash it as soon as it returns to the event loop.
+                process.pause()
+                self._timeline.call_later(0.0, on_crash)
+                return process.create_future()  # never ends
         error = self._take_failure(write)
         # A real storage can report an error now or later, so choose one of these at random.
         if error is not None and self._random.random() < 0.5:
@@ -174,17 +181,6 @@ class Disk:
         seconds = stalled + self.write_time * (1 + self._random.random()) / 2
         self._timeline.call_later(seconds, self._complete, write, written, process, error)
         return written
-
-    def _crash_during(self, write: Write, process: Process) -> 'Future[None]':
-        """Let the process crash, and return a future that never ends."""
-        is_durable, on_crash = self._planned_crash
-        if is_durable:
-            self._apply(write)
-        # The node's own code is running now, so it cannot be killed here. Pause it, so that it does
-        # nothing more, and crash it as soon as it returns to the event loop.
-        process.pause()
-        self._timeline.call_later(0.0, on_crash)
-        return process.create_future()
 
     def _take_failure(self, write: Write) -> Optional[OSError]:
         """Return the error of this write, or None if it succeeds.

@@ -1,5 +1,6 @@
 """`Life`: one run of a simulated node's process, from its start to a crash."""
 
+from dataclasses import dataclass, field
 from typing import Any
 
 from consensual.raft import Node
@@ -10,22 +11,17 @@ from consensual.testing.simulation.process import Process
 from consensual.testing.simulation.simulated_object import SimulatedObject
 
 
+@dataclass(slots=True, eq=False)
 class Life:
-    """Everything that a crash destroys: the node, its process, its state machine, open calls.
+    """Everything that a crash destroys: the node, its process, its state machine, open calls."""
 
-    calls: the calls that have not ended yet, in the order in which they began. The values are None.
-    paused_until: the virtual time at which `SimulatedNode.pause` ends; 0 if it was not called.
-    """
-
-    def __init__(
-        self, node: Node, process: Process, machine: InstrumentedMachine, checker: NodeChecker
-    ) -> None:
-        self.node = node
-        self.process = process
-        self.machine = machine
-        self.checker = checker
-        self.calls: dict[Call[Any], None] = {}
-        self.paused_until = 0.0
+    node: Node
+    process: Process
+    machine: InstrumentedMachine
+    checker: NodeChecker
+    # The calls that have not ended yet, in the order in which they began.
+    calls: dict[Call[Any], None] = field(default_factory=dict)
+    paused_until: float = 0.0  # the virtual time at which `SimulatedNode.pause` ends
 
     @property
     def made(self) -> Any:

@@ -6,6 +6,7 @@ A link can also be slow. A message is a request of one node to another, or the r
 from asyncio import Future
 from collections import deque
 from collections.abc import Callable, Collection, Iterable
+from dataclasses import dataclass
 from random import Random
 from typing import Any, Optional, Union
 
@@ -52,13 +53,13 @@ QUIET = LinkConditions()
 """The conditions of an undisturbed link."""
 
 
+@dataclass(slots=True, eq=False)
 class Endpoint:
     """Running node that is connected to the network."""
 
-    def __init__(self, name: str, node: Node, process: Process) -> None:
-        self.name = name
-        self.node = node
-        self.process = process
+    name: str
+    node: Node
+    process: Process
 
 
 class Network:
@@ -176,7 +177,9 @@ class Network:
     def send(self, exchange: 'Exchange') -> None:
         """Send a request, or two copies of it if the link duplicates messages."""
         link = exchange.source, exchange.target
-        for _ in range(self._copies(link)):
+        noise = self._conditions(link)
+        is_duplicated = noise.duplicate and self._random(link).random() < noise.duplicate
+        for _ in range(2 if is_duplicated else 1):
             self._transmit(link, exchange, self._deliver_request, exchange)
 
     def _deliver_request(self, exchange: 'Exchange') -> None:
@@ -263,11 +266,6 @@ class Network:
         if any(self._cuts.get(link, ())):  # at least one `cut` of the link is refusing
             exchange.end(ReceiverUnavailable(f'the link from {link[0]} to {link[1]} is cut'))
 
-    def _copies(self, link: Link) -> int:
-        """Draw how many copies of a request are sent: 1, or 2 if the link duplicates it."""
-        noise = self._conditions(link)
-        return 2 if noise.duplicate and self._random(link).random() < noise.duplicate else 1
-
     def _random(self, link: Link) -> Random:
         """Return the link's own random generator, which traffic on other links does not change."""
         random = self._randoms.get(link)
@@ -331,24 +329,16 @@ class _Waiting(Struct, eq=False):
     is_begun: bool = False
 
 
+@dataclass(slots=True, eq=False)
 class Exchange:
-    """Request that was sent, and the future of its reply.
+    """Request that was sent, and the future of its reply."""
 
-    process: the sender's process, in which the reply is delivered.
-    text: the request as JSON.
-    """
-
-    __slots__ = 'kind', 'process', 'reply', 'source', 'target', 'text'
-
-    def __init__(
-        self, source: str, process: Process, target: str, kind: MessageKind, text: bytes
-    ) -> None:
-        self.source = source
-        self.process = process
-        self.target = target
-        self.kind = kind
-        self.text = text
-        self.reply: Future[bytes] = process.create_future()
+    source: str
+    process: Process  # of the sender, in which the reply is delivered
+    target: str
+    kind: MessageKind
+    text: bytes  # the request as JSON
+    reply: Future[bytes]
 
     def end(self, reply: Union[bytes, ReceiverUnavailable]) -> None:
         """Deliver the reply, or an error, to the sender.
@@ -399,6 +389,6 @@ class NetworkSender(Sender):
         if not self._process.is_alive:
             raise ReceiverUnavailable(f'{self._name} has crashed')
         # The URL of a simulated node has its name in place of host and port.
-        exchange = Exchange(self._name, self._process, url.authority, kind, _encode(message))
-        self._network.send(exchange)
-        return _decode(await exchange.reply)
+        text, reply = _encode(message), self._process.create_future()
+        self._network.send(Exchange(self._name, self._process, url.authority, kind, text, reply))
+        return _decode(await reply)

@@ -41,22 +41,18 @@ class InvariantsBroken(AssertionError):
 
     def __init__(self, broken: Iterable[InvariantViolation], remark: str = '') -> None:
         self.broken = tuple(broken)
-        invariants = {broken.invariant for broken in self.broken}
-        lines = [f'{len(invariants)} invariants broken:', *_first_of_each(self.broken)]
+        counts: Counter[str] = Counter()
+        lines = []
+        for violation in self.broken:
+            counts[violation.invariant] += 1
+            if counts[violation.invariant] <= SHOWN_VIOLATIONS:
+                lines.append(str(violation))
+        for invariant, count in counts.items():
+            if count > SHOWN_VIOLATIONS:
+                # The checker stops recording after `MOST_VIOLATIONS` of an invariant.
+                lines.append(f'… and at least {count - SHOWN_VIOLATIONS} more of {invariant}')
+        lines.insert(0, f'{len(counts)} invariants broken:')
         super().__init__('\n'.join([*lines, remark] if remark else lines))
-
-
-def _first_of_each(all_broken: Iterable[InvariantViolation]) -> Iterator[str]:
-    """Yield a few violations of each invariant, then how many more there are."""
-    counts: Counter[str] = Counter()
-    for broken in all_broken:
-        counts[broken.invariant] += 1
-        if counts[broken.invariant] <= SHOWN_VIOLATIONS:
-            yield str(broken)
-    for invariant, count in counts.items():
-        if count > SHOWN_VIOLATIONS:
-            # The checker stops recording after `MOST_VIOLATIONS` of an invariant.
-            yield f'… and at least {count - SHOWN_VIOLATIONS} more of {invariant}'
 
 
 @with_old_names

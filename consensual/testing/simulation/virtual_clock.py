@@ -39,7 +39,7 @@ class VirtualClock:
         self.is_inside = False
         # A heap of (time, number, callback, arguments). The number keeps callbacks that have the
         # same time in the order in which they were scheduled.
-        self._scheduled: list[tuple[float, int, Callable[..., None], tuple[Any, ...]]] = []
+        self._scheduled: list[tuple[float, int, Callable[..., object], tuple[Any, ...]]] = []
         self._last_number = 0
         self._ready: deque[Runnable] = deque()
         self._steps_before = 0  # `steps` when time last passed, or the present `run` began
@@ -47,7 +47,7 @@ class VirtualClock:
     def __repr__(self) -> str:
         return f'VirtualClock(now={self.now:.4f}, {len(self._scheduled)} callbacks scheduled)'
 
-    def call_at(self, when: float, callback: Callable[..., None], *arguments: Any) -> None:
+    def call_at(self, when: float, callback: Callable[..., object], *arguments: Any) -> None:
         """Schedule a callback at a time, after all others that are scheduled for that time.
 
         A time in the past means now.
@@ -57,7 +57,7 @@ class VirtualClock:
             self._scheduled, (max(when, self.now), self._last_number, callback, arguments)
         )
 
-    def call_later(self, seconds: float, callback: Callable[..., None], *arguments: Any) -> None:
+    def call_later(self, seconds: float, callback: Callable[..., object], *arguments: Any) -> None:
         """Schedule a callback after `seconds` of virtual time."""
         self.call_at(self.now + seconds, callback, *arguments)
 

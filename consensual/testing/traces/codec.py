@@ -7,18 +7,20 @@ See `recorder` for when records are written, and `replay` for how they are used.
 """
 
 from collections.abc import Callable, Iterator, Mapping
+from functools import cache
 from os import PathLike, fspath
 from pathlib import Path
-from typing import Annotated, Any, Final, Union, get_args
+from typing import Annotated, Final, Optional, Union, get_args
 from zlib import crc32
 
 import msgspec
-from msgspec import Meta, Raw, Struct
+from msgspec import Meta, Raw, Struct, defstruct
+from msgspec.structs import asdict, astuple
 
 from consensual import __version__
 from consensual.raft.core.effects import Effects
 from consensual.raft.core.events import Event, ReplyReceived, RequestFailed, RequestReceived
-from consensual.raft.core.messages import KINDS, REQUEST_TYPES, MessageKind, Reply, Request
+from consensual.raft.core.messages import REQUEST_TYPES, MessageKind
 from consensual.raft.driver.recording import InitialState
 
 FORMAT, FORMAT_VERSION = 'consensual-trace', 2
@@ -140,8 +142,10 @@ def encode_record(record: Record) -> bytes:
 
     Raises `ValueError`, `TypeError` or `OverflowError` if a value cannot be encoded as JSON.
     """
-    if type(record) is Step and (with_kind := _WITH_KIND.get(type(record.event))) is not None:
-        return _encode(_StepJson(record.node, record.life, record.now, with_kind(record.event)))
+    if type(record) is Step and isinstance(event := record.event, _EventWithRequest):
+        # The JSON of a request does not contain its type. So add its kind to the event.
+        fields = {'type': type(event).__name__, 'kind': event.request.kind, **asdict(event)}
+        return _encode(_StepJson(record.node, record.life, record.now, Raw(_encode(fields))))
     return _encode(record)
 
 
@@ -244,80 +248,47 @@ class _Header(Struct, frozen=True):
     library: str
 
 
-# The JSON of a request does not contain its type. So events that contain a request are converted to
-# the following classes, which add the kind of the request. They have the same tags as the events.
-# Before encoding, the field `request` holds the request itself. After decoding, it holds its JSON.
-
-
-class _RequestReceivedJson(Struct, frozen=True, tag=RequestReceived.__name__):
-    call: int
-    kind: MessageKind
-    request: Raw
-
-
-class _ReplyReceivedJson(Struct, frozen=True, tag=ReplyReceived.__name__):
-    kind: MessageKind
-    request: Raw
-    reply: Reply
-
-
-class _RequestFailedJson(Struct, frozen=True, tag=RequestFailed.__name__):
-    kind: MessageKind
-    request: Raw
-    reason: str = ''
-
-
 class _StepJson(Struct, frozen=True, tag='step', tag_field='record'):
+    """`Step` whose event is JSON; see `_decode_event`."""
+
     node: str
     life: LifeNumber
     now: float
     event: Raw
 
 
-_WITH_KIND: Mapping[type, Callable[[Any], Any]] = {
-    RequestReceived: lambda event: _RequestReceivedJson(
-        event.call, KINDS[type(event.request)], event.request
-    ),
-    ReplyReceived: lambda event: _ReplyReceivedJson(
-        KINDS[type(event.request)], event.request, event.reply
-    ),
-    RequestFailed: lambda event: _RequestFailedJson(
-        KINDS[type(event.request)], event.request, event.reason
-    ),
-}
+class _EventHead(Struct, frozen=True):
+    """The fields of an event that say how to decode it. Only an event with a request has a kind."""
+
+    type: str
+    kind: Optional[MessageKind] = None
+
+
+_EventWithRequest = RequestReceived | ReplyReceived | RequestFailed
+
+_EVENT_TYPES: Mapping[str, type[Event]] = {type_.__name__: type_ for type_ in get_args(Event)}
 
 
 def _decode_event(data: Raw) -> Event:
-    event = _decode_event_json(data)
-    match event:
-        case _RequestReceivedJson():
-            return RequestReceived(event.call, _decode_request(event.kind, event.request))
-        case _ReplyReceivedJson():
-            return ReplyReceived(_decode_request(event.kind, event.request), event.reply)
-        case _RequestFailedJson():
-            return RequestFailed(_decode_request(event.kind, event.request), event.reason)
-    plain: Event = event
-    return plain
+    head = msgspec.json.decode(data, type=_EventHead)
+    type_ = _EVENT_TYPES.get(head.type)
+    if type_ is None:
+        raise ValueError(f'unknown event {head.type!r}')
+    if not issubclass(type_, _EventWithRequest):
+        return msgspec.json.decode(data, type=type_)
+    if head.kind not in REQUEST_TYPES:
+        raise ValueError(f'{head.type} does not have the kind of its request')
+    return type_(*astuple(msgspec.json.decode(data, type=_with_request_of(head.kind, type_))))
 
 
-def _decode_request(kind: MessageKind, data: Raw) -> Request:
-    return _REQUEST_DECODERS[kind](data)
+@cache
+def _with_request_of(kind: MessageKind, event_type: type[Event]) -> type[Struct]:
+    """Return a subclass of an event whose request has one type, so that msgspec can decode it."""
+    return defstruct(event_type.__name__, [('request', REQUEST_TYPES[kind])], bases=(event_type,))
 
 
-_JSON_TYPES = {
-    RequestReceived: _RequestReceivedJson,
-    ReplyReceived: _ReplyReceivedJson,
-    RequestFailed: _RequestFailedJson,
-}
 _encode = msgspec.json.Encoder().encode
-
 _decode_header = msgspec.json.Decoder(_Header).decode
 _decode_record: Callable[[bytes], Union[Begin, _StepJson, EffectsTaken, Note]] = (
     msgspec.json.Decoder(Union[Begin, _StepJson, EffectsTaken, Note]).decode
 )
-_decode_event_json: Callable[[Raw], Any] = msgspec.json.Decoder(
-    Union[tuple(_JSON_TYPES.get(type_, type_) for type_ in get_args(Event))]
-).decode
-_REQUEST_DECODERS: Mapping[MessageKind, Callable[[Raw], Request]] = {
-    kind: msgspec.json.Decoder(type_).decode for kind, type_ in REQUEST_TYPES.items()
-}

@@ -114,7 +114,15 @@ class Replay:
                     yield self._step(line, record)
                 case EffectsTaken():
                     yield self._take(line, record)
-        yield from self._show_lost_errors()
+        # Show the errors that the trace has no record of: see the docstring of the class.
+        for line, step in self._last_inputs.values():
+            core = deepcopy(self.cores[step.node, step.life])  # `cores` stay as recorded
+            try:
+                core.take_effects(step.now)
+            except Exception as error:  # noqa: BLE001 - the replay shows errors of the core
+                yield ReplayedRecord(
+                    line, EffectsTaken(step.node, step.life, step.now, ''), core.state, error
+                )
 
     def _begin(self, line: int, record: Begin) -> ReplayedRecord:
         try:
@@ -148,16 +156,6 @@ class Replay:
             problem = f'has other effects: their digest is {found}, recorded was {record.digest}'
             raise Divergence(line, record, problem, found=found, effects=effects)
         return ReplayedRecord(line, record, core.state, effects=effects)
-
-    def _show_lost_errors(self) -> Iterator[ReplayedRecord]:
-        for line, step in self._last_inputs.values():
-            core = deepcopy(self.cores[step.node, step.life])  # `cores` stay as recorded
-            try:
-                core.take_effects(step.now)
-            except Exception as error:  # noqa: BLE001 - the replay shows errors of the core
-                yield ReplayedRecord(
-                    line, EffectsTaken(step.node, step.life, step.now, ''), core.state, error
-                )
 
     def _core(self, line: int, record: Step | EffectsTaken) -> Raft:
         try:
