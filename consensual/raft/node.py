@@ -302,7 +302,7 @@ class Node:
             on_change=self._publish_change,
             on_failure=self._lifecycle.fail,
         )
-        return Run(runtime, self._applier, self._random, self._logger)
+        return Run(runtime)
 
     def _publish_change(self) -> None:
         if self._lifecycle.run is not None:

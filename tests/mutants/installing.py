@@ -227,8 +227,8 @@ RESTORING = (
         'callers_get_no_results_from_a_snapshot',
         Edit(
             APPLIER,
-            '        self.listener.was_restored(snapshot.index, self._sessions.by_id)',
-            '        pass',
+            '            part.was_restored(snapshot.index, self._sessions.by_id)',
+            '            pass',
         ),
         'a caller gets the result of a command that a snapshot contains (thesis §6.3)',
         0,

@@ -11,15 +11,13 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, Optional, Union, cast
 
-from msgspec import Struct
-
 from consensual.log_text import protect
 from consensual.raft.core.command_batches import unpack
 from consensual.raft.core.effects import Snapshot
 from consensual.raft.core.log import Command, Entry, OpenSession, Reconfiguration, payload_count
-from consensual.raft.core.sessions import Session, Sessions
+from consensual.raft.core.sessions import Sessions
 from consensual.raft.driver.between_commands import CallsBetweenCommands
-from consensual.raft.driver.entry_commands import AppliedCommands, EntryCommands
+from consensual.raft.driver.entry_commands import EntryCommands
 from consensual.raft.driver.forked_job import Job
 from consensual.raft.driver.guarded_machine import GuardedMachine
 from consensual.raft.driver.outcome_checksums import OutcomeChecksums
@@ -33,8 +31,8 @@ from consensual.raft.driver.processors import (
     failure_of,
     is_interruption,
     prepare,
-    summarise_failure,
 )
+from consensual.raft.driver.run_part import RunPart
 from consensual.raft.driver.state_copies import Copy, StateCopies
 from consensual.raft.errors import ConsensualError, InvariantViolated, NodeStopped, UnknownAction
 
@@ -53,30 +51,8 @@ its state for another program in use.
 """
 
 
-class ApplyListener(Struct):
-    """Callbacks for applied entries.
-
-    commands_applied: returns the errors of those commands for which a caller waits here.
-    command_rejected: called with a command that was not applied, because its session is unknown or
-        does not accept it any more; see `Sessions.find`.
-    session_opened: called with the session's id and the id of the request for it.
-    configuration_applied: called with the index of the entry and the configuration.
-    was_reset: called before the state machine and all sessions are erased.
-    was_restored: called with the last index that a restored snapshot covers, and its sessions.
-    index_advanced: called after some entries were applied; see `Applier.applied_index`.
-    """
-
-    commands_applied: Callable[[AppliedCommands], Sequence[ConsensualError]]
-    command_rejected: Callable[[Command], None]
-    session_opened: Callable[[int, str], None]
-    configuration_applied: Callable[[int, Reconfiguration], None]
-    was_reset: Callable[[], None]
-    was_restored: Callable[[int, Mapping[int, Session[Outcome]]], None]
-    index_advanced: Callable[[], None]
-
-
 class Applier:
-    """Applies entries, reports them to the listener, and stores outcomes in the session table.
+    """Applies entries, stores their outcomes in the session table, and reports them to the run.
 
     A node uses the same Applier after a restart, because the state machine keeps its state.
 
@@ -86,7 +62,7 @@ class Applier:
     processors, prepared, machine: those of the node.
     copies: the copies that are being made of the state.
     checksums: those of the outcomes.
-    on_stop: called when a run of the node ends.
+    parts: those of the latest run.
     fatal_error: set if the state machine may be half changed, ahead of the stored log, or different
         from the others. Then nothing can be applied to it any more, not even after a restart.
     """
@@ -100,14 +76,12 @@ class Applier:
     ) -> None:
         self.applied_index = self.restored_index = self.resets = 0
         self.fatal_error: Optional[ConsensualError] = None
-        # Until a run sets its own.
-        self.listener = ApplyListener(lambda _: (), *[lambda *_: None] * 6)
+        self.parts: Sequence[RunPart] = ()
         self.processors = processors
         self.prepared = {name: prepare(processor) for name, processor in processors.items()}
         self.machine = GuardedMachine(state_machine)
         self.copies = StateCopies(self.machine, self.run)
         self.checksums = OutcomeChecksums()
-        self.on_stop: Callable[[], None] = lambda: None
         self._logger = logger
         self._on_failure = on_failure
         self._sessions: Sessions[Outcome] = Sessions()
@@ -123,9 +97,6 @@ class Applier:
         # Active while a processor runs. Then the node refuses calls from it that would deadlock.
         self._processor_call = ProcessorCall()
         protect(logger)  # for all parts of the node
-
-    def __repr__(self) -> str:
-        return f'Applier(applied={self.applied_index}, backlog={len(self._backlog)})'
 
     @property
     def begun_index(self) -> int:
@@ -152,7 +123,6 @@ class Applier:
     async def stop(self) -> None:
         """Wait for the running processor. The next start adds the remaining entries again."""
         self._loop = None  # so `_drain` ends when the running processor has returned
-        self.on_stop()
         self._backlog.clear()
         self._cancel_restoring()
         self.copies.stop()
@@ -190,7 +160,8 @@ class Applier:
         self.applied_index = self.restored_index = self._sessions.batched = 0
         self._commands = None
         self.resets += 1
-        self.listener.was_reset()
+        for part in self.parts:
+            part.was_reset()
         if self._is_awaiting:
             self._is_reset_due = True
         else:
@@ -254,10 +225,11 @@ class Applier:
         self.checksums.begin(None)
         self._commands = None  # not earlier: if a restore is cancelled, the batch goes on
         self.applied_index = self.restored_index = snapshot.index
-        self.listener.was_restored(snapshot.index, self._sessions.by_id)
-        self.listener.configuration_applied(snapshot.configuration_index, snapshot.configuration)
+        for part in self.parts:
+            part.was_restored(snapshot.index, self._sessions.by_id)
+        self._report_configuration(snapshot.configuration_index, snapshot.configuration)
         self._run_between()
-        self.listener.index_advanced()
+        self._report_index()
         return self.run()
 
     def _cancel_restoring(self) -> None:
@@ -347,12 +319,12 @@ class Applier:
                 raise
             if awaited is not None:
                 self._is_awaiting = True  # now, because the task that awaits it starts later
-                self.listener.index_advanced()  # reads of earlier entries do not wait for it
+                self._report_index()  # reads of earlier entries do not wait for it
                 return awaited
             if loop.time() > end:
                 break
         self.checksums.end_slice(self.applied_count)
-        self.listener.index_advanced()
+        self._report_index()
         return None
 
     async def _drain(
@@ -370,7 +342,7 @@ class Applier:
                 if self.is_restoring:
                     return self._start_restoring()
                 self._run_between()
-                self.listener.index_advanced()
+                self._report_index()
                 if loop.time() > end:
                     await sleep(0)
                     end = loop.time() + MAX_LOOP_TIME
@@ -394,7 +366,7 @@ class Applier:
             if not self.is_restoring:
                 self._report(index, content)
         elif not self.is_restoring:
-            self.listener.configuration_applied(index, content)
+            self._report_configuration(index, content)
             self.applied_index = index
 
     def _check_drained(self, task: 'Task[None]') -> None:
@@ -449,7 +421,8 @@ class Applier:
                 self._commands = self._begin_commands(index, entry, payload)
             elif type(payload) is OpenSession:
                 self._sessions.open(index)
-                self.listener.session_opened(index, payload.request_id)
+                for part in self.parts:
+                    part.session_opened(index, payload.request_id)
             elif type(payload) is Reconfiguration:
                 changes, converting = self.machine.changes, self.machine.use(payload.program)
                 if changes != self.machine.changes:  # from now on, results can be others
@@ -457,7 +430,7 @@ class Applier:
                 self.checksums.is_watched = False  # the cluster may have other members now
                 if converting is not None:
                     return index, payload, converting
-                self.listener.configuration_applied(index, payload)
+                self._report_configuration(index, payload)
         if (commands := self._commands) is None:
             self.applied_index = index
             return None
@@ -477,7 +450,8 @@ class Applier:
         if session is None or batch.sequence < session.lowest_pending:
             for command in unpack(batch):
                 if session is None or command.sequence < session.lowest_pending:
-                    self.listener.command_rejected(command)
+                    for part in self.parts:
+                        part.command_rejected(command)
         if session is None:
             self._sessions.batched += payload_count(batch) - 1
             return None
@@ -486,9 +460,16 @@ class Applier:
     def _report(self, index: int, commands: EntryCommands) -> None:
         """Report the new outcomes. If they are the last ones, the entry is applied."""
         if (applied := commands.take_applied()).sequences:
-            # Exceptions are the caller's business. After a restart, none waits for old commands.
-            for error in self.listener.commands_applied(applied):
-                self._logger.info('entry %d: %s', index, summarise_failure(error))
+            for part in self.parts:
+                part.commands_applied(index, applied)
         if commands.is_complete:
             self.applied_index, self._commands = index, None
             self._sessions.batched += commands.position - 1
+
+    def _report_configuration(self, index: int, applied: Reconfiguration) -> None:
+        for part in self.parts:
+            part.configuration_applied(index, applied)
+
+    def _report_index(self) -> None:
+        for part in self.parts:
+            part.index_advanced()

@@ -10,7 +10,6 @@ For example:
     127.0.0.1:8000 waits for the other nodes: 127.0.0.1:8001 does not reply (…)
 """
 
-import logging
 from functools import partial
 from typing import Optional
 
@@ -18,7 +17,6 @@ from consensual.raft.core.configuration import Member, NodeId
 from consensual.raft.core.founding import reason_for_silence
 from consensual.raft.core.messages import GetReport, Reply, Request
 from consensual.raft.core.quorum import has_quorum
-from consensual.raft.driver.applier import Applier
 from consensual.raft.driver.deadlines import Timer
 from consensual.raft.driver.runtime import RaftRuntime
 
@@ -35,10 +33,10 @@ class BacklogReporter:
     `INTERVAL` ago. If it has known no leader for so long, it warns of the nodes that are silent.
     """
 
-    def __init__(self, runtime: RaftRuntime, applier: Applier, logger: logging.Logger) -> None:
+    def __init__(self, runtime: RaftRuntime) -> None:
         self._runtime = runtime
-        self._applier = applier
-        self._logger = logger
+        self._applier = runtime.applier
+        self._logger = runtime.logger
         self._timer = Timer(runtime.loop, self._report)
         self._began_at = runtime.loop.time()
         self._is_loaded = False
@@ -48,9 +46,6 @@ class BacklogReporter:
         self._last_text, self._last_done = '', 0.0
         self._had_leader = False  # at the last report
         self._silent: set[NodeId] = set()  # named in the last warning since there was a leader
-
-    def __repr__(self) -> str:
-        return f'BacklogReporter({self._runtime.address.id})'
 
     def begin(self) -> None:
         """Begin to report that the node is loading its data."""

@@ -38,9 +38,6 @@ class Batches:
         self.texts = texts
         self.is_dict = is_dict
 
-    def __repr__(self) -> str:
-        return f'Batches(…, is_dict={self.is_dict})'
-
     def join(self) -> Any:
         """Return the whole value, as JSON types."""
         parts = map(decode_part, self.texts)
@@ -64,9 +61,6 @@ class Deferred:
 
     def __init__(self, make: Callable[[], Any]) -> None:
         self.make = make
-
-    def __repr__(self) -> str:
-        return f'Deferred({self.make})'
 
     def join(self) -> Any:
         """Return the value, as JSON types."""

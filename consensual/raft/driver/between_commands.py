@@ -14,9 +14,6 @@ class CallsBetweenCommands:
     def __init__(self) -> None:
         self._waiting: list[tuple[Callable[[], Any], Future[Any], bool]] = []
 
-    def __repr__(self) -> str:
-        return f'CallsBetweenCommands({len(self._waiting)})'
-
     def add(self, call: Callable[[], Result], *, is_copy: bool) -> 'Future[Result]':
         """Add a function; return a future for its result or exception.
 

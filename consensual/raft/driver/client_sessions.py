@@ -124,7 +124,7 @@ class ClientSessions:
         `RetainedResults`.
         """
         if (run := self._lifecycle.run) is not None:
-            run.command_requests.results.close(session)
+            run.retained_results.close(session)
 
     async def begin_read(self, timeout: float) -> int:
         """Wait as `Node.ensure_linearizable` does. Return the argument for `between_commands`."""

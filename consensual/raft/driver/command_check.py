@@ -4,14 +4,12 @@ A command must not enter the log before all members have it, because the others 
 they have is the program in use; see `core.program`.
 """
 
-from collections.abc import Mapping
 from typing import Optional
 
 from consensual.raft.core import shapes
 from consensual.raft.core.program import changes_of, find_missing, has_all
 from consensual.raft.core.state import ConfigurationEntry
 from consensual.raft.driver.member_reports import MemberReports
-from consensual.raft.driver.ports import Processor
 from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.errors import NotInUse
 
@@ -19,15 +17,10 @@ from consensual.raft.errors import NotInUse
 class CommandCheck:
     """The check of one run of a node."""
 
-    def __init__(
-        self,
-        runtime: RaftRuntime,
-        reports: MemberReports,
-        processors: Mapping[str, Processor],
-    ) -> None:
+    def __init__(self, runtime: RaftRuntime, reports: MemberReports) -> None:
         self._runtime = runtime
         self._reports = reports
-        self._processors = processors
+        self._processors = processors = runtime.applier.processors
         self._complete: Optional[ConfigurationEntry] = None  # the last one with the whole program
         self._plain = frozenset(
             name for name, processor in processors.items() if not hasattr(processor, 'complete')

@@ -21,8 +21,7 @@ from consensual.raft.core.sessions import Session
 from consensual.raft.driver.command_check import CommandCheck
 from consensual.raft.driver.entry_commands import AppliedCommands
 from consensual.raft.driver.leader_requests import LeaderCall, LeaderRequests
-from consensual.raft.driver.processors import Outcome
-from consensual.raft.driver.retained_results import RetainedResults
+from consensual.raft.driver.processors import Outcome, summarise_failure
 from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.errors import (
     ConsensualError,
@@ -91,8 +90,6 @@ class PendingCommand(LeaderCall):
 class CommandRequests(LeaderRequests[PendingCommand]):
     """The commands of one run of a node.
 
-    results: what the session table keeps of all commands.
-
     A new command is in `_backlog`, or in `_awaiting_session` while this node has no session. Then
     it is in `_pending` until it is applied. `_unsent` has the pending commands that have to be
     sent, or sent again. `_duplicates` are further calls for a command that is pending.
@@ -107,10 +104,11 @@ class CommandRequests(LeaderRequests[PendingCommand]):
       session the command could be applied twice, so its call fails with `OutcomeUnknown`.
     """
 
-    def __init__(self, runtime: RaftRuntime, check: CommandCheck, session_request_id: str) -> None:
+    def __init__(self, runtime: RaftRuntime, check: CommandCheck) -> None:
         super().__init__(runtime)
         self._check = check
-        self._session_request_id = session_request_id
+        # With a random part, because earlier runs of this node have requested sessions, too.
+        self._session_request_id = f'{runtime.address.id} {runtime.random.getrandbits(64):016x}'
         self._session: Optional[int] = None  # the id of this node's own session
         self._next_sequence = 0
         self._lowest = 0  # every command of this node with a lower sequence number is complete
@@ -123,7 +121,6 @@ class CommandRequests(LeaderRequests[PendingCommand]):
         self._unsent: deque[PendingCommand] = deque()
         self._is_session_requested = False
         self._is_proposing = False
-        self.results = RetainedResults(runtime)
 
     def submit(self, action: str, text: str, timeout: float) -> PendingCommand:
         """Add a command. The future of the returned object receives the result or error.
@@ -164,11 +161,6 @@ class CommandRequests(LeaderRequests[PendingCommand]):
         super()._add(call)
 
     # Sending.
-
-    def before_step(self) -> None:
-        """See `LeaderRequests` and `RetainedResults`."""
-        self.results.before_step()
-        super().before_step()
 
     def _requeue(self) -> None:
         self._is_session_requested = self._is_proposing = False
@@ -297,24 +289,22 @@ class CommandRequests(LeaderRequests[PendingCommand]):
 
     # What was applied.
 
-    def commands_applied(self, applied: AppliedCommands) -> list[ConsensualError]:
-        """Complete the calls that wait for these commands on this node; return their errors."""
-        self.results.add(applied)
-        errors = []
-        for sequence in applied.sequences if self._pending else ():
-            if (call := self._pending.get((applied.session, sequence))) is not None:
-                outcome = applied.outcomes[sequence]
-                self._resolve(call, outcome)
+    def commands_applied(self, index: int, applied: AppliedCommands) -> None:
+        """Complete the calls that wait for these commands on this node."""
+        pending, session, outcomes = self._pending, applied.session, applied.outcomes
+        for sequence in applied.sequences if pending else ():
+            if (call := pending.get((session, sequence))) is not None:
+                self._resolve(call, outcome := outcomes[sequence])
+                # Only where a caller waits: not on the other nodes, and not after a restart.
                 if outcome.error is not None:
-                    errors.append(outcome.error)
-        return errors
+                    summary = summarise_failure(outcome.error)
+                    self._runtime.logger.info('entry %d: %s', index, summary)
 
     def command_rejected(self, command: Command) -> None:
         """Handle a command whose session did not accept it; see `Sessions.find`.
 
         A command in this node's own session is sent again in a new one. For others the call fails.
         """
-        self.results.forget(command)
         call = self._pending.get((command.session, command.sequence))
         if call is None:
             return
@@ -341,12 +331,10 @@ class CommandRequests(LeaderRequests[PendingCommand]):
 
     def was_reset(self) -> None:
         """Leave the session, because the node was reset and all sessions were erased."""
-        self.results.replace({})
         self._leave_session(is_all_seen=False)
 
     def was_restored(self, index: int, sessions: Mapping[int, Session[Outcome]]) -> None:
         """Complete the calls whose outcome is in a snapshot that replaced the log up to `index`."""
-        self.results.replace(sessions)
         self._runtime.schedule()
         if self._session is None:
             # The snapshot may have replaced the entry that opened the session: request another one.

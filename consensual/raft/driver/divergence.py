@@ -10,15 +10,14 @@ While commands are applied, the leader writes the checksums of their outcomes ev
 """
 
 from asyncio import Future, Task, wait
-from collections.abc import Awaitable, Callable, Collection, Mapping
-from logging import Logger
+from collections.abc import Collection, Mapping
 from math import inf
-from typing import Optional, Protocol
+from typing import Optional
 
 from msgspec import Struct, json
 from yarl import URL
 
-from consensual.raft.driver.applier import Applier
+from consensual.raft.core.log import Command
 from consensual.raft.driver.member_reports import (
     MemberReport,
     MemberReports,
@@ -26,8 +25,10 @@ from consensual.raft.driver.member_reports import (
     Verification,
 )
 from consensual.raft.driver.outcome_checksums import decode_interval, encode_interval
+from consensual.raft.driver.run_part import RunPart
 from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.driver.validation import VERIFICATION_TIMEOUT, id_of
+from consensual.raft.driver.verification import Verifier
 from consensual.raft.errors import ConsensualError, InvariantViolated, SnapshotUnsupported
 
 OUTCOMES, RIGHT_STATE = '@outcomes', '@right state'
@@ -57,39 +58,19 @@ class RightState(Struct, frozen=True, array_like=True):
     wrong: list[str]
 
 
-Compare = Callable[[float], Awaitable[tuple[Verification, Mapping[URL, MemberReport]]]]
-"""Compares the states of all members within a time; see `Verifier.compare_states`."""
-
-
-class AddEntry(Protocol):
-    """Adds a command to the log that no node applies."""
-
-    async def __call__(self, action: str, parameters: str, timeout: float) -> None:
-        """Return when this node has reached the entry."""
-
-
-class Divergence:
+class Divergence(RunPart):
     """Writes and compares the checksums during one run of a node.
 
     Its task runs only while outcomes have to be compared.
     """
 
-    def __init__(
-        self,
-        runtime: RaftRuntime,
-        applier: Applier,
-        reports: MemberReports,
-        compare_states: Compare,
-        add_entry: AddEntry,
-        logger: Logger,
-    ) -> None:
+    def __init__(self, runtime: RaftRuntime, reports: MemberReports, verifier: Verifier) -> None:
         self._runtime = runtime
-        self._applier = applier
+        self._applier = runtime.applier
+        self._logger = runtime.logger
         self._reports = reports
-        self._compare_states = compare_states
-        self._add_entry = add_entry
-        self._logger = logger
-        self._checksums = checksums = applier.checksums
+        self._verifier = verifier
+        self._checksums = checksums = runtime.applier.checksums
         self._task: Optional[Task[None]] = None
         self._urgent: Optional[Future[None]] = None  # ends the pause of the task
         self._early_at = -inf  # when the checksums were last written without a pause
@@ -98,10 +79,17 @@ class Divergence:
         self._is_suspect = False  # this node differed before it was started
         checksums.on_outcome, checksums.on_process_error = self._begin, self._hurry
         checksums.is_watched = False
-        applier.on_stop = self._stop
+        self._is_stopped = False
+
+    def command_rejected(self, command: Command) -> None:
+        """Handle the checksums, or the right state, that a node has written to the log."""
+        if command.session == 0 and command.action == OUTCOMES:
+            self._handle_outcomes(command.parameters)
+        elif command.session == 0 and command.action == RIGHT_STATE:
+            self._handle_right_state(command.parameters)
 
     def _begin(self) -> None:
-        if self._task is not None or not self._is_in_use:
+        if self._task is not None or self._is_stopped or not self._is_in_use:
             return
         self._urgent = self._runtime.loop.create_future()
         task = self._runtime.loop.create_task(self._watch(self._urgent))
@@ -134,9 +122,9 @@ class Divergence:
         if not task.cancelled() and (error := task.exception()) is not None:
             self._logger.error('outcomes are not compared: %r', error)
 
-    def _stop(self) -> None:
-        # An asynchronous processor can still return, and its outcome must not start the task again.
-        self._checksums.on_outcome = self._checksums.on_process_error = lambda: None
+    def handle_stop(self, _error: ConsensualError) -> None:
+        """End the task. Commands that are still applied must not start it again."""
+        self._is_stopped = True
         if self._task is not None:
             self._task.cancel()
 
@@ -163,11 +151,11 @@ class Divergence:
         return bool(self._suspects) or self._is_suspect
 
     async def _write_checksums(self) -> None:
-        await self._add_entry(OUTCOMES, encode_interval(None), INTERVAL)
+        await self._verifier.add_entry(OUTCOMES, encode_interval(None), INTERVAL)
         if (interval := self._checksums.latest) is not None:
-            await self._add_entry(OUTCOMES, encode_interval(interval), INTERVAL)
+            await self._verifier.add_entry(OUTCOMES, encode_interval(interval), INTERVAL)
 
-    def handle_outcomes(self, text: str) -> None:
+    def _handle_outcomes(self, text: str) -> None:
         """End an interval of the log, or compare the checksums of one with those of this node."""
         interval = decode_interval(text)
         if interval is None:
@@ -187,7 +175,7 @@ class Divergence:
         """Compare the states, because outcomes differ."""
         suspects, next_time = sorted(self._suspects), inf
         try:
-            verification, reports = await self._compare_states(VERIFICATION_TIMEOUT)
+            verification, reports = await self._verifier.compare_states(VERIFICATION_TIMEOUT)
         except SnapshotUnsupported as error:
             self._warn(suspects, f'The states cannot be compared: {error}.')
         else:
@@ -196,7 +184,8 @@ class Divergence:
             else:  # without a majority now, there can be one when other nodes are back
                 next_time = self._runtime.loop.time() + PAUSE
                 if (right := self._find_right_state(verification, reports)) is not None:
-                    await self._add_entry(RIGHT_STATE, json.encode(right).decode(), INTERVAL)
+                    text = json.encode(right).decode()
+                    await self._verifier.add_entry(RIGHT_STATE, text, INTERVAL)
         self._compared.update(dict.fromkeys(suspects, next_time))
         self._suspects.difference_update(suspects)
         self._is_suspect = False
@@ -235,7 +224,7 @@ class Divergence:
             for group in self._runtime.state.configuration.voter_groups
         )
 
-    def handle_right_state(self, text: str) -> None:
+    def _handle_right_state(self, text: str) -> None:
         """Stop this node if it has another state than a majority."""
         right, state = json.decode(text, type=RightState), self._runtime.state
         if state.id not in right.wrong:

@@ -67,9 +67,6 @@ class EntryCommands:
         self.position = self._reported = max(0, session.lowest_pending - command.sequence)
         self._size = 0
 
-    def __repr__(self) -> str:
-        return f'EntryCommands({self.position} of {len(self._actions)} in entry {self._index})'
-
     @property
     def is_complete(self) -> bool:
         """Whether all commands have their outcomes."""

@@ -11,7 +11,8 @@ from typing import Any, Optional
 from consensual.raft.core.replication import cluster_time
 from consensual.raft.driver.command_requests import CommandRequests, PendingCommand
 from consensual.raft.driver.deadlines import Timer
-from consensual.raft.driver.ports import EXPIRE, Expiring, StateMachine
+from consensual.raft.driver.ports import EXPIRE, Expiring
+from consensual.raft.driver.run_part import RunPart
 from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.errors import ConsensualError, Overloaded
 
@@ -28,15 +29,11 @@ TIMEOUT = 5.0
 """Seconds after which a command that was not applied is sent again."""
 
 
-class ExpiryRequests:
+class ExpiryRequests(RunPart):
     """The `expire` commands of one run of a node, one at a time."""
 
-    def __init__(
-        self,
-        runtime: RaftRuntime,
-        state_machine: Optional[StateMachine],
-        commands: CommandRequests,
-    ) -> None:
+    def __init__(self, runtime: RaftRuntime, commands: CommandRequests) -> None:
+        state_machine = runtime.applier.machine.state_machine
         self._runtime = runtime
         self._machine = state_machine if isinstance(state_machine, Expiring) else None
         self._commands = commands

@@ -63,11 +63,9 @@ class LateReplies:
         previous = self._delays.get(peer)
         self._delays[peer] = delay
         is_due = now - self._warned_at.get(peer, -WARNING_INTERVAL) >= WARNING_INTERVAL
-        if previous is not None and is_due:
-            self._warned_at[peer] = now
-            self._warn(peer, min(delay, previous))
-
-    def _warn(self, peer: NodeId, delay: float) -> None:
+        if previous is None or not is_due:
+            return
+        self._warned_at[peer], delay = now, min(delay, previous)
         # The default election timeout, of 5 heartbeats, is then three times as long as the delay.
         heartbeat = ceil(6 * delay) / 10
         self._logger.warning(

@@ -16,20 +16,19 @@ steps, but without step 1, and no further write begins.
 import logging
 from asyncio import AbstractEventLoop, Task, get_running_loop, wait
 from collections.abc import Callable, Coroutine
-from random import Random
 from typing import Any, Optional
 
-from consensual.raft.core.log import Command
 from consensual.raft.core.state import State
-from consensual.raft.driver.applier import Applier, ApplyListener
 from consensual.raft.driver.backlog_reporter import BacklogReporter
 from consensual.raft.driver.command_check import CommandCheck
 from consensual.raft.driver.command_requests import CommandRequests
+from consensual.raft.driver.divergence import Divergence
 from consensual.raft.driver.expiry_requests import ExpiryRequests
 from consensual.raft.driver.home_loop import HomeLoop, wrong_loop_error
 from consensual.raft.driver.member_reports import MemberReports
 from consensual.raft.driver.membership_requests import MembershipRequests
 from consensual.raft.driver.read_requests import ReadRequests
+from consensual.raft.driver.retained_results import RetainedResults
 from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.driver.snapshotter import Snapshotter
 from consensual.raft.driver.upgrades import Upgrades
@@ -40,58 +39,31 @@ from consensual.raft.errors import ConsensualError, NodeStopped, WrongLoop
 class Run:
     """The parts of a node that are created by each start and discarded by the next stop."""
 
-    def __init__(
-        self,
-        runtime: RaftRuntime,
-        applier: Applier,
-        random: Random,
-        logger: logging.Logger,
-    ) -> None:
-        # With a random part, because earlier runs of this node have requested sessions, too.
-        session_request_id = f'{runtime.address.id} {random.getrandbits(64):016x}'
+    def __init__(self, runtime: RaftRuntime) -> None:
         self.home_loop = HomeLoop()
         self.runtime = runtime
-        self.member_reports = reports = MemberReports(runtime, applier)
-        check = CommandCheck(runtime, reports, applier.processors)
-        self.command_requests = commands = CommandRequests(runtime, check, session_request_id)
-        self.read_requests = ReadRequests(runtime, applier)
-        self.membership_requests = MembershipRequests(runtime, applier, random)
-        self.snapshotter = Snapshotter(runtime, applier, logger)
-        self.backlog_reporter = BacklogReporter(runtime, applier, logger)
-        self.verifier = Verifier(runtime, applier, commands, reports, random, logger)
-        self.upgrades = Upgrades(
-            runtime, applier, reports, self.verifier, self.membership_requests, logger
-        )
-        # The runtime calls these whenever it is about to pass events to the Raft core.
-        runtime.turn_participants = (
-            ExpiryRequests(runtime, applier.machine.state_machine, commands),
+        self.member_reports = reports = MemberReports(runtime)
+        self.command_requests = commands = CommandRequests(runtime, CommandCheck(runtime, reports))
+        self.retained_results = RetainedResults(runtime)
+        self.read_requests = ReadRequests(runtime)
+        self.membership_requests = MembershipRequests(runtime)
+        self.snapshotter = Snapshotter(runtime)
+        self.backlog_reporter = BacklogReporter(runtime)
+        self.verifier = Verifier(runtime, commands, reports)
+        self.upgrades = Upgrades(runtime, reports, self.verifier, self.membership_requests)
+        runtime.make_report = reports.encode
+        # Those that add commands, or look at them, come before the part that sends and ends them.
+        runtime.parts = runtime.applier.parts = (
+            self.verifier,
+            Divergence(runtime, reports, self.verifier),
+            ExpiryRequests(runtime, commands),
+            self.retained_results,
             self.command_requests,
             self.read_requests,
             self.membership_requests,
             self.snapshotter,
             self.upgrades,
-        )
-
-        def index_advanced() -> None:
-            self.read_requests.index_advanced()
-            runtime.metrics_reporter.index_advanced()
-
-        def command_rejected(command: Command) -> None:
-            self.verifier.command_rejected(command)
-            commands.command_rejected(command)
-
-        def was_reset() -> None:
-            self.verifier.was_reset()
-            commands.was_reset()
-
-        applier.listener = ApplyListener(
-            commands_applied=commands.commands_applied,
-            command_rejected=command_rejected,
-            session_opened=commands.session_opened,
-            configuration_applied=self.membership_requests.configuration_applied,
-            was_reset=was_reset,
-            was_restored=commands.was_restored,
-            index_advanced=index_advanced,
+            runtime.metrics_reporter,
         )
 
 
@@ -124,9 +96,6 @@ class Lifecycle:
         self._start_task: Optional[Task[None]] = None
         self._shutdown_task: Optional[Task[None]] = None
         self._stopped_by: Optional[ConsensualError] = None
-
-    def __repr__(self) -> str:
-        return f'Lifecycle({self._name}, {self.run and self.run.runtime!r})'
 
     @property
     def failure(self) -> Optional[ConsensualError]:
@@ -183,7 +152,11 @@ class Lifecycle:
         if self.loop is not None and self.loop is not get_running_loop():
             if not self.loop.is_closed():
                 raise self._wrong_loop_error()
-            await self._abandon()
+            # Nothing can be awaited on that loop any more, so tasks and writes are not completed.
+            run = self.run
+            self._forget_run()
+            if run is not None:
+                await run.runtime.abandon()
         while self.run is not None or self._start_task is not None:
             if self._shutdown_task is None:
                 self._start_shutdown(self._stop_run())
@@ -279,16 +252,6 @@ class Lifecycle:
             await run.runtime.stop(self._stopped_error())
         finally:
             self._forget_run()
-
-    async def _abandon(self) -> None:
-        """Discard a run whose event loop was closed, and close the storage.
-
-        Nothing can be awaited on that loop any more, so tasks and writes are not completed.
-        """
-        run = self.run
-        self._forget_run()
-        if run is not None:
-            await run.runtime.abandon()
 
     def _forget_run(self) -> None:
         self.run = self._start_task = self._shutdown_task = None

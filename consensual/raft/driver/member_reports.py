@@ -7,6 +7,7 @@ import os
 from asyncio import Future, wait
 from collections.abc import Mapping
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, Optional
 
@@ -15,10 +16,9 @@ from yarl import URL
 
 from consensual import __version__
 from consensual.raft.core.configuration import Member
-from consensual.raft.core.messages import GetReport, Refused, Reply, ReportReply
+from consensual.raft.core.messages import GetReport, Refused, Reply, ReportReply, Request
 from consensual.raft.core.program import Program
 from consensual.raft.driver.activity import ActivityCounter
-from consensual.raft.driver.applier import Applier
 from consensual.raft.driver.metrics import measure_node
 from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.driver.status import make_status
@@ -147,9 +147,8 @@ class MemberReports:
     latest, rounds: the latest reports of the members, and how often they were collected.
     """
 
-    def __init__(self, runtime: RaftRuntime, applier: Applier) -> None:
+    def __init__(self, runtime: RaftRuntime) -> None:
         self._runtime = runtime
-        self._applier = applier
         self.digests: dict[int, StateDigest] = {}
         self.verification: Optional[Verification] = None
         self.latest: Mapping[Member, MemberReport] = {}
@@ -158,12 +157,15 @@ class MemberReports:
         self._activity = ActivityCounter(
             runtime.loop, lambda it: runtime.metrics_reporter.add(it, runtime.state)
         )
-        runtime.make_report = lambda: json.encode(self.make(), enc_hook=str).decode()
+
+    def encode(self) -> str:
+        """Return this node's own report as JSON text."""
+        return json.encode(self.make(), enc_hook=str).decode()
 
     def make(self) -> MemberReport:
         """Return this node's own report."""
         runtime, state = self._runtime, self._runtime.state
-        status = make_status(URL(runtime.address.url), state.id, state, self._applier, None)
+        status = make_status(URL(runtime.address.url), state.id, state, runtime.applier, None)
         metrics = measure_node(state, runtime.settings.election_timeout, runtime.loop.time())
         disk_used, disk_free = runtime.measure_disk() or (None, None)
         return MemberReport(
@@ -193,20 +195,17 @@ class MemberReports:
         # A new learner does not know the members until it has received the log or a snapshot.
         if not runtime.state.is_attached or not members:
             return {me: self.make()}
-        replies = {member: self._ask(member) for member in members}
+        replies = {member: runtime.loop.create_future() for member in members}
+        for member, reply in replies.items():
+            runtime.send_to_member(member, GetReport, partial(_set_reply, reply))
         # A node that stops does not call back, so do not wait without a limit.
         await wait(replies.values(), timeout=2 * runtime.settings.election_timeout)
         self.latest = {member: _read_reply(reply) for member, reply in replies.items()}
         self.rounds += 1
         return self.latest
 
-    def _ask(self, member: Member) -> 'Future[Optional[Reply]]':
-        reply: Future[Optional[Reply]] = self._runtime.loop.create_future()
-        self._runtime.send_to_member(member, GetReport, lambda _, it: _set(reply, it))
-        return reply
 
-
-def _set(future: 'Future[Optional[Reply]]', reply: Optional[Reply]) -> None:
+def _set_reply(future: 'Future[Optional[Reply]]', _: Request, reply: Optional[Reply]) -> None:
     if not future.done():
         future.set_result(reply)
 

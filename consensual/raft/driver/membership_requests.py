@@ -7,8 +7,7 @@ it with the reason.
 """
 
 from abc import ABC, abstractmethod
-from collections.abc import Collection, Sequence
-from random import Random
+from collections.abc import Sequence
 from typing import Optional
 
 from consensual.raft import errors
@@ -25,7 +24,6 @@ from consensual.raft.core.messages import (
     TransferLeadership,
 )
 from consensual.raft.core.program import Program, find_missing
-from consensual.raft.driver.applier import Applier
 from consensual.raft.driver.leader_requests import LeaderCall, LeaderRequests
 from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.errors import (
@@ -256,10 +254,8 @@ class PendingTransfer(MembershipCall):
 class MembershipRequests(LeaderRequests[MembershipCall]):
     """The membership changes and transfers that callers wait for during one run of a node."""
 
-    def __init__(self, runtime: RaftRuntime, applier: Applier, random: Random) -> None:
+    def __init__(self, runtime: RaftRuntime) -> None:
         super().__init__(runtime)
-        self._applier = applier
-        self._random = random
         self._applied: Applied = (0, Reconfiguration(Configuration()))
 
     async def change(
@@ -272,7 +268,7 @@ class MembershipRequests(LeaderRequests[MembershipCall]):
         Raises the error with which the leader refused the change, `NoLeader`, `NotMember`, or
         `OutcomeUnknown` if the change may have begun but was not seen completed.
         """
-        request_id = f'{self._random.getrandbits(64):016x}'
+        request_id = f'{self._runtime.random.getrandbits(64):016x}'
         await self._wait_for(PendingChange(self._runtime, attach, detach, timeout, request_id))
 
     async def bring_into_use(self, program: Program, timeout: float) -> None:
@@ -283,7 +279,7 @@ class MembershipRequests(LeaderRequests[MembershipCall]):
         Raises `NotInUse` if a member does not understand it, `NoLeader`, `NotMember`, or
         `OutcomeUnknown`.
         """
-        request_id = f'{self._random.getrandbits(64):016x}'
+        request_id = f'{self._runtime.random.getrandbits(64):016x}'
         await self._wait_for(PendingUpgrade(self._runtime, program, timeout, request_id))
 
     async def transfer(self, target: NodeId, timeout: float) -> None:
@@ -299,17 +295,19 @@ class MembershipRequests(LeaderRequests[MembershipCall]):
     def configuration_applied(self, index: int, applied: Reconfiguration) -> None:
         """Complete or fail the changes whose outcome this configuration shows."""
         self._applied = index, applied
-        self._update(self._calls)
+        for call in self._calls:
+            call.update(self._applied)
 
     def before_step(self) -> None:
         """See `LeaderRequests`."""
         if not self._calls:
             return None
-        self._update(self._calls)
+        for call in self._calls:
+            call.update(self._applied)
         state = self._runtime.state
         if not state.is_attached and (
             any(call.is_in_flight for call in self._calls)
-            or self._applier.applied_index < state.commit_index
+            or self._runtime.applier.applied_index < state.commit_index
         ):
             # A reply, or an entry that is not applied yet, may still show the outcome.
             return self._retry_later()
@@ -319,10 +317,6 @@ class MembershipRequests(LeaderRequests[MembershipCall]):
                 if call.is_leaving and not call.future.done():
                     call.future.set_result(None)
         return super().before_step()
-
-    def _update(self, calls: Collection[MembershipCall]) -> None:
-        for call in calls:
-            call.update(self._applied)
 
     def _requeue(self) -> None:
         for call in self._calls:
@@ -347,7 +341,7 @@ class MembershipRequests(LeaderRequests[MembershipCall]):
             if isinstance(reply, Accepted):
                 call.unanswered -= 1
                 call.accepted_index = reply.index
-                self._update([call])
+                call.update(self._applied)
             elif isinstance(reply, Refused) and reply.reason != NodeStopped.__name__:
                 call.unanswered -= 1
                 if is_current:  # otherwise the next leader may have begun the change already

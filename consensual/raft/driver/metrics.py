@@ -22,6 +22,7 @@ from consensual.raft.core.roles import Follower, Leader
 from consensual.raft.core.state import State
 from consensual.raft.driver.applier import Applier
 from consensual.raft.driver.ports import Observer
+from consensual.raft.driver.run_part import RunPart
 
 
 @with_old_names
@@ -125,7 +126,7 @@ def _measure_peer(peer: Progress, log: Log, now: float) -> PeerMetrics:
     )
 
 
-class MetricsReporter:
+class MetricsReporter(RunPart):
     """Reports to the observers of a node.
 
     observers: the registered observers. While there are none, `record_effects` need not be called.
@@ -168,7 +169,11 @@ class MetricsReporter:
         """Report what happened in a turn. Commands are reported later, when they are applied."""
         if self._term is None:  # the first turn of a run: do not report what was recovered
             self._term, self._last_index = state.current_term, state.log.last_index
-        self._record_election(state)
+        if self._term != state.current_term:
+            self._term = state.current_term
+            if state.voted_for is not None and state.voted_for[0] == state.id:  # §5.2
+                for observer in self.observers:
+                    observer.election_begun()
         if isinstance(state.role, Leader):
             self._record_appended(state, now)
         else:
@@ -182,15 +187,6 @@ class MetricsReporter:
             last = effects.first_committed_index + len(effects.committed) - 1
             self._committed.append((last, commands, now))
             self.index_advanced()  # after a restart, they may be applied already
-
-    def _record_election(self, state: State) -> None:
-        """Report an election if this node voted for itself in a new term (§5.2)."""
-        if self._term != state.current_term:
-            voted_for = state.voted_for
-            if voted_for is not None and voted_for[0] == state.id:
-                for observer in self.observers:
-                    observer.election_begun()
-        self._term = state.current_term
 
     def _record_appended(self, state: State, now: float) -> None:
         """Remember when a leader's new entries were appended; report those that are committed."""

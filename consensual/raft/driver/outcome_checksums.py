@@ -70,9 +70,6 @@ class OutcomeChecksums:
         self._start: Optional[int] = None  # None if the node has not applied the whole interval
         self._ended: deque[Interval] = deque(maxlen=INTERVALS_KEPT)
 
-    def __repr__(self) -> str:
-        return f'OutcomeChecksums({self._sums} since {self._start})'
-
     @property
     def is_empty(self) -> bool:
         """Whether no command was applied in this interval."""

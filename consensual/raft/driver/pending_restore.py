@@ -27,9 +27,6 @@ class PendingRestore:
         self._decoding: Optional[Future[DecodedSnapshot]] = None
         self._steps: Optional[Generator[None, None, Sessions[Outcome]]] = None
 
-    def __repr__(self) -> str:
-        return f'PendingRestore({self.snapshot.index}, {self.progress})'
-
     @property
     def progress(self) -> tuple[int, int]:
         """How many bytes are restored, and the size of the data."""

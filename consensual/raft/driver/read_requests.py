@@ -15,7 +15,6 @@ from typing import Optional
 
 from consensual.raft.core.configuration import Member
 from consensual.raft.core.messages import ReadIndex, ReadIndexReply, Reply
-from consensual.raft.driver.applier import Applier
 from consensual.raft.driver.leader_requests import LeaderCall, LeaderRequests
 from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.errors import (
@@ -54,9 +53,9 @@ class ReadRequests(LeaderRequests[_Read]):
     a commit index never decreases, except after this node was reset and joined another cluster.
     """
 
-    def __init__(self, runtime: RaftRuntime, applier: Applier) -> None:
+    def __init__(self, runtime: RaftRuntime) -> None:
         super().__init__(runtime)
-        self._applier = applier
+        self._applier = runtime.applier
         self._new_reads: _Batch = {}
         self._requested_reads: _Batch = {}
         self._applying: deque[tuple[int, _Batch]] = deque()

@@ -25,6 +25,7 @@ from consensual.raft.core.sessions import CAPACITY, Session, acknowledge
 from consensual.raft.driver.entry_commands import AppliedCommands
 from consensual.raft.driver.outcome_checksums import CONSTANTS
 from consensual.raft.driver.processors import Outcome
+from consensual.raft.driver.run_part import RunPart
 from consensual.raft.driver.runtime import RaftRuntime
 
 LIMIT = 1 << 24
@@ -81,7 +82,7 @@ class KeptSize:
         return self.size - before
 
 
-class RetainedResults:
+class RetainedResults(RunPart):
     """What this node estimates about the results in the session table, during one run.
 
     A node that is started again in the same process does not count the results from its earlier
@@ -97,12 +98,9 @@ class RetainedResults:
         self._closed: set[int] = set()  # sessions whose clients have ended
         self._sent_at = -inf  # in the time of the event loop
 
-    def __repr__(self) -> str:
-        return f'RetainedResults({self._size} characters in {len(self._sessions)} sessions)'
-
     # What was applied.
 
-    def add(self, applied: AppliedCommands) -> None:
+    def commands_applied(self, _index: int, applied: AppliedCommands) -> None:
         """Count the results of commands that were applied."""
         kept = self._sessions.get(applied.session)
         if kept is None:
@@ -118,14 +116,18 @@ class RetainedResults:
         size = OVERHEAD * len(applied.sequences) + applied.size
         self._size += kept.add(applied.sequences[-1], applied.lowest_pending, size)
 
-    def forget(self, command: Command) -> None:
+    def command_rejected(self, command: Command) -> None:
         """Handle a command that was not applied: it can be an acknowledgement."""
         if (kept := self._sessions.get(command.session)) is not None:
             self._size += kept.forget_below(command.lowest_pending)
             self._closed.discard(command.session)
             self._sent_at = -inf
 
-    def replace(self, sessions: Mapping[int, Session[Outcome]]) -> None:
+    def was_reset(self) -> None:
+        """Count nothing, because all sessions are erased."""
+        self.was_restored(0, {})
+
+    def was_restored(self, index: int, sessions: Mapping[int, Session[Outcome]]) -> None:
         """Count the results of these sessions, which have replaced all others."""
         self._sessions.clear()
         self._closed &= sessions.keys()
@@ -133,7 +135,8 @@ class RetainedResults:
         for number, session in sessions.items():
             for sequence, outcome in session.outcomes.items():
                 one, size = range(sequence, sequence + 1), _measure(outcome)
-                self.add(AppliedCommands(number, one, session.lowest_pending, {}, size))
+                applied = AppliedCommands(number, one, session.lowest_pending, {}, size)
+                self.commands_applied(index, applied)
 
     # What the nodes no longer keep.
 

@@ -3,7 +3,7 @@
 The events that arrive in one iteration of the event loop are processed together, in one turn. So
 100 commands can cause one write, one fsync and one message per peer. A turn (`_turn`):
 
-1. The `TurnParticipant`s send requests for waiting calls, or add events.
+1. The parts of the run send requests for waiting calls, or add events.
 2. The core processes all events.
 3. Messages are sent, then a write is started. Replies that depend on it wait until it is durable.
 4. Committed entries are applied to the state machine.
@@ -18,7 +18,7 @@ from collections.abc import Callable, Sequence
 from contextvars import copy_context
 from functools import partial
 from random import Random
-from typing import Any, Optional, Protocol, Union
+from typing import Any, Optional, Union
 
 from consensual.raft.core import message_codec, routing
 from consensual.raft.core.configuration import Address, Member
@@ -49,6 +49,7 @@ from consensual.raft.driver.ports import (
     result_of,
 )
 from consensual.raft.driver.recording import InitialState, RecordedRaft, Recorder
+from consensual.raft.driver.run_part import RunPart
 from consensual.raft.driver.takeover import take_over
 from consensual.raft.errors import (
     ConsensualError,
@@ -62,25 +63,20 @@ from consensual.raft.errors import (
 )
 
 
-class TurnParticipant(Protocol):
-    """A part of the driver that has waiting callers, and takes part in every turn."""
-
-    def before_step(self) -> None:
-        """Send waiting requests, or add events. Called at the beginning of every turn."""
-
-    def handle_stop(self, error: ConsensualError) -> None:
-        """Fail all waiting calls, because the node stops with that error."""
-
-
 class RaftRuntime:
     """Runs the Raft core of a node from one start to the next stop.
 
+    state: that of the Raft core, from the start on. Do not modify it.
     recovered_index: the last log entry that was loaded from the storage at the start and is still
         in the log. A leader may have replaced later ones; a reset erases all.
-    make_report: returns this node's `MemberReport` as JSON text.
+    parts, make_report: `Run` sets them. The function returns this node's `MemberReport` as JSON.
     on_change: called after a turn that changed role, term, leader or membership.
     on_failure: called once, if an error stops the node.
     """
+
+    state: State
+    parts: Sequence[RunPart]
+    make_report: Callable[[], str]
 
     def __init__(  # noqa: PLR0913 - the node's parts meet here
         self,
@@ -101,17 +97,15 @@ class RaftRuntime:
         self.loop = loop
         self.settings = settings
         self.metrics_reporter = metrics_reporter
-        self.turn_participants: Sequence[TurnParticipant] = ()
         self.recovered_index = 0
-        self.make_report: Callable[[], str] = str  # until `MemberReports` sets it
         self.address = address
-        self._random = random
+        self.random = random
         # The context variables of all turns. Otherwise each turn would have those of some caller.
         self._context = copy_context()
         self._storage = storage
-        self._applier = applier
+        self.applier = applier
         self._recorder = recorder
-        self._logger = logger
+        self.logger = logger
         self._on_change = on_change
         self._on_failure = on_failure
         self._peers = peers
@@ -128,9 +122,6 @@ class RaftRuntime:
         self._peer_urls_key: object = None
         self._stopped_by: Optional[ConsensualError] = None
 
-    def __repr__(self) -> str:
-        return f'RaftRuntime({self.address.id})'
-
     # Start and stop.
 
     async def start(self) -> None:
@@ -141,28 +132,26 @@ class RaftRuntime:
             )
         except OSError as error:
             raise StorageFailed(f'the storage cannot be read: {error!r}; check its path') from error
-        seed = self._random.getrandbits(64)  # a recorder stores it, for a replay
+        seed = self.random.getrandbits(64)  # a recorder stores it, for a replay
         try:
-            if stored is not None and self._is_owner(stored):
-                self._check_restorable(stored)
-            else:
-                stored = None  # a new node, which draws an incarnation of its own
+            stored = None if stored is None else self._check_stored(stored)
             initial = InitialState(self.address, self.settings, seed, stored, self.loop.time())
             self._raft = (
                 initial.make() if self._recorder is None else RecordedRaft(initial, self._recorder)
             )
+            self.state = self._raft.state
             self._check_applied()  # the files may have been replaced since the last run
-            self._applier.start(self.loop)
+            self.applier.start(self.loop)
         except BaseException:
             await result_of(self._storage.close())
             raise
-        self.recovered_index = self._raft.state.log.last_index
+        self.recovered_index = self.state.log.last_index
         if stored is not None and stored.snapshot is not None:
-            self._applier.expect_snapshot(stored.snapshot)
+            self.applier.expect_snapshot(stored.snapshot)
         self.schedule()
 
-    def _is_owner(self, stored: Stored) -> bool:
-        """Return whether the storage is this node's. Raises `StorageMismatch` for others' data."""
+    def _check_stored(self, stored: Stored) -> Optional[Stored]:
+        """Return the data if they are this node's; None if it begins with a new incarnation."""
         me = self.address
         owner = stored.hard_state.node_id or me.id  # '' if the storage does not name its owner
         if owner != me.id and not stored.is_empty:
@@ -171,14 +160,14 @@ class RaftRuntime:
                 f'storage. Only if the cluster of {owner} is lost and {me.id} should continue with '
                 f'its data, run: python -m consensual storage readdress PATH {me.url}'
             )
-        return owner == me.id
-
-    def _check_restorable(self, stored: Stored) -> None:
-        if stored.snapshot is not None and not self._applier.machine.can_snapshot:
+        if owner != me.id:
+            return None
+        if stored.snapshot is not None and not self.applier.machine.can_snapshot:
             raise SnapshotUnsupported(
-                f'the storage of {self.address.id} contains a snapshot, but the state machine has '
-                'no snapshot() and restore(value): use the state machine that wrote it'
+                f'the storage of {me.id} contains a snapshot, but the state machine has no '
+                'snapshot() and restore(value): use the state machine that wrote it'
             )
+        return stored
 
     async def stop(self, error: Optional[ConsensualError] = None) -> None:
         """Fail waiting calls, write the rest of the log, and close the storage. See `lifecycle`."""
@@ -192,7 +181,7 @@ class RaftRuntime:
                     await wait([storage_call])
             if is_orderly:
                 await self._write_rest()
-            await self._applier.stop()
+            await self.applier.stop()
             self._check_applied()  # last, because the steps above change the indexes it compares
         finally:
             await result_of(self._storage.close())
@@ -210,7 +199,7 @@ class RaftRuntime:
         try:
             await result_of(self._storage.write(write))
         except Exception:  # the node stops anyway; `_check_applied` notices missing entries
-            self._logger.exception('%s could not write its last log entries', self.address.id)
+            self.logger.exception('%s could not write its last log entries', self.address.id)
         else:
             self._raft.step(WriteCompleted(write.number), self.loop.time())
 
@@ -222,16 +211,16 @@ class RaftRuntime:
         skip entry 12, although another entry may have that index by then.
         """
         durable = self.state.durability.durable_index
-        if durable < self._applier.begun_index:
-            self._applier.set_fatal_error(
-                f'{self.address.id} applied entries up to {self._applier.begun_index}, '
+        if durable < self.applier.begun_index:
+            self.applier.set_fatal_error(
+                f'{self.address.id} applied entries up to {self.applier.begun_index}, '
                 f'but its storage has them only up to {durable}'
             )
 
     async def abandon(self) -> None:
         """Close the storage without waiting for tasks, because the event loop was closed."""
         self._stopped_by = NodeStopped('the event loop of the node was closed')
-        self._applier.abandon()
+        self.applier.abandon()
         self._check_applied()
         await result_of(self._storage.close())
 
@@ -239,15 +228,10 @@ class RaftRuntime:
         """Return how much of the disk is used and free; see `MeasuredStorage`."""
         return self._storage.measure_disk() if isinstance(self._storage, MeasuredStorage) else None
 
-    @property
-    def state(self) -> State:
-        """The state of the Raft core. Do not modify it."""
-        return self._raft.state
-
     def fail(self, error: ConsensualError) -> None:
         """Stop the node because of an unrecoverable error: log it and fail all waiting calls."""
         if self._stopped_by is None:
-            self._logger.critical(
+            self.logger.critical(
                 '%s stops: %s: %s', self.address.id, type(error).__name__, error, exc_info=error
             )
             self._stop_turns(error)
@@ -265,8 +249,8 @@ class RaftRuntime:
         for _, future in self._until_durable:
             if not future.done():
                 future.set_exception(error)
-        for participant in self.turn_participants:  # last: it cancels the retries of refused calls
-            participant.handle_stop(error)
+        for part in self.parts:  # last: it cancels the retries of refused calls
+            part.handle_stop(error)
 
     # Events.
 
@@ -325,7 +309,9 @@ class RaftRuntime:
         if isinstance(request, GetReport):  # the core needs to know nothing about these
             refusal = routing.check_route(self.state, request)
             return on_reply(refusal or ReportReply(request.route.reply_route(), self.make_report()))
-        return self.add_event(RequestReceived(self._register_callback(on_reply), request))
+        self._last_request_id += 1
+        self._reply_callbacks[self._last_request_id] = on_reply
+        return self.add_event(RequestReceived(self._last_request_id, request))
 
     def send_to_member(
         self, member: Member, make_request: Callable[[Route], Request], on_reply: OnReply
@@ -344,11 +330,6 @@ class RaftRuntime:
             return None
         return state.me if state.leader == state.id else state.configuration.find(state.leader)
 
-    def _register_callback(self, on_reply: Callable[[Reply], None]) -> int:
-        self._last_request_id += 1
-        self._reply_callbacks[self._last_request_id] = on_reply
-        return self._last_request_id
-
     async def until_durable(self) -> None:
         """Wait until the current log, term and vote are durable, or raise if the node stops."""
         self.raise_if_stopped()
@@ -365,8 +346,8 @@ class RaftRuntime:
             self._is_scheduled = False
             return
         try:
-            for participant in self.turn_participants:
-                participant.before_step()
+            for part in self.parts:
+                part.before_step()
             # Reset after `before_step`: events that are added there are processed in this turn.
             self._is_scheduled = False
             now = self.loop.time()
@@ -380,7 +361,7 @@ class RaftRuntime:
             failure = InvariantViolated(f'bug in consensual, please report it: {error!r}')
             failure.__cause__ = error
             return self.fail(failure)
-        self._applier.run()
+        self.applier.run()
         self._publish_status()
 
     def _run_effects(self, now: float) -> None:
@@ -396,11 +377,11 @@ class RaftRuntime:
                 self.metrics_reporter.record_effects(self.state, effects, now)
             self._send(effects)
             if effects.reset:
-                self._applier.reset()
+                self.applier.reset()
             if effects.restore_snapshot is not None:
-                self._applier.restore(effects.restore_snapshot)
+                self.applier.restore(effects.restore_snapshot)
             if effects.committed:
-                self._applier.add_committed(effects.first_committed_index, effects.committed)
+                self.applier.add_committed(effects.first_committed_index, effects.committed)
             if effects.write is None or not self._start_write(effects.write):
                 break
             self._raft.step(WriteCompleted(effects.write.number), now)  # releases replies
@@ -414,12 +395,11 @@ class RaftRuntime:
 
     def _send(self, effects: Effects) -> None:
         for message in effects.log_messages:
-            self._logger.log(message.level, '%s', message.text)
+            self.logger.log(message.level, '%s', message.text)
         for request in effects.requests:
             self._send_request(request, self._handle_reply)
         for request_id, reply in effects.replies:
-            on_reply = self._reply_callbacks.pop(request_id, None)
-            if on_reply is not None:
+            if (on_reply := self._reply_callbacks.pop(request_id, None)) is not None:
                 on_reply(reply)
 
     def _send_request(self, request: Request, on_reply: OnReply) -> None:

@@ -6,7 +6,6 @@ the state machine between two commands (see `state_copies`), stored, and passed 
 A backup is made in the same way, but returned to the caller, and the log is not compacted.
 """
 
-import logging
 from asyncio import Future, Task, sleep, wait
 from secrets import token_hex
 from typing import Optional
@@ -17,20 +16,19 @@ from consensual.raft.core import routing, snapshots
 from consensual.raft.core.configuration import Incarnation
 from consensual.raft.core.effects import Stored
 from consensual.raft.core.events import SnapshotTaken
-from consensual.raft.driver.applier import Applier
+from consensual.raft.driver.run_part import RunPart
 from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.driver.snapshot_codec import join_lines
 from consensual.raft.driver.state_copies import Copy
 from consensual.raft.errors import ConsensualError, NotMember, SnapshotFailed
 
 
-class Snapshotter:
+class Snapshotter(RunPart):
     """Takes the snapshots of one run of a node, one at a time."""
 
-    def __init__(self, runtime: RaftRuntime, applier: Applier, logger: logging.Logger) -> None:
+    def __init__(self, runtime: RaftRuntime) -> None:
         self._runtime = runtime
-        self._applier = applier
-        self._logger = logger
+        self._applier = runtime.applier
         self._taking: Optional[Task[None]] = None  # the snapshot in progress
         self._retry_at_count = 0  # after a failure, wait for this `Applier.applied_count`
         self._has_warned = False  # that the log cannot be compacted
@@ -48,7 +46,7 @@ class Snapshotter:
                 self._begin()
             elif not self._has_warned:
                 self._has_warned = True
-                self._logger.warning(
+                self._runtime.logger.warning(
                     '%s cannot compact its log, which will keep growing: its state machine has no '
                     'snapshot() and restore()',
                     state.id,
@@ -147,7 +145,7 @@ class Snapshotter:
             # Keep the log, and retry after another `snapshot_every` entries.
             settings = self._runtime.settings
             self._retry_at_count = self._applier.applied_count + settings.snapshot_every
-            self._logger.error('snapshot failed, so the log was not compacted: %s', error)
+            self._runtime.logger.error('snapshot failed, so the log was not compacted: %s', error)
 
     def handle_stop(self, _error: ConsensualError) -> None:
         """Cancel the snapshot in progress, because the node stops."""

@@ -53,9 +53,6 @@ class StateCopies:
         self._in_slices: set[Future[list[bytes]]] = set()
         self.is_pausing = False
 
-    def __repr__(self) -> str:
-        return f'StateCopies({len(self._forked)} forked, {len(self._in_slices)} in slices)'
-
     @property
     def has_forked(self) -> bool:
         """Whether a forked process is copying the state."""

@@ -4,7 +4,6 @@ The core of the leader decides when a program comes into use; see `core.upgrades
 too, because they name the member that lacks a command; see `command_check`.
 """
 
-import logging
 from asyncio import Task
 from typing import Optional
 
@@ -12,10 +11,10 @@ from consensual.raft.core.events import MemberProgram, ProgramsReported
 from consensual.raft.core.program import has_all, smallest
 from consensual.raft.core.state import ConfigurationEntry
 from consensual.raft.core.upgrades import choose_program, describe
-from consensual.raft.driver.applier import Applier
 from consensual.raft.driver.deadlines import Timer
-from consensual.raft.driver.member_reports import MemberReport, MemberReports
+from consensual.raft.driver.member_reports import MemberReports
 from consensual.raft.driver.membership_requests import MembershipRequests
+from consensual.raft.driver.run_part import RunPart
 from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.driver.validation import VERIFICATION_TIMEOUT
 from consensual.raft.driver.verification import Verifier
@@ -25,24 +24,20 @@ INTERVAL = 1.0
 """Seconds between two questions to the members."""
 
 
-class Upgrades:
+class Upgrades(RunPart):
     """Brings programs into use during one run of a node."""
 
     def __init__(
         self,
         runtime: RaftRuntime,
-        applier: Applier,
         reports: MemberReports,
         verifier: Verifier,
         membership_requests: MembershipRequests,
-        logger: logging.Logger,
     ) -> None:
         self._runtime = runtime
-        self._applier = applier
         self._member_reports = reports
         self._verifier = verifier
         self._membership_requests = membership_requests
-        self._logger = logger
         self._timer = Timer(runtime.loop, runtime.schedule)
         self._asking: Optional[Task[None]] = None
         self._complete: Optional[ConfigurationEntry] = None  # the last one with the whole program
@@ -66,7 +61,7 @@ class Upgrades:
         index = state.latest_configuration.index
         reports = await self._member_reports.collect_by_member()
         programs = {
-            member.incarnation: _to_event(report)
+            member.incarnation: MemberProgram(report.program, report.age, report.is_held)
             for member, report in reports.items()
             if not report.error
         }
@@ -82,12 +77,12 @@ class Upgrades:
 
         After that there is no way back, and a difference would be more difficult to explain.
         """
-        if not self._applier.machine.can_snapshot:
+        if not self._runtime.applier.machine.can_snapshot:
             return True
         try:
             return not (await self._verifier.verify(VERIFICATION_TIMEOUT)).differing
         except ConsensualError as error:
-            self._logger.info('no new release comes into use yet: %s', error)
+            self._runtime.logger.info('no new release comes into use yet: %s', error)
             return False
 
     def _end(self, asking: 'Task[None]') -> None:
@@ -95,7 +90,7 @@ class Upgrades:
         self._runtime.schedule()  # calls may wait for the reports
         self._timer.set(self._runtime.loop.time() + INTERVAL)
         if not asking.cancelled() and (error := asking.exception()) is not None:
-            self._logger.warning('the programs of the members are not known: %s', error)
+            self._runtime.logger.warning('the programs of the members are not known: %s', error)
 
     async def upgrade(self, timeout: float) -> str:
         """Bring what all members understand into use now; return what that is, for people.
@@ -123,7 +118,7 @@ class Upgrades:
                 'start the same version on all'
             )
         if target != used:
-            if self._applier.machine.can_snapshot:
+            if self._runtime.applier.machine.can_snapshot:
                 verification = await self._verifier.verify(VERIFICATION_TIMEOUT)
                 if verification.differing:
                     raise NotInUse(f'nothing was changed: {verification} {verification.advice}')
@@ -135,7 +130,3 @@ class Upgrades:
         self._timer.set(None)
         if self._asking is not None:
             self._asking.cancel()
-
-
-def _to_event(report: MemberReport) -> MemberProgram:
-    return MemberProgram(report.program, report.age, report.is_held)

@@ -17,16 +17,12 @@ from asyncio import Future, sleep
 from collections import Counter
 from collections.abc import Mapping
 from functools import partial
-from logging import Logger
-from random import Random
 from typing import Optional
 
 from yarl import URL
 
 from consensual.raft.core.log import Command
-from consensual.raft.driver.applier import Applier
 from consensual.raft.driver.command_requests import CommandRequests
-from consensual.raft.driver.divergence import OUTCOMES, RIGHT_STATE, Divergence
 from consensual.raft.driver.member_reports import (
     MemberReport,
     MemberReports,
@@ -35,6 +31,7 @@ from consensual.raft.driver.member_reports import (
     Verification,
 )
 from consensual.raft.driver.processors import describe_error
+from consensual.raft.driver.run_part import RunPart
 from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.driver.state_copies import Copy
 from consensual.raft.driver.state_digest import write_digest
@@ -56,43 +53,23 @@ PATIENCE = 5.0
 """Seconds to wait for members that do not reply at all, when all others have answered."""
 
 
-class Verifier:
+class Verifier(RunPart):
     """Computes this node's digests during one run, and compares those of all members."""
 
     def __init__(
-        self,
-        runtime: RaftRuntime,
-        applier: Applier,
-        commands: CommandRequests,
-        reports: MemberReports,
-        random: Random,
-        logger: Logger,
+        self, runtime: RaftRuntime, commands: CommandRequests, reports: MemberReports
     ) -> None:
         self._runtime = runtime
-        self._applier = applier
+        self._applier = runtime.applier
         self._commands = commands
         self._reports = reports
-        self._random = random
-        self._logger = logger
         # For each marker of this node, the index whose state is compared; None until it is known.
         self._indexes: dict[int, Optional[int]] = {}
-        self._divergence = Divergence(
-            runtime, applier, reports, self.compare_states, self._add_entry, logger
-        )
 
     def command_rejected(self, command: Command) -> None:
-        """Handle a command that no node applies. Called between two commands."""
-        if command.session != 0:
+        """Begin to compute the digest of the state, if the log has a marker here."""
+        if command.session != 0 or command.action != MARKER:
             return
-        if command.action == MARKER:
-            self._compute_digest(command)
-        elif command.action == OUTCOMES:
-            self._divergence.handle_outcomes(command.parameters)
-        elif command.action == RIGHT_STATE:
-            self._divergence.handle_right_state(command.parameters)
-
-    def _compute_digest(self, command: Command) -> None:
-        """Begin to compute the digest of the state, because the log has a marker here."""
         index, digests = self._applier.applied_index, self._reports.digests
         if command.sequence in self._indexes:
             # The log can contain the marker twice: the first one counts.
@@ -150,37 +127,34 @@ class Verifier:
         # Collecting the reports once can take two election timeouts.
         pause = 2 * self._runtime.settings.election_timeout
         deadline = self._runtime.loop.time() + timeout - pause
-        index = await self._add_marker(timeout, SMALL_STATE if only_small else ANY_STATE)
+        number = self._runtime.random.getrandbits(62)
+        self._indexes[number] = None
+        try:
+            await self.add_entry(MARKER, SMALL_STATE if only_small else ANY_STATE, timeout, number)
+        except OutcomeUnknown as error:
+            raise NoLeader(f'the states were not compared: {error}') from error
+        finally:
+            index = self._indexes.pop(number)
+        if index is None:
+            raise NoLeader(
+                'the states were not compared, because this node is catching up: try again'
+            )
         reports = await self._collect(index, deadline)
         result = compare(index, reports)
         if only_small and not result.agreeing and not result.differing:
             return result, reports
         self._reports.verification = result
         if result.differing:
-            self._logger.error('%s %s', result, result.advice)
+            self._runtime.logger.error('%s %s', result, result.advice)
         else:
-            self._logger.info('%s', result)
+            self._runtime.logger.info('%s', result)
         return result, reports
 
-    async def _add_marker(self, timeout: float, parameters: str) -> int:
-        """Add a marker to the log; return the index whose state is compared."""
-        number = self._random.getrandbits(62)
-        self._indexes[number] = None
-        try:
-            await self._add_entry(MARKER, parameters, timeout, number)
-            if (index := self._indexes[number]) is not None:
-                return index
-        except OutcomeUnknown as error:
-            raise NoLeader(f'the states were not compared: {error}') from error
-        finally:
-            del self._indexes[number]
-        raise NoLeader('the states were not compared, because this node is catching up: try again')
-
-    async def _add_entry(
+    async def add_entry(
         self, action: str, parameters: str, timeout: float, number: Optional[int] = None
     ) -> None:
         """Add a command that no node applies. Return when this node has reached it."""
-        number = self._random.getrandbits(62) if number is None else number
+        number = self._runtime.random.getrandbits(62) if number is None else number
         command = Command(0, number, 0, action, parameters)
         call = self._commands.submit_numbered(command, timeout)
         try:
