@@ -43,7 +43,7 @@ from consensual.http.query_turns import QueryTurns
 from consensual.http.responses import encode_result, error_response, hide_node_failure
 from consensual.http.unread_answers import PIECE, UnreadAnswers
 from consensual.http.upgrade import check_upgrade, serve_connection
-from consensual.raft.driver.client_sessions import PendingCall
+from consensual.raft.driver.command_requests import PendingCommand
 from consensual.raft.driver.parameters import decode
 from consensual.raft.driver.processors import describe_error
 from consensual.raft.errors import (
@@ -172,7 +172,7 @@ class _Client:
         self._is_draining = False
         # The requests without an answer, by number: the call, except for a query, and the number of
         # characters of the parameters.
-        self._in_flight: dict[int, tuple[Optional[PendingCall], int]] = {}
+        self._in_flight: dict[int, tuple[Optional[PendingCommand], int]] = {}
         self._size = 0  # characters of all parameters in `_in_flight`
         self._tasks: set[Future[Any]] = set()
         self.connection = Connection(

@@ -370,7 +370,7 @@ class Node:
         try:
             return await call.future
         except CancelledError:
-            run.command_requests.abandon(call)
+            call.abandon()
             raise
 
     async def ensure_linearizable(self, *, timeout: float = 5.0) -> None:

@@ -6,40 +6,22 @@ commands whose outcomes it has not received to another node, with the same numbe
 was applied already is not applied again: the client receives the stored outcome.
 """
 
-from asyncio import Future
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Optional
 
 from consensual.raft.core.log import Command
 from consensual.raft.driver import parameters
+from consensual.raft.driver.command_requests import PendingCommand
 from consensual.raft.driver.processors import admit, forbid_in_processor
 from consensual.raft.driver.validation import check_timeout
 from consensual.raft.errors import InvalidParameters, NodeStopped, NotMember
 
 if TYPE_CHECKING:
     from consensual.raft.driver.applier import Applier
-    from consensual.raft.driver.command_requests import PendingCommand
     from consensual.raft.driver.lifecycle import Lifecycle, Run
 
 MAX_COUNTER = 2**63 - 1
 """The highest session id and sequence number that a log entry can contain; see `core.log`."""
-
-
-class PendingCall:
-    """A client's call on this node; `future` receives its result or error."""
-
-    __slots__ = '_call', '_run', 'future'
-
-    def __init__(self, run: 'Run', call: 'PendingCommand') -> None:
-        self._run, self._call = run, call
-        self.future: Future[Any] = call.future
-
-    def abandon(self) -> bool:
-        """Stop waiting. Return whether the command was sent to a leader, so it may be applied."""
-        if not self.future.done():
-            self._run.command_requests.abandon(self._call)
-            self.future.cancel()
-        return self._call.is_proposed
 
 
 class ClientSessions:
@@ -54,9 +36,6 @@ class ClientSessions:
         self._lifecycle = lifecycle
         self._applier = applier
 
-    def __repr__(self) -> str:
-        return f'ClientSessions({self._node_id})'
-
     @property
     def leader(self) -> Optional[str]:
         """The URL of the current leader; None if no leader is known."""
@@ -70,7 +49,7 @@ class ClientSessions:
         state = self._lifecycle.state
         return state.cluster_id if state is not None and state.is_attached else ''
 
-    def open_session(self, timeout: float) -> PendingCall:
+    def open_session(self, timeout: float) -> PendingCommand:
         """Open a session. The future receives the session's id.
 
         timeout: seconds.
@@ -78,8 +57,7 @@ class ClientSessions:
         Raises `InvalidParameters`, `Overloaded` and `NodeStopped`. The future receives the errors
         of `Node.execute`.
         """
-        run = self._running()
-        return PendingCall(run, run.command_requests.open_session(check_timeout(timeout)))
+        return self._running().command_requests.open_session(check_timeout(timeout))
 
     def execute(
         self,
@@ -90,7 +68,7 @@ class ClientSessions:
         sequence: int,
         lowest: int,
         timeout: float,
-    ) -> PendingCall:
+    ) -> PendingCommand:
         """Apply a command once, even if it is sent several times. The future receives its result.
 
         action: the name of a processor.
@@ -113,9 +91,7 @@ class ClientSessions:
                 f'{lowest}; use 0 <= lowest <= sequence, and none above {MAX_COUNTER}'
             )
         command = Command(session, sequence, lowest, action, text)
-        return PendingCall(
-            run, run.command_requests.submit_numbered(command, check_timeout(timeout))
-        )
+        return run.command_requests.submit_numbered(command, check_timeout(timeout))
 
     def close_session(self, session: int) -> None:
         """Let all nodes drop the results of a session, because its client has ended.

@@ -57,34 +57,32 @@ Key = Union[tuple[int, int], str]
 class PendingCommand(LeaderCall):
     """One command, or request for a new session, that a caller waits for.
 
-    payload: the content of its log entry; None until the command has a sequence number.
-    unfit_since: the round of reports in which this node found that the cluster does not understand
-        the command; see `CommandCheck`.
-    key: identifies the payload; None while `payload` is None.
+    owner: the requests that it is one of.
     size: the number of characters in its log entry, approximately.
     is_complete: its text has all fields; see `CheckedText`.
+    payload: the content of its log entry; None until the command has a sequence number.
+    key: identifies the payload; None while `payload` is None.
     is_proposed: it was sent to a leader, so it may have been applied.
+    unfit_since: the round of reports in which this node found that the cluster does not understand
+        the command; see `CommandCheck`.
     """
 
-    __slots__ = (
-        'action',
-        'is_complete',
-        'is_proposed',
-        'key',
-        'payload',
-        'size',
-        'text',
-        'unfit_since',
-    )
+    owner: 'CommandRequests'
+    action: str
+    text: str
+    size: int
+    is_complete: bool = False
+    payload: Optional[Payload] = None
+    key: Optional[Key] = None
+    is_proposed: bool = False
+    unfit_since: Optional[int] = None
 
-    def __init__(self, runtime: RaftRuntime, action: str, text: str, timeout: float) -> None:
-        super().__init__(runtime, timeout)
-        self.action, self.text = action, text
-        self.size = len(action) + len(text)
-        self.payload: Optional[Payload] = None
-        self.key: Optional[Key] = None
-        self.is_complete = self.is_proposed = False
-        self.unfit_since: Optional[int] = None
+    def abandon(self) -> bool:
+        """Stop waiting. Return whether the command was sent to a leader, so it may be applied."""
+        self.future.cancel()
+        if self.future.cancelled():
+            self.owner.abandon(self)
+        return self.is_proposed
 
 
 class CommandRequests(LeaderRequests[PendingCommand]):
@@ -125,9 +123,18 @@ class CommandRequests(LeaderRequests[PendingCommand]):
     def submit(self, action: str, text: str, timeout: float) -> PendingCommand:
         """Add a command. The future of the returned object receives the result or error.
 
-        If the caller stops waiting, it must call `abandon`.
+        If the caller stops waiting, it must call `abandon` of that object.
         """
-        call = PendingCommand(self._runtime, action, text, timeout)
+        size = len(action) + len(text)
+        future, timeout, deadline, cluster_id = self._begin(timeout)
+        call = PendingCommand(future, timeout, deadline, cluster_id, self, action, text, size)
+        if self._waiting_size + call.size + COMMAND_OVERHEAD > MAX_WAITING_SIZE:
+            raise Overloaded(
+                f'{action!r} was not applied: too many commands are waiting on this node '
+                f'({self._waiting_size >> 20} of {MAX_WAITING_SIZE >> 20} MiB); retry later'
+            )
+        self._waiting_size += size + COMMAND_OVERHEAD
+        self._backlog[call] = None
         self._add(call)
         return call
 
@@ -136,29 +143,17 @@ class CommandRequests(LeaderRequests[PendingCommand]):
 
         The future receives `SessionLost` if the session is unknown or was evicted.
         """
-        call = PendingCommand(self._runtime, command.action, command.parameters, timeout)
+        call = self.submit(command.action, command.parameters, timeout)
         call.payload, call.key = command, (command.session, command.sequence)
-        self._add(call)
         return call
 
     def open_session(self, timeout: float) -> PendingCommand:
         """Open a session for a client. The future of the returned object receives its id."""
         self._client_session_requests += 1
         request_id = f'{self._session_request_id} for client {self._client_session_requests}'
-        call = PendingCommand(self._runtime, 'opening a session', '', timeout)
+        call = self.submit('opening a session', '', timeout)
         call.payload, call.key = OpenSession(request_id), request_id
-        self._add(call)
         return call
-
-    def _add(self, call: PendingCommand) -> None:
-        if self._waiting_size + call.size + COMMAND_OVERHEAD > MAX_WAITING_SIZE:
-            raise Overloaded(
-                f'{call.action!r} was not applied: too many commands are waiting on this node '
-                f'({self._waiting_size >> 20} of {MAX_WAITING_SIZE >> 20} MiB); retry later'
-            )
-        self._waiting_size += call.size + COMMAND_OVERHEAD
-        self._backlog[call] = None
-        super()._add(call)
 
     # Sending.
 
@@ -171,20 +166,16 @@ class CommandRequests(LeaderRequests[PendingCommand]):
             return
         self._admit_backlog()
         if self._awaiting_session and not self._is_session_requested:
-            self._request_session(leader)
+            self._is_session_requested = True
+            payload = OpenSession(self._session_request_id)
+            self._request(leader, lambda route: Propose(route, [payload]), self._handle_opening)
         if self._unsent and not self._is_proposing:
             self._propose(leader)
 
-    def _request_session(self, leader: Member) -> None:
-        self._is_session_requested = True
-        payload = OpenSession(self._session_request_id)
-
-        def handle_reply(reply: Optional[Reply]) -> None:
-            if not isinstance(reply, Accepted):
-                self._is_session_requested = False
-                self._retry_later()
-
-        self._request(leader, lambda route: Propose(route, [payload]), handle_reply)
+    def _handle_opening(self, reply: Optional[Reply]) -> None:
+        if not isinstance(reply, Accepted):
+            self._is_session_requested = False
+            self._retry_later()
 
     def _admit_backlog(self) -> None:
         """Move commands from the backlog to the pending ones, as far as the limits allow.
@@ -385,7 +376,7 @@ class CommandRequests(LeaderRequests[PendingCommand]):
 
     def _resolve(self, call: PendingCommand, outcome: Outcome) -> None:
         """Complete a call and its duplicates with the outcome."""
-        for one in (call, *self._duplicates.pop(call.key, ())):
+        for one in (call, *self._duplicates.pop(call.key, ())) if self._duplicates else (call,):
             self._forget(one)
             if not one.future.done():
                 if outcome.error is None:

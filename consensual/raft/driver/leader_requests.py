@@ -18,6 +18,8 @@ from asyncio import Future
 from collections.abc import Callable, Iterable
 from typing import Any, Generic, Optional, TypeVar
 
+from msgspec import Struct
+
 from consensual.raft.core import founding
 from consensual.raft.core.configuration import Member, NodeId
 from consensual.raft.core.messages import Reply, Request, Route
@@ -28,25 +30,18 @@ from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.errors import ClusterForming, ConsensualError, NotMember
 
 
-class LeaderCall:
+class LeaderCall(Struct, eq=False):
     """A call that waits for the leader; `future` receives its result or error.
 
     timeout: seconds.
     deadline: the time of the event loop at which the call fails.
     cluster_id: the cluster that the call is for; '' while no cluster accepts it yet.
-
-    Raises the error that stopped the node, if it is stopped.
     """
 
-    __slots__ = 'cluster_id', 'deadline', 'future', 'timeout'
-
-    def __init__(self, runtime: RaftRuntime, timeout: float) -> None:
-        runtime.raise_if_stopped()
-        self.future: Future[Any] = runtime.loop.create_future()
-        self.timeout = timeout
-        self.deadline = runtime.loop.time() + timeout
-        state = runtime.state
-        self.cluster_id = state.cluster_id if state.is_open else ''
+    future: Future[Any]
+    timeout: float
+    deadline: float
+    cluster_id: str
 
 
 AnyCall = TypeVar('AnyCall', bound=LeaderCall)
@@ -95,6 +90,13 @@ class LeaderRequests(RunPart, ABC, Generic[AnyCall]):
         """
 
     # The life of a call.
+
+    def _begin(self, timeout: float) -> tuple[Future[Any], float, float, str]:
+        """Return the fields of a new `LeaderCall`. Raises the error that has stopped the node."""
+        self._runtime.raise_if_stopped()
+        loop, state = self._runtime.loop, self._runtime.state
+        cluster_id = state.cluster_id if state.is_open else ''
+        return loop.create_future(), timeout, loop.time() + timeout, cluster_id
 
     def _add(self, call: AnyCall) -> None:
         """Add a call, to be sent in the next turn. If its caller stops waiting, call `abandon`."""

@@ -6,9 +6,7 @@ then the request is repeated every heartbeat. If the change has failed meanwhile
 it with the reason.
 """
 
-from abc import ABC, abstractmethod
-from collections.abc import Sequence
-from typing import Optional
+from typing import ClassVar, Optional
 
 from consensual.raft import errors
 from consensual.raft.core import founding
@@ -24,6 +22,7 @@ from consensual.raft.core.messages import (
     TransferLeadership,
 )
 from consensual.raft.core.program import Program, find_missing
+from consensual.raft.core.state import State
 from consensual.raft.driver.leader_requests import LeaderCall, LeaderRequests
 from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.errors import (
@@ -43,33 +42,30 @@ Applied = tuple[int, Reconfiguration]
 """The index and the content of the latest configuration entry that this node has applied."""
 
 
-class MembershipCall(LeaderCall, ABC):
+class MembershipCall(LeaderCall, kw_only=True):
     """A membership change or leadership transfer that a caller waits for.
 
+    state: that of this node.
     is_in_flight: the current leader has not replied to the last request yet.
     accepted_index: the outcome is in the log at this index or later. None until a leader has
         accepted the request.
     unanswered: number of requests without a reply. Each of them may still take effect.
-    is_leaving: this node asks only for its own removal.
     """
 
-    name = ''
-    is_leaving = False
+    name: ClassVar[str]
 
-    def __init__(self, runtime: RaftRuntime, timeout: float) -> None:
-        super().__init__(runtime, timeout)
-        self._state = runtime.state
-        self.is_in_flight = False
-        self.accepted_index: Optional[int] = None
-        self.unanswered = 0
+    state: State
+    is_in_flight: bool = False
+    accepted_index: Optional[int] = None
+    unanswered: int = 0
 
-    @abstractmethod
     def make_request(self, route: Route) -> Request:
         """Return the request to the leader."""
+        raise NotImplementedError
 
-    @abstractmethod
     def update(self, applied: Applied) -> None:
         """Complete or fail the call if its outcome can be seen."""
+        raise NotImplementedError
 
     @property
     def may_have_begun(self) -> bool:
@@ -127,30 +123,23 @@ class PendingChange(MembershipCall):
     """A membership change. Either `attach` or `detach` is empty.
 
     request_id: the same in every repetition of the request, so that the change is begun only once.
+    was_added: a configuration had the new nodes as learners, which had not caught up yet.
     """
 
     name = 'the membership change'
 
-    def __init__(
-        self,
-        runtime: RaftRuntime,
-        attach: Sequence[Address],
-        detach: Sequence[NodeId],
-        timeout: float,
-        request_id: str,
-    ) -> None:
-        super().__init__(runtime, timeout)
-        self._attach, self._detach, self._request_id = [*attach], [*detach], request_id
-        self.is_leaving = self._detach == [self._state.id]
-        # The leader times out earlier than the caller, so that its error arrives.
-        self._margin = min(4 * runtime.settings.election_timeout, timeout / 4)
-        self._was_added = False
+    attach: list[Address]
+    detach: list[NodeId]
+    request_id: str
+    was_added: bool = False
 
     def make_request(self, route: Route) -> Request:
         """See `MembershipCall`."""
+        # The leader times out earlier than the caller, so that its error arrives.
+        margin = min(4 * self.state.settings.election_timeout, self.timeout / 4)
         # Never 0, because that means no limit in the message.
-        remaining = max(self.deadline - self._margin - self.future.get_loop().time(), 0.001)
-        return ChangeMembership(route, self._request_id, self._attach, self._detach, remaining)
+        remaining = max(self.deadline - margin - self.future.get_loop().time(), 0.001)
+        return ChangeMembership(route, self.request_id, self.attach, self.detach, remaining)
 
     def update(self, applied: Applied) -> None:
         """Complete or fail the change if the latest applied configuration shows its outcome.
@@ -165,16 +154,16 @@ class PendingChange(MembershipCall):
         configuration = change.configuration
         if configuration.is_joint:  # the change is still in progress (§6)
             return
-        attached = {address.id for address in self._attach}
+        attached = {address.id for address in self.attach}
         members = {member.id for member in configuration.members}
         voters = {member.id for member in configuration.voters}
-        if attached <= voters and members.isdisjoint(self._detach):
+        if attached <= voters and members.isdisjoint(self.detach):
             # A leader that removes itself still has to hand over leadership before it detaches.
-            if self._state.id not in self._detach or not self._state.is_attached:
+            if self.state.id not in self.detach or not self.state.is_attached:
                 self.future.set_result(None)
         elif attached <= members:
-            self._was_added = True  # as learners, which have not caught up yet
-        elif self._was_added:
+            self.was_added = True
+        elif self.was_added:
             missing = ', '.join(sorted(attached - members))
             text = change.failure or f'{missing} was detached before it had caught up'
             if others := attached & members:
@@ -187,19 +176,16 @@ class PendingUpgrade(MembershipCall):
 
     name = 'the upgrade'
 
-    def __init__(
-        self, runtime: RaftRuntime, program: Program, timeout: float, request_id: str
-    ) -> None:
-        super().__init__(runtime, timeout)
-        self._program, self._request_id = program, request_id
+    program: Program
+    request_id: str
 
     def make_request(self, route: Route) -> Request:
         """See `MembershipCall`."""
-        return ChangeMembership(route, self._request_id, program=self._program)
+        return ChangeMembership(route, self.request_id, program=self.program)
 
     def update(self, applied: Applied) -> None:
         """Complete the upgrade if the latest applied configuration has the program."""
-        is_in_use = not find_missing(applied[1].program, self._program)
+        is_in_use = not find_missing(applied[1].program, self.program)
         if is_in_use and not self.future.done():
             self.future.set_result(None)
 
@@ -212,15 +198,13 @@ class PendingTransfer(MembershipCall):
 
     name = 'the leadership transfer'
 
-    def __init__(self, runtime: RaftRuntime, target: NodeId, timeout: float) -> None:
-        super().__init__(runtime, timeout)
-        self._target = target
-        self._old_leader: Optional[NodeId] = None
-        self._old_term = 0
+    target: NodeId
+    old_leader: Optional[NodeId] = None
+    old_term: int = 0
 
     def make_request(self, route: Route) -> Request:
         """See `MembershipCall`."""
-        return TransferLeadership(route, self._target)
+        return TransferLeadership(route, self.target)
 
     def update(self, _applied: Applied) -> None:
         """Complete the transfer if the new leader is known.
@@ -228,12 +212,12 @@ class PendingTransfer(MembershipCall):
         This node may take the target for the leader from the beginning, because it has old
         information. So a transfer to a target also needs a leader that has accepted the request.
         """
-        if self._old_leader is None:
-            self._old_leader, self._old_term = self._state.leader, self._state.current_term
-        if self._target:
-            is_done = self.accepted_index is not None and self._state.leader == self._target
+        if self.old_leader is None:
+            self.old_leader, self.old_term = self.state.leader, self.state.current_term
+        if self.target:
+            is_done = self.accepted_index is not None and self.state.leader == self.target
         else:
-            is_done = self._state.leader not in (None, self._old_leader)
+            is_done = self.state.leader not in (None, self.old_leader)
         if is_done and not self.future.done():
             self.future.set_result(None)
 
@@ -242,11 +226,11 @@ class PendingTransfer(MembershipCall):
         # A new leader needs a later term. So if the term is still the same, there is none.
         if (
             self.accepted_index is not None
-            and self._state.leader is not None
-            and self._state.current_term == self._old_term
+            and self.state.leader is not None
+            and self.state.current_term == self.old_term
         ):
             return TransferFailed(
-                f'{self._target or "the successor"} did not become leader within {self.timeout:g} s'
+                f'{self.target or "the successor"} did not become leader within {self.timeout:g} s'
             )
         return super().timeout_error()
 
@@ -258,9 +242,7 @@ class MembershipRequests(LeaderRequests[MembershipCall]):
         super().__init__(runtime)
         self._applied: Applied = (0, Reconfiguration(Configuration()))
 
-    async def change(
-        self, attach: Sequence[Address], detach: Sequence[NodeId], timeout: float
-    ) -> None:
+    async def change(self, attach: list[Address], detach: list[NodeId], timeout: float) -> None:
         """Attach or detach nodes; return when this node has applied the new configuration (§6).
 
         timeout: seconds.
@@ -268,8 +250,9 @@ class MembershipRequests(LeaderRequests[MembershipCall]):
         Raises the error with which the leader refused the change, `NoLeader`, `NotMember`, or
         `OutcomeUnknown` if the change may have begun but was not seen completed.
         """
-        request_id = f'{self._runtime.random.getrandbits(64):016x}'
-        await self._wait_for(PendingChange(self._runtime, attach, detach, timeout, request_id))
+        state, request_id = self._runtime.state, f'{self._runtime.random.getrandbits(64):016x}'
+        call = PendingChange(*self._begin(timeout), attach, detach, request_id, state=state)
+        await self._wait_for(call)
 
     async def bring_into_use(self, program: Program, timeout: float) -> None:
         """Bring a program into use that all members understand; return when that is applied.
@@ -279,8 +262,10 @@ class MembershipRequests(LeaderRequests[MembershipCall]):
         Raises `NotInUse` if a member does not understand it, `NoLeader`, `NotMember`, or
         `OutcomeUnknown`.
         """
-        request_id = f'{self._runtime.random.getrandbits(64):016x}'
-        await self._wait_for(PendingUpgrade(self._runtime, program, timeout, request_id))
+        state, request_id = self._runtime.state, f'{self._runtime.random.getrandbits(64):016x}'
+        await self._wait_for(
+            PendingUpgrade(*self._begin(timeout), program, request_id, state=state)
+        )
 
     async def transfer(self, target: NodeId, timeout: float) -> None:
         """Transfer leadership; return when this node knows the new leader (thesis §3.10).
@@ -290,7 +275,9 @@ class MembershipRequests(LeaderRequests[MembershipCall]):
 
         Raises `TransferFailed`, `UnknownMember`, `NoLeader`, `NotMember` or `OutcomeUnknown`.
         """
-        await self._wait_for(PendingTransfer(self._runtime, target, timeout))
+        await self._wait_for(
+            PendingTransfer(*self._begin(timeout), target, state=self._runtime.state)
+        )
 
     def configuration_applied(self, index: int, applied: Reconfiguration) -> None:
         """Complete or fail the changes whose outcome this configuration shows."""
@@ -314,7 +301,8 @@ class MembershipRequests(LeaderRequests[MembershipCall]):
         if not (state.is_attached or state.awaits_readmission or founding.is_discovering(state)):
             # A voter may have informed this node of its removal. Then its log does not show that.
             for call in self._calls:
-                if call.is_leaving and not call.future.done():
+                is_leaving = isinstance(call, PendingChange) and call.detach == [state.id]
+                if is_leaving and not call.future.done():
                     call.future.set_result(None)
         return super().before_step()
 

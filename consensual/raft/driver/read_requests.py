@@ -32,11 +32,7 @@ class _Read(LeaderCall):
     index: the index of that entry; None until the leader has replied with it.
     """
 
-    __slots__ = ('index',)
-
-    def __init__(self, runtime: RaftRuntime, timeout: float) -> None:
-        super().__init__(runtime, timeout)
-        self.index: Optional[int] = None
+    index: Optional[int] = None
 
 
 _Batch = dict[_Read, None]
@@ -67,7 +63,7 @@ class ReadRequests(LeaderRequests[_Read]):
 
         timeout: seconds. See `Node.ensure_linearizable` for the errors.
         """
-        read = _Read(self._runtime, timeout)
+        read = _Read(*self._begin(timeout))
         self._new_reads[read] = None
         await self._wait_for(read)
         resets: int = read.future.result()
@@ -79,7 +75,7 @@ class ReadRequests(LeaderRequests[_Read]):
         Raises `NotMember` if the node leaves its cluster before that. If the node stops before
         that, raises the error that stopped it.
         """
-        read = _Read(self._runtime, inf)  # the index is known, so the leader is not asked
+        read = _Read(*self._begin(inf))  # the index is known, so the leader is not asked
         self._complete_when_applied(index, {read: None})
         await self._wait_for(read)
 

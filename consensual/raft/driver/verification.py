@@ -162,7 +162,7 @@ class Verifier(RunPart):
         except SessionLost:  # as expected
             return
         finally:
-            self._commands.abandon(call)
+            call.abandon()
 
     async def _collect(self, index: int, deadline: float) -> dict[URL, MemberReport]:
         """Return the reports of all members, once they have the digest or cannot have it."""
