@@ -50,15 +50,16 @@ def show(mutants: Sequence[Mutant], seeds: Optional[int] = None, jobs: int = 1) 
     """Run the simulator with each mutant, then without any; print the results."""
     print('| mutant | what is broken | killed within | at seed | by | seconds |')
     print('|---|---|---:|---:|---|---:|')
-    survivors, seeds_run = [], 0
+    survivors, killing = [], set()
     with ThreadPoolExecutor(jobs) as pool:
-        results = pool.map(lambda mutant: simulate(mutant, seeds or mutant.seeds), mutants)
+        results = pool.map(lambda mutant: simulate(mutant, range(seeds or mutant.seeds)), mutants)
         for mutant, result in zip(mutants, results, strict=True):
             _print(mutant.name, mutant.rule, result)
-            seeds_run = max(seeds_run, result.seeds_run)
             if result.seed is None:
                 survivors.append(mutant.name)
-    control = simulate(None, seeds_run)  # the library itself must pass with the same seeds
+            else:
+                killing.add(result.seed)
+    control = simulate(None, sorted(killing))  # the library itself must pass with these seeds
     _print('(none)', '', control)
     if control.seed is not None:
         print(f'broken without any mutant: {control.invariant}: {control.text}')

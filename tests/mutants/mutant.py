@@ -73,5 +73,5 @@ class Mutant(Struct, frozen=True):
 def copy_package(folder: Path) -> Path:
     """Copy the library into a folder; return the path of the copy."""
     package = folder / PACKAGE.name
-    shutil.copytree(PACKAGE, package, ignore=shutil.ignore_patterns('__pycache__'))
+    shutil.copytree(PACKAGE, package)  # with compiled files: Python ignores that of a changed one
     return package

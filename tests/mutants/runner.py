@@ -11,6 +11,7 @@ import subprocess
 import sys
 import tempfile
 import time
+import tomllib
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any, Optional
@@ -28,6 +29,8 @@ SIMULATION_TIMEOUT = 20.0
 TEST_TIMEOUT = 60.0
 """Seconds that a test may take. A mutant that makes it take longer is killed as well."""
 
+FOUND_AT = tomllib.loads(Path(__file__).with_name('found_at.toml').read_text('utf-8'))
+
 UNKNOWN_NAME = re.compile(
     r"name '\w+' is not defined|'(?!NoneType)\w+' object has no attribute '\w+'"
 )
@@ -43,7 +46,8 @@ class SimulationResult(Struct, frozen=True):
     seeds: the maximum number of simulations.
     wall: their duration in seconds of real time.
     seed: the seed that killed the mutant; None if it survived.
-    invariant: the broken invariant; 'crash' if the simulation itself failed.
+    invariant: the broken invariant; 'crash' if the simulation itself failed, 'storm' if the nodes
+        exchange messages without end.
     text: the description of the violation, or the error.
     """
 
@@ -53,13 +57,8 @@ class SimulationResult(Struct, frozen=True):
     invariant: str = ''
     text: str = ''
 
-    @property
-    def seeds_run(self) -> int:
-        """The number of simulations, including the one that killed the mutant."""
-        return self.seeds if self.seed is None else self.seed + 1
 
-
-def simulate(mutant: Optional[Mutant], seeds: int) -> SimulationResult:
+def simulate(mutant: Optional[Mutant], seeds: Sequence[int]) -> SimulationResult:
     """Run the simulator with a mutant, or without one, until an invariant is broken.
 
     Raises `OutdatedMutant`, and `RuntimeError` if the simulator cannot be started.
@@ -70,19 +69,20 @@ def simulate(mutant: Optional[Mutant], seeds: int) -> SimulationResult:
         package = copy_package(folder)
         if mutant is not None:
             mutant.break_package(package)
+            seeds = sorted(seeds, key=lambda seed: seed != FOUND_AT.get(mutant.name))
         found = _simulate(folder, seeds)
-    return SimulationResult(seeds, time.monotonic() - begun, **found)
+    return SimulationResult(len(seeds), time.monotonic() - begun, **found)
 
 
-def _simulate(folder: Path, seeds: int) -> dict[str, Any]:
+def _simulate(folder: Path, seeds: Sequence[int]) -> dict[str, Any]:
     script = Path(__file__).with_name('simulate.py')
     ended = subprocess.run(
-        [sys.executable, '-P', str(script), str(seeds), str(SECONDS)],
+        [sys.executable, '-P', str(script), str(SECONDS), *map(str, seeds)],
         cwd=folder,
         env=os.environ | {'PYTHONPATH': str(folder), 'PYTHONDONTWRITEBYTECODE': '1'},
         capture_output=True,
         text=True,
-        timeout=60.0 + SIMULATION_TIMEOUT * seeds,
+        timeout=60.0 + SIMULATION_TIMEOUT * len(seeds),
         check=False,
     )
     if ended.returncode != 0:

@@ -6,14 +6,28 @@
 import json
 import sys
 
+from consensual.testing import Simulation
 from consensual.testing.soak import draw_plan, run_plan
 
+MOST_STEPS = 500_000
+"""Steps of the simulator while faults go on. The library itself needs about 25,000."""
 
-def find_broken(seeds: int, seconds: float) -> dict[str, object]:
+
+class Storm(Exception):
+    """The nodes exchange messages without end, so that the simulation would take hours."""
+
+
+def find_broken(seeds: list[int], seconds: float) -> dict[str, object]:
     """Return the first seed that breaks an invariant, with the invariant; an empty dict if none."""
-    for seed in range(seeds):
+    for seed in seeds:
         try:
-            report = run_plan(draw_plan(seed, seconds))
+            plan = draw_plan(seed, seconds)
+            simulation = plan.simulate()
+            for second in range(1, int(seconds)):
+                simulation.timeline.call_at(second, check_steps, simulation)
+            report = run_plan(plan, simulation=simulation)
+        except Storm as error:
+            return {'seed': seed, 'invariant': 'storm', 'text': str(error)}
         except Exception as error:  # noqa: BLE001 - the simulation itself failed
             return {'seed': seed, 'invariant': 'crash', 'text': repr(error)}
         if report.broken:
@@ -22,6 +36,11 @@ def find_broken(seeds: int, seconds: float) -> dict[str, object]:
     return {}
 
 
+def check_steps(simulation: Simulation) -> None:
+    if (steps := simulation.timeline.steps) > MOST_STEPS:
+        raise Storm(f'{steps} steps in {simulation.now:.0f} s')
+
+
 if __name__ == '__main__':
-    found = find_broken(int(sys.argv[1]), float(sys.argv[2]))
+    found = find_broken([*map(int, sys.argv[2:])], float(sys.argv[1]))
     sys.stdout.write(json.dumps(found))

@@ -8,7 +8,7 @@ import pytest
 from tests.mutants.__main__ import main, show, show_tests
 from tests.mutants.catalogue import MUTANTS, TESTED
 from tests.mutants.mutant import PACKAGE, Edit, Mutant, OutdatedMutant
-from tests.mutants.runner import run_tests, simulate
+from tests.mutants.runner import FOUND_AT, run_tests, simulate
 from tests.mutants.survivors import HARMLESS, OUT_OF_REACH
 
 BY_TESTS = (*TESTED, *HARMLESS, *OUT_OF_REACH)
@@ -46,6 +46,7 @@ def test_names_of_mutants_are_unique() -> None:
     names = {mutant.name for mutant in (*MUTANTS, *BY_TESTS)}
     assert len(names) == len(MUTANTS) + len(BY_TESTS)
     assert len(MUTANTS) >= 25
+    assert FOUND_AT.keys() <= names
 
 
 @pytest.mark.parametrize('mutant', BY_TESTS, ids=lambda mutant: mutant.name)
@@ -59,7 +60,7 @@ def test_mutant_that_the_simulator_does_not_kill_has_a_test(mutant: Mutant) -> N
 )
 def test_mutant_is_killed(name: str) -> None:
     (mutant,) = (mutant for mutant in MUTANTS if mutant.name == name)
-    assert simulate(mutant, mutant.seeds).seed is not None
+    assert simulate(mutant, range(mutant.seeds)).seed is not None
 
 
 @pytest.mark.more
