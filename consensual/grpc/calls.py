@@ -11,7 +11,7 @@ from consensual.grpc.messages import Method
 from consensual.grpc.port import Relay
 from consensual.http.etcd import EtcdApi
 from consensual.http.etcd.errors import INTERNAL, UNAVAILABLE, EtcdError, invalid
-from consensual.http.etcd.streams import SEND_TIMEOUT
+from consensual.http.limits import SEND_TIMEOUT
 from consensual.http.requests import BODY_TIMEOUT
 from consensual.machines.transactions import TOO_LARGE
 

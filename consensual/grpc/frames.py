@@ -24,9 +24,6 @@ class Frames:
         self._header = b''  # the beginning of a header whose rest has not arrived
         self._remaining = 0  # bytes of the present payload
 
-    def __repr__(self) -> str:
-        return f'Frames(is_between={self.is_between})'
-
     @property
     def is_between(self) -> bool:
         """Whether another frame may be inserted now. The first one must be the server's own."""

@@ -26,9 +26,6 @@ class Health:
         self._open_requests = open_requests
         self._changed = Event()  # replaced after each change
 
-    def __repr__(self) -> str:
-        return f'Health({self._status_of({})})'
-
     async def observe(self) -> None:
         """Follow the status of the node until it stops."""
         timer: Optional[TimerHandle] = None

@@ -40,9 +40,6 @@ class Members:
         self._ports: dict[URL, Optional[int]] = {}
         self._asking: Optional[Task[None]] = None
 
-    def __repr__(self) -> str:
-        return f'Members({self._ports})'
-
     async def close(self) -> None:
         """Stop asking."""
         if self._asking is not None:

@@ -17,6 +17,7 @@ from typing import Optional, cast
 
 from consensual.grpc.frames import GOAWAY, Frames
 from consensual.http.accepted_connections import detect_loss
+from consensual.http.connection import limit_reads
 from consensual.http.etcd.errors import UNAVAILABLE, EtcdError
 from consensual.http.fork import close_in_children
 from consensual.http.port import UNAUTHORISED_LIMIT, Port, count_descriptors
@@ -32,9 +33,6 @@ UNAUTHORISED_BYTES = 1 << 16
 
 AUTHORISATION_TIMEOUT = 5.0
 """Seconds after which such a connection is closed."""
-
-READ_SIZE = 1 << 16
-"""Bytes that are read at once."""
 
 
 class Relay(Protocol):
@@ -225,10 +223,7 @@ def _tune(transport: BaseTransport) -> None:
     # Otherwise the system holds a frame back until the one before is acknowledged, for 40 ms.
     with suppress(OSError):  # the connection is closed
         transport.get_extra_info('socket').setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    # asyncio allocates 256 KiB for each read. The C library gets such a block from the system each
-    # time, which takes longer than the read.
-    with suppress(AttributeError):  # the transports of uvloop have no such size
-        transport.max_size = READ_SIZE  # type: ignore[attr-defined]
+    limit_reads(transport)
 
 
 class GrpcPort(Port):
@@ -253,12 +248,7 @@ class GrpcPort(Port):
     def authorise(self, relay: Relay) -> None:
         """Count a connection as that of a client. Raises `EtcdError` if there are too many."""
         if self._clients.is_full():
-            text = (
-                f'too many connections of clients are open ({len(self._clients)}): use another '
-                'node, or raise the limit of open files of this one (ulimit -n)'
-            )
-            self._warnings.log(f'port {self._port}: {text}')
-            raise EtcdError(UNAVAILABLE, f'etcdserver: {text}')
+            raise EtcdError(UNAVAILABLE, f'etcdserver: {self._log_refusal()}')
         if (connection := self._unauthorised.pop(relay, None)) is not None:
             self._clients[relay] = connection
         relay.authorise()

@@ -145,9 +145,6 @@ class GrpcServer(grpc.GenericRpcHandler):
         self._server: Optional[aio.Server] = None
         self._observing: Optional[Task[None]] = None
 
-    def __repr__(self) -> str:
-        return f'GrpcServer({self._port!r}, calls={self._call_count})'
-
     async def start(self) -> None:
         """Start listening. The node must be running. Raises `OSError`, as `Port.open` does."""
         getLogger('grpc._cython.cygrpc').addFilter(_is_worth_logging)

@@ -75,9 +75,6 @@ class AcceptedConnections:
         self._unfinished: dict[HTTPProtocol, int] = {}  # bytes of headers
         self._total = 0
 
-    def __repr__(self) -> str:
-        return f'AcceptedConnections({self._total} bytes of unfinished headers)'
-
     def install(self, app: web.Application) -> None:
         """Add the middleware that sees each request first. The application must not run yet."""
         app.middlewares.insert(0, self._handle)

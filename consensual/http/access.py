@@ -8,9 +8,9 @@ import hmac
 import re
 import ssl
 from collections.abc import Collection
-from functools import lru_cache, wraps
+from functools import lru_cache
 from ipaddress import ip_address
-from typing import TYPE_CHECKING, Any, Optional, TypeVar
+from typing import Any, Optional
 
 from aiohttp import web
 
@@ -18,11 +18,6 @@ from consensual.http.responses import access_denied
 from consensual.http.tokens import check_token
 from consensual.old_names import with_old_names
 from consensual.raft.errors import InvalidParameters
-
-if TYPE_CHECKING:
-    from consensual.http.rest import Rest
-
-RestType = TypeVar('RestType', bound='Rest')
 
 # HOST or [IPV6], each with or without a port, or a bare IPv6 address. One group matches the host.
 _HOST = re.compile(r'(?:\[([0-9a-f:.]+)\]|([^][:/@?#\s]+))(?::\d*)?|([0-9a-f:.]+)')
@@ -82,8 +77,11 @@ class Access:
         if self._hosts is None or self.needs_token:
             return
         host = host_of(request)
+        if host in self._hosts or is_loopback(host):
+            return
         # An IP address is safe: only a host name can be made to resolve to this node.
-        if host in self._hosts or is_loopback(host) or host == _local_address(request):
+        local = None if request.transport is None else request.transport.get_extra_info('sockname')
+        if isinstance(local, tuple) and host == local[0]:  # not a tuple: a Unix socket
             return
         raise access_denied(
             web.HTTPForbidden,
@@ -128,20 +126,11 @@ class Access:
         Raises `HTTPUnauthorized` or `HTTPForbidden`.
         """
         self.check_host(request)
-        # A cookie is also sent with requests of pages at other ports of the same host.
-        if request.headers.get('Sec-Fetch-Site', 'none') not in ('same-origin', 'none'):
-            raise access_denied(
-                web.HTTPForbidden, 'requests from web pages of other sites are not allowed'
-            )
-        is_allowed = self.accepts(request.headers.get('Authorization')) or self._accepts_session(
-            request.cookies.get(SESSION_COOKIE, '')
-        )
-        if not is_allowed:
-            raise access_denied(web.HTTPUnauthorized, 'log in with the client token first')
-
-    def _accepts_session(self, session: str) -> bool:
+        refuse_foreign_cookie(request)
+        session = request.cookies.get(SESSION_COOKIE, '')
         matches = [equals_secret(session, _session_of(token)) for token in self._client_tokens]
-        return any(matches)
+        if not (any(matches) or self.accepts(request.headers.get('Authorization'))):
+            raise access_denied(web.HTTPUnauthorized, 'log in with the client token first')
 
     def check_operator(self, request: web.BaseRequest) -> None:
         """Raise `HTTPUnauthorized` or `HTTPForbidden` unless an operator may make this request."""
@@ -164,19 +153,6 @@ class OwnAccess(Access):
         self._access.check_client(request)
 
     check_operator = check_page = check_client
-
-
-def accept_own_access(rest: type[RestType]) -> type[RestType]:
-    """Decorator for `Rest`: accept an object with the method `check_client` as `access`."""
-    initialise = rest.__init__
-
-    @wraps(initialise)
-    def initialise_with_access(self: RestType, node: Any, access: Any, **options: Any) -> None:
-        access = access if isinstance(access, Access) else OwnAccess(access)
-        initialise(self, node, access, **options)
-
-    rest.__init__ = initialise_with_access  # type: ignore[method-assign,assignment]
-    return rest
 
 
 def encode_token(token: Optional[str], kind: str) -> Optional[bytes]:
@@ -213,6 +189,17 @@ def refuse_foreign_page(request: web.Request) -> None:
     origin = request.headers.get('Origin')
     if origin is not None and origin.partition('://')[2] != request.host:
         raise web.HTTPForbidden(reason='requests from web pages of other sites are not allowed')
+
+
+def refuse_foreign_cookie(request: web.BaseRequest) -> None:
+    """Raise `HTTPForbidden` if a browser reports that another page than the node's own asks.
+
+    A browser also sends the cookie of a login with requests of pages at other ports of the host.
+    """
+    if request.headers.get('Sec-Fetch-Site', 'none') not in ('same-origin', 'none'):
+        raise access_denied(
+            web.HTTPForbidden, 'requests from web pages of other sites are not allowed'
+        )
 
 
 def _check_token(request: web.BaseRequest, tokens: list[bytes], kind: str) -> None:
@@ -253,12 +240,6 @@ def _host_in(text: str) -> Optional[str]:
     """
     match = _HOST.fullmatch(text.lower())
     return None if match is None else next(filter(None, match.groups())).removesuffix('.')
-
-
-def _local_address(request: web.BaseRequest) -> Optional[str]:
-    """Return the local IP address at which the request arrived, or None if it is unknown."""
-    address = None if request.transport is None else request.transport.get_extra_info('sockname')
-    return address[0] if isinstance(address, tuple) else None  # not a tuple: a Unix socket
 
 
 def needs_certificate(context: Optional[ssl.SSLContext]) -> bool:

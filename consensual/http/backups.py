@@ -3,8 +3,8 @@
 The body is one line of JSON, the `Stored` without the data of its snapshot, and then these data.
 """
 
-from asyncio import timeout as time_limit
 from collections.abc import Callable
+from contextlib import suppress
 
 import msgspec
 from aiohttp import ClientResponse, web
@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from consensual import raft
 from consensual.http.limits import ATTACH_LIMIT, SEND_TIMEOUT
 from consensual.http.requests import timeout_of
-from consensual.http.responses import access_denied
+from consensual.http.responses import access_denied, write_part
 from consensual.raft import Stored
 from consensual.raft.errors import Overloaded
 
@@ -38,9 +38,6 @@ class Backups:
         self._send_timeout = send_timeout
         self._is_sending = False
 
-    def __repr__(self) -> str:
-        return f'Backups({self._node!r})'
-
     async def serve(self, request: web.Request) -> web.StreamResponse:
         """Send a backup.
 
@@ -53,25 +50,20 @@ class Backups:
             raise Overloaded('this node is sending another backup: retry later, or ask another one')
         self._is_sending = True
         try:
-            return await self._send(request, await self._node.operations.back_up(timeout=timeout))
+            backup = await self._node.operations.back_up(timeout=timeout)
+            assert backup.snapshot is not None  # noqa: S101 - `back_up` returns no other
+            without_data = replace(backup, snapshot=replace(backup.snapshot, data=b''))
+            head, data = msgspec.json.encode(without_data) + b'\n', memoryview(backup.snapshot.data)
+            response = web.StreamResponse(headers={'Content-Type': 'application/octet-stream'})
+            response.content_length = len(head) + len(data)
+            with suppress(OSError):  # the client sees that the body is shorter than its length
+                await write_part(request, response, head, self._send_timeout)
+                for start in range(0, len(data), CHUNK_SIZE):
+                    chunk = data[start : start + CHUNK_SIZE]
+                    await write_part(request, response, chunk, self._send_timeout)
+            return response
         finally:
             self._is_sending = False
-
-    async def _send(self, request: web.Request, backup: Stored) -> web.StreamResponse:
-        head, data = _split(backup)
-        response = web.StreamResponse(headers={'Content-Type': 'application/octet-stream'})
-        response.content_length = len(head) + len(data)
-        try:
-            await response.prepare(request)
-            await response.write(head)
-            for start in range(0, len(data), CHUNK_SIZE):
-                async with time_limit(self._send_timeout):
-                    await response.write(data[start : start + CHUNK_SIZE])
-        except (TimeoutError, ConnectionError):
-            # The client sees that the body is shorter than its length.
-            if request.transport is not None:
-                request.transport.abort()
-        return response
 
 
 def refuse_other_sites(request: web.Request) -> None:
@@ -97,13 +89,6 @@ def refuse_other_sites(request: web.Request) -> None:
         'a web page of another site may have made this request: to get a backup, run '
         '"consensual backup FILE --node URL"',
     )
-
-
-def _split(backup: Stored) -> tuple[bytes, memoryview]:
-    """Return the first line of the body, and the rest."""
-    assert backup.snapshot is not None  # noqa: S101 - `back_up` returns no other
-    without_data = replace(backup, snapshot=replace(backup.snapshot, data=b''))
-    return msgspec.json.encode(without_data) + b'\n', memoryview(backup.snapshot.data)
 
 
 async def receive_backup(response: ClientResponse, report: Callable[[int], None]) -> Stored:

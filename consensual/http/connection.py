@@ -285,9 +285,12 @@ class Connection(asyncio.Protocol):
         """Begin to use the transport."""
         self._transport = transport
         transport.set_write_buffer_limits(high=FRAME_SIZE)
-        if hasattr(transport, 'max_size'):  # other transports read into a buffer that they keep
-            transport.max_size = READ_SIZE
-        _limit_unsent(transport)
+        limit_reads(transport)
+        option = getattr(socket, 'TCP_NOTSENT_LOWAT', None)  # on Linux and macOS
+        connected = transport.get_extra_info('socket')
+        if option is not None and connected is not None:
+            with suppress(OSError):  # not a TCP socket
+                connected.setsockopt(socket.IPPROTO_TCP, option, KERNEL_LIMIT)
         self._timer = self._loop.call_later(self._ping_interval, self._check_alive)
 
     def _check_alive(self) -> None:
@@ -343,13 +346,10 @@ class Connection(asyncio.Protocol):
             self.ended.set_result(None)
 
 
-def _limit_unsent(transport: Any) -> None:
-    """Let the system accept only `KERNEL_LIMIT` unsent bytes, if it has such a limit."""
-    option = getattr(socket, 'TCP_NOTSENT_LOWAT', None)  # on Linux and macOS
-    connected = transport.get_extra_info('socket')
-    if option is not None and connected is not None:
-        with suppress(OSError):  # not a TCP socket
-            connected.setsockopt(socket.IPPROTO_TCP, option, KERNEL_LIMIT)
+def limit_reads(transport: Any) -> None:
+    """Let a transport read only `READ_SIZE` bytes at once."""
+    if hasattr(transport, 'max_size'):  # other transports read into a buffer that they keep
+        transport.max_size = READ_SIZE
 
 
 def _check_size(size: int, limit: int) -> None:

@@ -4,7 +4,6 @@ See `Node.watch` for the changes that are reported.
 """
 
 from asyncio import FIRST_COMPLETED, Future, ensure_future, gather, get_running_loop, wait
-from asyncio import timeout as time_limit
 from collections.abc import AsyncIterator
 from contextlib import aclosing
 
@@ -13,7 +12,7 @@ from aiohttp import web
 from consensual import raft
 from consensual.http.accepted_connections import detect_loss
 from consensual.http.limits import SEND_TIMEOUT
-from consensual.http.responses import encode_result
+from consensual.http.responses import encode_result, write_part
 from consensual.raft.errors import NodeStopped, Overloaded
 
 HEARTBEAT = 15.0
@@ -82,11 +81,14 @@ class EventStreams:
         response = web.StreamResponse(
             headers={'Content-Type': 'text/event-stream', 'Cache-Control': 'no-store'}
         )
-        await response.prepare(request)
         next_status = ensure_future(anext(statuses, None))
         try:
             text = _event_of(status)
-            while await self._send(request, response, text):
+            while True:
+                try:
+                    await write_part(request, response, text, self._send_timeout)
+                except OSError:  # the client is disconnected
+                    break
                 await wait(
                     (next_status, stopping), timeout=self._heartbeat, return_when=FIRST_COMPLETED
                 )
@@ -103,22 +105,6 @@ class EventStreams:
             next_status.cancel()
             await gather(next_status, return_exceptions=True)
         return response
-
-    async def _send(self, request: web.Request, response: web.StreamResponse, text: bytes) -> bool:
-        """Send some text. Return False if the client has disconnected, or does not read.
-
-        Disconnects a client that does not read.
-        """
-        try:
-            async with time_limit(self._send_timeout):
-                await response.write(text)
-        except TimeoutError:
-            if request.transport is not None:
-                request.transport.abort()
-            return False
-        except OSError:
-            return False
-        return True
 
 
 def _event_of(status: 'raft.NodeStatus') -> bytes:

@@ -91,7 +91,18 @@ class HandshakeClient:
         if self._token is None:
             return _check_accepted(await send(headers | UPGRADE), {401: OWN_IS_MISSING})
         nonce = headers[NONCE_HEADER] = token_hex(16)
-        challenge = _challenge_in(await send(headers), listener)
+        response = await send(headers)
+        url = response.headers.get(NODE_HEADER)
+        if url is None:
+            raise _unexpected(response)
+        if _normalise_text(url) != _normalise(listener):
+            raise HandshakeFailed(
+                f'the node at this address has another URL, {url!r:.200}: attach it by that URL, '
+                'or start it with this one'
+            )
+        challenge = response.headers.get(NONCE_HEADER)
+        if challenge is None:
+            raise HandshakeFailed(OTHER_IS_MISSING)
         fields = (_normalise(self._url), _normalise(listener), nonce, challenge)
         headers[CHALLENGE_HEADER] = challenge
         headers[PROOF_HEADER] = _mac(self._token, VERSION, 'connect', *fields)
@@ -103,22 +114,6 @@ class HandshakeClient:
                 'is the URL of a node of this cluster'
             )
         return response
-
-
-def _challenge_in(response: Response, listener: URL) -> str:
-    """Return the nonce in a response. Raises `HandshakeFailed` if it is not from that node."""
-    url = response.headers.get(NODE_HEADER)
-    if url is None:
-        raise _unexpected(response)
-    if _normalise_text(url) != _normalise(listener):
-        raise HandshakeFailed(
-            f'the node at this address has another URL, {url!r:.200}: attach it by that URL, '
-            'or start it with this one'
-        )
-    challenge = response.headers.get(NONCE_HEADER)
-    if challenge is None:
-        raise HandshakeFailed(OTHER_IS_MISSING)
-    return challenge
 
 
 def _check_accepted(response: Response, reasons: Mapping[int, str]) -> Response:

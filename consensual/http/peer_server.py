@@ -50,9 +50,6 @@ class PeerServer:
         self._connections: dict[Connection, URL] = {}  # with the URL of the other node
         self._is_closing = False
 
-    def __repr__(self) -> str:
-        return f'PeerServer(of {self._node.url}: {sorted(map(str, self._connections.values()))})'
-
     def install(self, app: web.Application) -> None:
         """Add the route to an application that is not running yet."""
         app.router.add_get(f'/{PEER_PATH}', self.serve, allow_head=False)

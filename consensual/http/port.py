@@ -126,9 +126,6 @@ class Port:
         self._starting: set[Task[None]] = set()  # one for each connection, until the TLS handshake
         self._warnings = RateLimitedWarnings()
 
-    def __repr__(self) -> str:
-        return f'Port({self._host!r}, {self._port}, clients={len(self._clients)})'
-
     def install(self, app: web.Application) -> None:
         """Add the middleware that classifies connections. The application must not run yet."""
         app.middlewares.insert(0, self._classify)
@@ -281,7 +278,9 @@ class Port:
         try:
             if request.path != f'/{PEER_PATH}':
                 if self._clients.is_full():
-                    return self._refuse_client()
+                    refusal = error_response(503, self._log_refusal())
+                    refusal.force_close()
+                    return refusal
                 self._clients[protocol] = connection
             response = await handler(request)
             is_authorised = response.status < 400
@@ -291,15 +290,14 @@ class Port:
                 self._clients.pop(protocol, None)
                 self._unauthorised[protocol] = connection
 
-    def _refuse_client(self) -> web.Response:
+    def _log_refusal(self) -> str:
+        """Log that a client is refused because there are too many. Return the text for it."""
         text = (
             f'too many connections of clients are open ({len(self._clients)}): use another node, '
             'or raise the limit of open files of this one (ulimit -n)'
         )
         self._warnings.log(f'port {self._port}: {text}')
-        response = error_response(503, text)
-        response.force_close()
-        return response
+        return text
 
 
 async def _cancel(tasks: Iterable[Task[None]]) -> None:

@@ -26,6 +26,13 @@ BOUNDS = (
 """Upper bounds of the buckets of a histogram, in seconds. One more bucket has no upper bound."""
 
 
+_PEER_GAUGES = (
+    ('lag_entries', 'lag', 'Entries in the log of the leader that the peer has not acknowledged.'),
+    ('in_flight_messages', 'in_flight', 'Messages from the leader that the peer has not answered.'),
+)
+"""The name, the field of `PeerMetrics`, and the description of each metric of a peer."""
+
+
 class Histogram:
     """Counts durations by their length.
 
@@ -94,48 +101,45 @@ class PrometheusCollector(Collector):
     def collect(self) -> Iterator[Metric]:
         """Yield all metrics. Called by `generate_latest`."""
         status, metrics = self._node.status, self._node.metrics()
-        yield _role_metric(status)
+        roles = GaugeMetricFamily(
+            'consensual_role',
+            '1 for the current role of the node, 0 for the other roles.',
+            labels=['role'],
+        )
+        for role in get_args(RoleName):
+            roles.add_metric([role], float(role == status.role))
+        yield roles
         yield from _node_metrics(status, metrics)
-        yield from _peer_metrics(metrics)
+        for name, field, text in _PEER_GAUGES:
+            peers = GaugeMetricFamily(f'consensual_peer_{name}', text, labels=['peer'])
+            for peer in metrics.peers:
+                peers.add_metric([peer.url.authority], float(getattr(peer, field)))
+            yield peers
         verification = self._node.operations.latest_verification
         yield GaugeMetricFamily(
             'consensual_differing_members',
             'Members whose state differed in the latest comparison, if this node has made it.',
             value=float(len(verification.differing) if verification is not None else 0),
         )
-        yield from self._activity_metrics()
-
-    def _activity_metrics(self) -> Iterator[Metric]:
-        families = (
+        for name, text, value in (
             ('elections', 'Elections that the node has started as a candidate.', self._elections),
             ('commands', 'Commands that the node has applied.', self._commands),
             ('snapshots', 'Snapshots that the node has taken.', self._snapshots),
-        )
-        for name, text, value in families:
+        ):
             yield CounterMetricFamily(f'consensual_{name}', text, value=float(value))
-        yield _histogram(
-            'commit', 'from the append of an entry on the leader to its commit.', self._commits
-        )
-        yield _histogram(
-            'apply', 'from the commit of a command until the node has applied it.', self._applies
-        )
-        yield _histogram('fsync', 'for a write to the storage, until it is durable.', self._writes)
+        for name, text, times in (
+            ('commit', 'from the append of an entry on the leader to its commit.', self._commits),
+            ('apply', 'from the commit of a command until the node has applied it.', self._applies),
+            ('fsync', 'for a write to the storage, until it is durable.', self._writes),
+        ):
+            yield HistogramMetricFamily(
+                f'consensual_{name}_seconds', f'Seconds {text}', times.buckets(), times.total
+            )
         yield GaugeMetricFamily(
             'consensual_snapshot_seconds',
             'Duration of the latest snapshot in seconds.',
             value=self._snapshot_seconds,
         )
-
-
-def _role_metric(status: NodeStatus) -> Metric:
-    family = GaugeMetricFamily(
-        'consensual_role',
-        '1 for the current role of the node, 0 for the other roles.',
-        labels=['role'],
-    )
-    for role in get_args(RoleName):
-        family.add_metric([role], float(role == status.role))
-    return family
 
 
 def _node_metrics(status: NodeStatus, metrics: NodeMetrics) -> Iterator[Metric]:
@@ -155,31 +159,3 @@ def _node_metrics(status: NodeStatus, metrics: NodeMetrics) -> Iterator[Metric]:
     )
     for name, text, value in gauges:
         yield GaugeMetricFamily(f'consensual_{name}', text, value=float(value))
-
-
-def _peer_metrics(metrics: NodeMetrics) -> Iterator[Metric]:
-    lag = GaugeMetricFamily(
-        'consensual_peer_lag_entries',
-        'Entries in the log of the leader that the peer has not acknowledged.',
-        labels=['peer'],
-    )
-    in_flight = GaugeMetricFamily(
-        'consensual_peer_in_flight_messages',
-        'Messages from the leader that the peer has not answered.',
-        labels=['peer'],
-    )
-    for peer in metrics.peers:
-        lag.add_metric([peer.url.authority], float(peer.lag))
-        in_flight.add_metric([peer.url.authority], float(peer.in_flight))
-    yield lag
-    yield in_flight
-
-
-def _histogram(name: str, text: str, histogram: Histogram) -> Metric:
-    """Return the metric of a histogram. The text completes the description 'Seconds …'."""
-    return HistogramMetricFamily(
-        f'consensual_{name}_seconds',
-        f'Seconds {text}',
-        buckets=histogram.buckets(),
-        sum_value=histogram.total,
-    )

@@ -91,11 +91,14 @@ class Receiver(_Receiver):
         self._node = node
         self._host = host if host is not None else (url.host or '')
         self._handshake = HandshakeServer(url, peer_token)
-        self._access = Access(
-            client_token=client_token,
-            operator_token=operator_token,
-            hosts=None if needs_certificate(ssl) else self._all_hosts(allowed_hosts),
-        )
+        hosts = None
+        if not needs_certificate(ssl):
+            if isinstance(allowed_hosts, str):
+                raise InvalidParameters(
+                    f'invalid allowed_hosts {allowed_hosts!r}: pass a list of host names'
+                )
+            hosts = [*filter(None, (url.host, self._host)), *allowed_hosts]
+        self._access = Access(client_token=client_token, operator_token=operator_token, hosts=hosts)
         is_protected = needs_certificate(ssl) or (
             peer_token is not None and self._access.needs_token
         )
@@ -113,12 +116,6 @@ class Receiver(_Receiver):
 
     def __repr__(self) -> str:
         return f'Receiver({self._node!r}, running={self.is_running})'
-
-    def _all_hosts(self, allowed: Collection[str]) -> list[str]:
-        """Return the host names of the node, and the further ones that requests may use."""
-        if isinstance(allowed, str):
-            raise InvalidParameters(f'invalid allowed_hosts {allowed!r}: pass a list of host names')
-        return [*filter(None, (self._node.url.host, self._host)), *allowed]
 
     @property
     def is_running(self) -> bool:
@@ -236,9 +233,6 @@ class RequestsInFlight:
         self._is_draining = False
         self._all_answered = Event()  # set when the last counted request is finished
 
-    def __repr__(self) -> str:
-        return f'RequestsInFlight({self._count_in_flight})'
-
     def install(self, app: web.Application) -> None:
         """Add the middleware that counts requests. The application must not run yet."""
         app.middlewares.append(self._count)
@@ -262,7 +256,15 @@ class RequestsInFlight:
         # requests, only `/ready` is refused, so that load balancers send no more requests here.
         is_reading = request.method in ('GET', 'HEAD')
         if self._is_draining and (not is_reading or request.path.endswith('/ready')):
-            return _refusal(request.path)
+            from consensual.http.etcd import api as etcd  # noqa: PLC0415 - not before it is needed
+
+            # Clients of etcd use another node only if the error has etcd's code. Patroni would
+            # otherwise stop its database.
+            error = NodeStopped('the node is shutting down: use another node')
+            is_etcd = etcd.is_etcd_path(request.path)
+            refusal = etcd.error_response(error) if is_etcd else error_response(503, str(error))
+            refusal.force_close()
+            return refusal
         if is_reading:
             return await handler(request)
         self._count_in_flight += 1
@@ -272,21 +274,6 @@ class RequestsInFlight:
             self._count_in_flight -= 1
             if not self._count_in_flight:
                 self._all_answered.set()
-
-
-def _refusal(path: str) -> web.Response:
-    """Return the response to a request that arrives during a shutdown.
-
-    Clients of etcd use another node only if the error has etcd's code. Patroni would otherwise stop
-    its database.
-    """
-    error = NodeStopped('the node is shutting down: use another node')
-    from consensual.http.etcd import api as etcd  # noqa: PLC0415 - not before it is needed
-
-    is_etcd = etcd.is_etcd_path(path)
-    response = etcd.error_response(error) if is_etcd else error_response(503, str(error))
-    response.force_close()
-    return response
 
 
 def _hide_malformed_request(record: LogRecord) -> bool:

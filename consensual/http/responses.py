@@ -1,5 +1,6 @@
 """JSON responses: `{"error": null | text, "result": …}`, with the HTTP status for each error."""
 
+from asyncio import timeout as time_limit
 from collections.abc import Awaitable, Callable, Mapping
 from typing import TYPE_CHECKING, Any, Optional
 
@@ -122,6 +123,26 @@ def access_denied(
     """
     body = error_response(kind.status_code, text).text
     return kind(text=body, content_type='application/json', headers=headers)
+
+
+async def write_part(
+    request: web.Request, response: web.StreamResponse, data: bytes | memoryview, timeout: float
+) -> None:
+    """Send a part of a long response, after its head if this is the first one.
+
+    timeout: seconds after which a client that does not read is disconnected.
+
+    Raises `OSError` then, and if the client has disconnected.
+    """
+    try:
+        async with time_limit(timeout):
+            if not response.prepared:
+                await response.prepare(request)
+            await response.write(data)
+    except OSError:
+        if request.transport is not None:
+            request.transport.abort()
+        raise
 
 
 @web.middleware

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Optional
 from aiohttp import web
 
 from consensual import raft
-from consensual.http.access import Access, accept_own_access, refuse_foreign_page
+from consensual.http.access import Access, OwnAccess, refuse_foreign_page
 from consensual.http.backups import Backups
 from consensual.http.event_streams import EventStreams
 from consensual.http.limits import ATTACH_LIMIT, MAX_LAG
@@ -54,7 +54,6 @@ QUERY_GRACE = 1.0
 that, an async query function that is still running is cancelled."""
 
 
-@accept_own_access
 class Rest:
     """The REST routes of one node, for an aiohttp application. `Receiver` includes them.
 
@@ -77,11 +76,11 @@ class Rest:
         from consensual.http.dashboard import Dashboard  # noqa: PLC0415 - not before it is needed
 
         self._node = node
-        self._access = access
+        self._access = access if isinstance(access, Access) else OwnAccess(access)
         self._streams = EventStreams(node) if streams is None else streams
         self._unread = UnreadAnswers() if unread is None else unread
         self._backups = Backups(node)
-        self._dashboard = Dashboard(node, access)
+        self._dashboard = Dashboard(node, self._access)
         self._prometheus = _prometheus_collector(node)
 
     def __repr__(self) -> str:
@@ -108,7 +107,7 @@ class Rest:
 
     def routes(self) -> list[web.RouteDef]:
         """Return the routes. Fixed paths precede `/{name}`, so an action cannot replace them."""
-        operator = self._access.check_operator
+        operator, page = self._access.check_operator, self._dashboard
         return [
             web.get('/health', self._wrap_public(self.health)),
             web.get('/status', self._wrap(self.status)),
@@ -116,7 +115,12 @@ class Rest:
             web.get('/metrics', self._wrap(self.metrics)),
             web.get('/events', self._wrap(self._streams.serve), allow_head=False),
             web.get('/backup', self._wrap(self._backups.serve, check=operator), allow_head=False),
-            *self._dashboard_routes(),
+            web.get('/', self._wrap_public(page.index)),
+            web.get('/page/state', self._wrap(page.state, check=page.check)),
+            web.get('/page/keys', self._wrap(page.keys, check=page.check)),
+            web.post('/page/session', self._wrap(page.log_in)),
+            web.delete('/page/session', self._wrap_public(page.log_out)),
+            web.get('/page/{file}', self._wrap_public(page.file)),
             web.post('/', self._wrap(self.solo_or_attach, check=operator)),
             web.delete('/', self._wrap(self.detach_or_reset, check=operator)),
             web.post('/leadership', self._wrap(self.transfer_leadership, check=operator)),
@@ -124,17 +128,6 @@ class Rest:
             web.post('/verification', self._wrap(self.verify, check=operator)),
             web.post('/upgrade', self._wrap(self.upgrade, check=operator)),
             web.post('/{name}', self._wrap(self.call)),
-        ]
-
-    def _dashboard_routes(self) -> list[web.RouteDef]:
-        page, check = self._dashboard, self._dashboard.check
-        return [
-            web.get('/', self._wrap_public(page.index)),
-            web.get('/page/state', self._wrap(page.state, check=check)),
-            web.get('/page/keys', self._wrap(page.keys, check=check)),
-            web.post('/page/session', self._wrap(page.log_in)),
-            web.delete('/page/session', self._wrap_public(page.log_out)),
-            web.get('/page/{file}', self._wrap_public(page.file)),
         ]
 
     def _wrap_public(self, handler: Handler) -> Handler:
@@ -300,11 +293,6 @@ class Rest:
         parameters = None if body is NO_BODY else body
         if is_action:
             return json_response(await self._node.execute(name, parameters, timeout=timeout))
-        return await self._query(request, name, parameters, timeout)
-
-    async def _query(
-        self, request: web.Request, name: str, parameters: Any, timeout: float
-    ) -> web.StreamResponse:
         consistency: Any = request.query.get('consistency', 'linearizable')
         query = self._node.query(name, parameters, consistency=consistency, timeout=timeout)
         try:

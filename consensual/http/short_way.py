@@ -15,7 +15,6 @@ large or slow request, pipelining, an error, a large response, or a client that 
 import re
 from asyncio import Future, TimerHandle, get_running_loop
 from collections.abc import Sequence
-from contextlib import suppress
 from email.utils import formatdate
 from functools import lru_cache, partial
 from time import time
@@ -25,6 +24,7 @@ from aiohttp import HttpVersion11, web
 from aiohttp.typedefs import Middleware
 
 from consensual.http.accepted_connections import END_OF_HEADERS, HTTPProtocol
+from consensual.http.connection import limit_reads
 from consensual.http.requests import BODY
 from consensual.http.responses import Handler
 from consensual.http.unread_answers import PIECE
@@ -111,10 +111,7 @@ class ShortWayProtocol(HTTPProtocol):
             for middleware in reversed(middlewares):
                 handler = partial(middleware, handler=handler)
             self._calls[head] = request, handler
-        # asyncio allocates 256 KiB for each read. The C library gets such a block from the system
-        # each time, which takes longer than the read. The transports of uvloop have no such size.
-        with suppress(AttributeError):
-            self.transport.max_size = PIECE  # type: ignore[union-attr]
+        limit_reads(self.transport)
         loop = get_running_loop()
         self._timer = loop.call_later(WAIT_TIME, self._check_progress, None)
         try:

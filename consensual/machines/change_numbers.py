@@ -26,9 +26,6 @@ class ChangeNumbers:
         self._numbers: dict[str, list[int]] = {}
         self._keys = SortedKeys[str]()
 
-    def __repr__(self) -> str:
-        return f'ChangeNumbers({self._end - self._first} changes of {len(self._numbers)} keys)'
-
     def find(
         self, history: list[str], first: int, low: str, high: Optional[str]
     ) -> Optional[list[int]]:
@@ -39,7 +36,13 @@ class ChangeNumbers:
 
         Returns None if looking at each change from `first` on is not more work.
         """
-        self._add(history)
+        for key in history[self._end - self._first :]:  # the changes since the last call
+            if key in self._numbers:
+                self._numbers[key].append(self._end)
+            else:
+                self._numbers[key] = [self._end]
+                self._keys.add(key)
+            self._end += 1
         limit = len(history) - first
         keys = [*islice(self._keys.between(low, high), limit)]
         if len(keys) == limit:
@@ -50,16 +53,6 @@ class ChangeNumbers:
             start = bisect_left(numbers, self._first + first)
             positions += [number - self._first for number in numbers[start:]]
         return sorted(positions)
-
-    def _add(self, history: list[str]) -> None:
-        """Add the changes that are new in the history."""
-        for key in history[self._end - self._first :]:
-            if key in self._numbers:
-                self._numbers[key].append(self._end)
-            else:
-                self._numbers[key] = [self._end]
-                self._keys.add(key)
-            self._end += 1
 
     def drop(self, keys: list[str]) -> None:
         """Remove the first changes of the history, which have these keys."""

@@ -43,9 +43,6 @@ class ExpiryTimes:
                 yield
         return result
 
-    def __repr__(self) -> str:
-        return f'ExpiryTimes({len(self.instants)} keys)'
-
     def put(self, key: str, instant: float) -> None:
         """Set or replace the expiry time of a key."""
         if (previous := self.instants.get(key)) is not None:

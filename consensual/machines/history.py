@@ -49,11 +49,6 @@ class ChangeHistory:
         self._size = 0
         self._numbers = ChangeNumbers()  # not in snapshots: each node makes its own
 
-    def __repr__(self) -> str:
-        return (
-            f'ChangeHistory({len(self._keys)} changes from revision {self.compacted_revision} on)'
-        )
-
     def add(self, revision: int, key: str, before: Optional[str]) -> None:
         """Add a change of a key, with the record that it had before."""
         self._revisions.append(revision)

@@ -13,7 +13,6 @@ from typing import Annotated, Any, Optional, Union
 import msgspec
 from msgspec import UNSET, Meta, Raw, Struct, UnsetType
 
-from consensual.machines.history import Change
 from consensual.machines.parameters import (
     KEY_LIMIT,
     Index,
@@ -401,7 +400,17 @@ class KeyValueStore:
             found = await self._watches.find(*keys, request.since, request.wait, is_polled=True)
         if found is None:
             return {'error': COMPACTED, 'compacted_revision': self._store.compacted_revision}
-        return _describe_changes(*found)
+        changes, revision = found  # the next changes follow after this revision
+        items: list[dict[str, Any]] = []
+        for change in changes:
+            if (key := from_latin(change.key)) is not None:
+                item: dict[str, Any] = {'key': key, 'version': change.revision}
+                if change.after is None:
+                    item['is_deleted'] = True
+                else:
+                    item['value'] = _decode_value(parse_record(change.after).value)
+                items.append(item)
+        return {'changes': items, 'revision': revision}
 
     async def _events(self, parameters: Any) -> Any:
         """Do the same as `changes` for a range of bytes, and return the records themselves."""
@@ -417,23 +426,6 @@ def end_of(prefix: str) -> Optional[str]:
     """
     shortened = prefix.rstrip('\xff')
     return shortened[:-1] + chr(ord(shortened[-1]) + 1) if shortened else None
-
-
-def _describe_changes(changes: list[Change], revision: int) -> dict[str, Any]:
-    """Return changes as JSON types, and the revision after which the next ones follow.
-
-    revision: of the latest change that was considered.
-    """
-    items: list[dict[str, Any]] = []
-    for change in changes:
-        if (key := from_latin(change.key)) is not None:
-            item: dict[str, Any] = {'key': key, 'version': change.revision}
-            if change.after is None:
-                item['is_deleted'] = True
-            else:
-                item['value'] = _decode_value(parse_record(change.after).value)
-            items.append(item)
-    return {'changes': items, 'revision': revision}
 
 
 def _view(record: Record) -> dict[str, Any]:

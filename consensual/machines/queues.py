@@ -44,9 +44,6 @@ class Queues:
         self._free_at: dict[str, float] = {}
         self._ends = ExpiryTimes()
 
-    def __repr__(self) -> str:
-        return f'Queues({len(self._places)})'
-
     def has_place(self, name: str, place: str) -> bool:
         """Return whether that place is in the queue of a lock."""
         return place in self._places.get(name, ())

@@ -149,7 +149,11 @@ class Store:
         first_revision = first_number(context)
         is_new_epoch = self.revision < first_revision
         if (counts_revisions or is_new_epoch) and not self._counts_revisions:
-            self._begin_to_count(context.index)
+            self._counts_revisions = True
+            if self.time:  # there were commands already
+                self.revision = context.index
+            # Drop the history, which old snapshots do not have.
+            self._history = ChangeHistory(context.index if self.time else 0)
         if is_new_epoch:
             # Watchers may have seen later changes, which are lost. They must read the keys again.
             self.revision = first_revision
@@ -185,13 +189,6 @@ class Store:
                 self._end_lease(lease)
             else:
                 break
-
-    def _begin_to_count(self, index: int) -> None:
-        """Count revisions from now on. Drop the history, which old snapshots do not have."""
-        self._counts_revisions = True
-        if self.time:  # there were commands already
-            self.revision = index
-        self._history = ChangeHistory(index if self.time else 0)
 
     @property
     def next_expiry(self) -> Optional[float]:

@@ -26,9 +26,6 @@ class WatchedRanges(Generic[Watcher]):
         self._groups: dict[str, dict[Watcher, None]] = {}  # the order of a set would be random
         self._lengths: Counter[int] = Counter()
 
-    def __repr__(self) -> str:
-        return f'WatchedRanges({len(self.ranges)} with {len(self._groups)} stems)'
-
     def __len__(self) -> int:
         return len(self.ranges)
 

@@ -140,9 +140,6 @@ class Watches:
         self._is_waking = False
         store.on_change = self._handle_change
 
-    def __repr__(self) -> str:
-        return f'Watches({len(self._waiting)} waiting, {len(self._due)} due)'
-
     async def find(
         self, low: str, high: Optional[str], since: int, seconds: float, *, is_polled: bool = False
     ) -> Optional[tuple[list[Change], int]]:

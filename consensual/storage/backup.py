@@ -85,7 +85,10 @@ def _belongs_to_node(path: Path) -> bool:
     try:
         connection = open_read_only(path)
     except StorageError:  # missing, damaged, or a file of another program
-        return path.is_file() and _has_application_id(path)
+        if not path.is_file():
+            return False
+        with path.open('rb') as file:
+            return file.read(72)[68:] == APPLICATION_ID.to_bytes(4, 'big')  # in SQLite's header
     with closing(connection):
         reader = Reader(connection, path)
         try:
@@ -94,12 +97,6 @@ def _belongs_to_node(path: Path) -> bool:
         except StorageError:
             return True
     return has_entries or (hard_state is not None and hard_state.is_attached)
-
-
-def _has_application_id(path: Path) -> bool:
-    with path.open('rb') as file:
-        header = file.read(72)  # the id is in its last four bytes
-    return header[68:] == APPLICATION_ID.to_bytes(4, 'big')
 
 
 def _write(path: Path, backup: Stored) -> None:

@@ -90,7 +90,10 @@ def open_exclusive(path: Path) -> sqlite3.Connection:
         if is_empty:  # these can only be set in an empty file, before it is in WAL mode
             connection.execute(f'PRAGMA page_size = {PAGE_SIZE}')
             connection.execute('PRAGMA auto_vacuum = NONE')  # later records reuse free pages
-        _enable_wal(connection, path)
+        if _first_value(connection, 'PRAGMA journal_mode = WAL') != 'wal':
+            raise StorageFailed(  # noqa: TRY301 - the connection must be closed
+                f'{path}: this file system does not support a write-ahead log; use a local disk'
+            )
         if is_empty:
             _create_tables(connection, path)
         # Lock the file now. In exclusive mode the lock outlives the transaction.
@@ -287,13 +290,6 @@ def _first_value(connection: sqlite3.Connection, sql: str) -> Any:
     return connection.execute(sql).fetchone()[0]
 
 
-def _enable_wal(connection: sqlite3.Connection, path: Path) -> None:
-    if _first_value(connection, 'PRAGMA journal_mode = WAL') != 'wal':
-        raise StorageFailed(
-            f'{path}: this file system does not support a write-ahead log; use a local disk'
-        )
-
-
 def _create_tables(connection: sqlite3.Connection, path: Path) -> None:
     """Create all tables in one transaction: after a crash the file has all of them or is empty."""
     connection.execute('BEGIN EXCLUSIVE')
@@ -330,9 +326,6 @@ class Reader:
         self.records_read = 0
         self._connection = connection
         self._path = path
-
-    def __repr__(self) -> str:
-        return f'Reader({str(self._path)!r})'
 
     @property
     def format(self) -> int:

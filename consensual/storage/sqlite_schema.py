@@ -295,7 +295,7 @@ def _reconfiguration_to_json(change: Reconfiguration) -> str:
     if change.founding is not None:
         peers = tuple(_AddressJson(peer.id, peer.url) for peer in change.founding.peers)
         founding = _FoundingJson(peers, change.founding.is_founded)
-    return _json(
+    return msgspec.json.encode(
         _ConfigurationJson(
             voters,
             outgoing,
@@ -306,15 +306,11 @@ def _reconfiguration_to_json(change: Reconfiguration) -> str:
             change.detached,
             change.program,
         )
-    )
+    ).decode()
 
 
 def _to_json_members(members: Sequence[Member]) -> tuple[_MemberJson, ...]:
     return tuple(_MemberJson(member.id, member.url, member.incarnation) for member in members)
-
-
-def _json(value: Struct) -> str:
-    return msgspec.json.encode(value).decode()
 
 
 # reading: these functions expect rows with a valid checksum

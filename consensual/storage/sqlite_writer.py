@@ -87,9 +87,6 @@ class Database:
         self._is_preallocated = False
         self._failure: Optional[StorageError] = None
 
-    def __repr__(self) -> str:
-        return f'Database({str(self._path)!r})'
-
     def load(self, *, accept_missing_wal: bool = False) -> Optional[Stored]:
         """Open and lock the file, check every record, make all of them durable, and return them.
 
@@ -176,7 +173,9 @@ class Database:
             return change()
         except Exception as error:
             clear_frames(error.__traceback__)  # or a cursor in the traceback would keep the lock
-            self._roll_back()
+            if self._connection is not None and self._connection.in_transaction:
+                with suppress(sqlite3.Error):
+                    self._connection.execute('ROLLBACK')
             self._failure = to_storage_error(error, self._path, 'writing to')
             raise self._failure from error
 
@@ -193,18 +192,15 @@ class Database:
             with suppress(OSError):  # this only makes later writes faster
                 preallocate_wal(self._path)
         if self._frames >= CHECKPOINT_FRAMES:
-            self._checkpoint(self._cursor.connection)
-
-    def _checkpoint(self, connection: sqlite3.Connection) -> None:
-        self._frames = 0
-        try:
-            checkpoint(connection)
-        except sqlite3.Error as error:
-            self._frames = 1  # not 0, so that `close` tries again
-            failure = to_storage_error(error, self._path, 'writing to')
-            # On a full disk, writes may still succeed: the log reuses the space that it has.
-            if not isinstance(failure, StorageFull):
-                self._failure = failure
+            self._frames = 0
+            try:
+                checkpoint(self._cursor.connection)
+            except sqlite3.Error as error:
+                self._frames = 1  # not 0, so that `close` tries again
+                failure = to_storage_error(error, self._path, 'writing to')
+                # On a full disk, writes may still succeed: the log reuses the space that it has.
+                if not isinstance(failure, StorageFull):
+                    self._failure = failure
 
     def close(self) -> None:
         """Copy the write-ahead log into the main file, then close and unlock the file."""
@@ -373,12 +369,6 @@ class Database:
 
     def _erases_snapshot(self, write: Write) -> bool:
         return self._snapshot_index is not None and erases_snapshot(write, self._snapshot_index)
-
-    def _roll_back(self) -> None:
-        """Roll back the transaction, if one is open."""
-        if self._connection is not None and self._connection.in_transaction:
-            with suppress(sqlite3.Error):
-                self._connection.execute('ROLLBACK')
 
 
 _opened: WeakSet[Database] = WeakSet()

@@ -108,7 +108,7 @@ ACCESS = (
     Mutant(
         'pages_at_other_ports_can_read_the_data',
         Edit(
-            '../http/dashboard/routes.py',
+            ACCESS_FILE,
             "'Sec-Fetch-Site', 'none') not in ('same-origin', 'none'):",
             "'Sec-Fetch-Site', 'none') == 'cross-site':",
         ),

@@ -75,9 +75,6 @@ class ClusterView:
         self._last = NodeStatus(node.url, '', 'detached'), {}
         self._problems: list[str] = []
 
-    def __repr__(self) -> str:
-        return f'ClusterView({self._node!r}, collecting={self._task is not None})'
-
     async def close(self) -> None:
         """Stop collecting reports."""
         if self._task is not None:
@@ -144,6 +141,7 @@ class ClusterView:
             self._task, self._errors, self._has_asked = None, {}, False
 
     def _record(self, reports: Mapping[URL, MemberReport]) -> None:
+        """Keep the reports, and add a point for what has happened since the last collection."""
         now = get_running_loop().time()
         before = dict(self._reports)
         self._errors = {name_of(url): it.error for url, it in reports.items() if it.error}
@@ -152,10 +150,6 @@ class ClusterView:
                 self._reports[name_of(url)] = now, report
         for former_member in self._reports.keys() - set(map(name_of, reports)):
             del self._reports[former_member]
-        self._add_point(before, now)
-
-    def _add_point(self, before: Mapping[str, tuple[float, MemberReport]], now: float) -> None:
-        """Compare the reports with those of the last collection."""
         status = self._node.status
         name = name_of(status.url)
         own = _difference(before, self._reports, name)

@@ -8,11 +8,11 @@ from aiohttp import web
 from msgspec import json
 
 from consensual import raft
-from consensual.http.access import Access
+from consensual.http.access import Access, refuse_foreign_cookie
 from consensual.http.dashboard.cluster_view import ClusterView
 from consensual.http.dashboard.files import SECURITY_HEADERS, PageFile, load_page
 from consensual.http.dashboard.sessions import Sessions
-from consensual.http.responses import access_denied, json_response
+from consensual.http.responses import json_response
 from consensual.raft.errors import UnknownQuery
 
 KEYS_SHOWN = 50
@@ -31,9 +31,6 @@ class Dashboard:
         self._view = ClusterView(node)
         self._sessions = Sessions(node.status.id)
 
-    def __repr__(self) -> str:
-        return f'Dashboard({self._node!r})'
-
     async def close(self) -> None:
         """Stop collecting reports."""
         await self._view.close()
@@ -44,11 +41,7 @@ class Dashboard:
         A session only allows a browser to read what the page shows. Raises `HTTPUnauthorized` or
         `HTTPForbidden`.
         """
-        # A cookie is also sent with requests of pages at other ports of the same host.
-        if request.headers.get('Sec-Fetch-Site', 'none') not in ('same-origin', 'none'):
-            raise access_denied(
-                web.HTTPForbidden, 'requests from web pages of other sites are not allowed'
-            )
+        refuse_foreign_cookie(request)
         if not (self._access.needs_token and self._sessions.includes(request)):
             self._access.check_client(request)
 
@@ -99,7 +92,11 @@ class Dashboard:
             'limit': KEYS_SHOWN,
         }
         found = await self._node.query('range', parameters, consistency='local')
-        items = [{**item, 'value': _shorten(item['value'])} for item in found['items']]
+        items = []
+        for item in found['items']:
+            text = json.encode(item['value']).decode()  # JavaScript would change large numbers
+            shown = text if len(text) <= VALUE_LIMIT else f'{text[:VALUE_LIMIT]}…'
+            items.append({**item, 'value': shown})
         return _answer({'items': items, 'more': found['more']})
 
     def _has_keys(self) -> bool:
@@ -110,9 +107,3 @@ def _answer(result: Any) -> web.Response:
     response = json_response(result)
     response.headers.update(SECURITY_HEADERS)
     return response
-
-
-def _shorten(value: Any) -> str:
-    """Return a value as JSON text. JavaScript would change large numbers."""
-    text = json.encode(value).decode()
-    return text if len(text) <= VALUE_LIMIT else f'{text[:VALUE_LIMIT]}…'

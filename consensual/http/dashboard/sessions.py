@@ -24,9 +24,6 @@ class Sessions:
         self.cookie = 'consensual_session_' + re.sub(r'[^\w.-]', '-', node_id, flags=re.ASCII)
         self._sessions: dict[str, None] = {}  # the oldest one first
 
-    def __repr__(self) -> str:
-        return f'Sessions({self.cookie!r}, {len(self._sessions)})'
-
     def begin(self, response: web.Response, request: web.Request) -> None:
         """Begin a session, whose cookie the response sets."""
         session = secrets.token_urlsafe()

@@ -7,7 +7,7 @@ rules of etcd. Reads are linearizable unless a client asks for a `serializable` 
 """
 
 from asyncio import get_running_loop
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
@@ -20,7 +20,7 @@ from consensual import raft
 from consensual.http.access import Access, refuse_foreign_page
 from consensual.http.etcd import requests, responses
 from consensual.http.etcd.backups import BackupFiles
-from consensual.http.etcd.cluster import VERSION, check_alarm_request, id_of, members_of, status_of
+from consensual.http.etcd.cluster import VERSION, id_of, members_of, status_of
 from consensual.http.etcd.commands import Commands
 from consensual.http.etcd.elections import Elections
 from consensual.http.etcd.errors import (
@@ -37,19 +37,15 @@ from consensual.http.etcd.errors import (
     error_of,
     invalid,
 )
-from consensual.http.etcd.requests import flag, integer, message_reader
-from consensual.http.etcd.streams import JsonStream, OpenRequests, Send, Stream
+from consensual.http.etcd.requests import choice, flag, integer, message_reader
+from consensual.http.etcd.streams import JsonStream, OpenRequests, Stream
 from consensual.http.etcd.watch import WatchStreams
 from consensual.http.public_requests import mark_as_public
 from consensual.http.requests import read_body
 from consensual.http.responses import Handler
 from consensual.http.unread_answers import UnreadAnswers
 from consensual.machines.key_value import ENCODED_LIMIT, LEASE_LIMIT
-from consensual.machines.transactions import (
-    COMPACTED,
-    Operation,
-    Transaction,
-)
+from consensual.machines.transactions import COMPACTED, Operation, Transaction
 from consensual.raft.errors import ConsensualError
 
 if TYPE_CHECKING:
@@ -83,6 +79,7 @@ Call = Callable[[Any], Awaitable[dict[str, Any]]]
 
 _lease_message = message_reader(ID=integer, TTL=integer, keys=flag)
 _compaction_message = message_reader(revision=integer)
+_alarm_message = message_reader(action=choice('GET', 'ACTIVATE', 'DEACTIVATE'))
 _login_message = message_reader(name=str, password=str)
 
 _encode = msgspec.json.Encoder().encode
@@ -143,13 +140,10 @@ class EtcdApi:
         }
         watches = WatchStreams(node, self.header, self.until_current)
         self.streams: Mapping[str, Stream] = {
-            '/watch': partial(self._stream, watches.serve),
-            '/election/observe': partial(self._stream, self._elections.observe),
-            BACKUP: partial(self._stream, self._backups.serve),
+            '/watch': partial(self._wait, watches.serve),
+            '/election/observe': partial(self._wait, self._elections.observe),
+            BACKUP: partial(self._wait, self._backups.serve),
         }
-
-    def __repr__(self) -> str:
-        return f'EtcdApi({self._node!r})'
 
     @staticmethod
     def is_possible(node: 'raft.Node') -> bool:
@@ -184,13 +178,10 @@ class EtcdApi:
         self.open_requests.close()
         await self._elections.drain(timeout)
 
-    async def _wait(self, call: Call, value: Any) -> dict[str, Any]:
+    async def _wait(self, function: Callable[..., Awaitable[T]], *arguments: Any) -> T:
+        """Run a call or a stream that may wait without a time limit, so that `drain` ends it."""
         async with self.open_requests.until_closed():
-            return await call(value)
-
-    async def _stream(self, stream: Stream, values: AsyncIterator[Any], send: Send) -> None:
-        async with self.open_requests.until_closed():
-            await stream(values, send)
+            return await function(*arguments)
 
     def _streaming(self, stream: Stream) -> Handler:
         return lambda request: JsonStream(request, self.unread).serve(stream)
@@ -304,17 +295,17 @@ class EtcdApi:
         request = requests.read_put(value)
         if (parameters := self._commands.for_plain_put(request)) is not None:
             return {'header': self.header(await self._node.execute('base64_put', parameters))}
-        return self._operation_response(request, await self._apply(Transaction(success=(request,))))
+        return await self._write(request)
 
     async def _delete(self, value: Any) -> dict[str, Any]:
-        request = requests.read_delete(value)
-        return self._operation_response(request, await self._apply(Transaction(success=(request,))))
+        return await self._write(requests.read_delete(value))
 
     async def _apply(self, transaction: Transaction) -> Any:
         return _checked(await self._node.execute(*self._commands.for_transaction(transaction)))
 
-    def _operation_response(self, operation: Operation, result: Any) -> dict[str, Any]:
-        """Return the response for a transaction that has only this operation."""
+    async def _write(self, operation: Operation) -> dict[str, Any]:
+        """Apply a transaction that has only this operation; return the response."""
+        result = await self._apply(Transaction(success=(operation,)))
         fields = responses.operation_result(operation, result['responses'][0])
         return {'header': self.header(result['revision']), **fields}
 
@@ -404,7 +395,8 @@ class EtcdApi:
         return {'header': self.header(revision), **status_of(self._node)}
 
     async def _alarms(self, value: Any) -> dict[str, Any]:
-        check_alarm_request(value)
+        if _alarm_message(value).get('action') == 1:  # a node has no alarms
+            raise EtcdError(UNIMPLEMENTED, 'etcdserver: activating an alarm is not supported')
         return {'header': self.header((await self._read(Transaction()))['revision'])}
 
     async def _version(self, _: web.Request) -> web.StreamResponse:

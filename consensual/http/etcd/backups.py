@@ -32,9 +32,6 @@ class BackupFiles:
         self._is_sending = False
         self._making: Optional[Task[tuple[bytes, bytes]]] = None
 
-    def __repr__(self) -> str:
-        return f'BackupFiles({self._node!r})'
-
     def close(self) -> None:
         """Do not finish the backup that is being made."""
         if self._making is not None:

@@ -6,8 +6,6 @@ from typing import Any
 from yarl import URL
 
 from consensual import raft
-from consensual.http.etcd.errors import UNIMPLEMENTED, EtcdError
-from consensual.http.etcd.requests import choice, message_reader
 from consensual.http.etcd.responses import without_defaults
 
 VERSION = '3.5.21'
@@ -15,8 +13,6 @@ VERSION = '3.5.21'
 
 Kubernetes sends progress requests only from 3.5.13 on. Without them, its caches fall behind.
 """
-
-_alarm_message = message_reader(action=choice('GET', 'ACTIVATE', 'DEACTIVATE'))
 
 
 def id_of(name: str) -> str:
@@ -56,12 +52,6 @@ def status_of(node: 'raft.Node') -> dict[str, Any]:
         'raftAppliedIndex': str(status.applied_index),
         **without_defaults(others),
     }
-
-
-def check_alarm_request(value: Any) -> None:
-    """Raise `EtcdError` if a request would raise an alarm. A node has none."""
-    if _alarm_message(value).get('action') == 1:
-        raise EtcdError(UNIMPLEMENTED, 'etcdserver: activating an alarm is not supported')
 
 
 def _name_of(url: URL) -> str:

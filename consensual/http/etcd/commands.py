@@ -32,9 +32,6 @@ class Commands:
         self._has_base64 = False
         self._checked_at = -inf
 
-    def __repr__(self) -> str:
-        return f'Commands(has_base64={self._has_base64})'
-
     def for_plain_put(self, put: Put) -> Raw | None:
         """Return the parameters of `base64_put`; None if the put needs a transaction."""
         if put.value is None or put.lease != 0 or put.has_previous:

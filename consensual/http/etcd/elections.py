@@ -65,9 +65,6 @@ class Elections:
         self._withdrawals: set[Task[None]] = set()
         self._waiting: set[Future[None]] = set()  # each is done when its request has ended
 
-    def __repr__(self) -> str:
-        return f'Elections({self._node!r})'
-
     async def drain(self, timeout: float) -> None:
         """Wait up to `timeout` seconds until the keys of ended requests are deleted."""
         with suppress(TimeoutError):

@@ -3,6 +3,7 @@
 In HTTP, the request's body is a series of JSON objects, and so is the response's body.
 """
 
+import re
 from asyncio import Timeout, get_running_loop, sleep
 from asyncio import timeout as time_limit
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -15,14 +16,14 @@ from aiohttp import web
 
 from consensual.http.accepted_connections import detect_loss
 from consensual.http.etcd.errors import UNAVAILABLE, UNKNOWN, EtcdError
+from consensual.http.limits import SEND_TIMEOUT
+from consensual.http.responses import write_part
 from consensual.http.unread_answers import UnreadAnswers
 from consensual.raft.errors import ConsensualError
 
 MESSAGE_LIMIT = 1 << 16
 """Maximum size of a request in the body, in bytes."""
 
-SEND_TIMEOUT = 30.0
-"""Seconds after which a client that does not read is disconnected."""
 
 Send = Callable[[dict[str, Any]], Awaitable[None]]
 """Sends the fields of a response, and waits while the client reads slowly.
@@ -36,6 +37,7 @@ Stream = Callable[[AsyncIterator[Any], Send], Awaitable[None]]
 
 _encode = msgspec.json.Encoder().encode
 _decode_first = JSONDecoder().raw_decode
+_NOT_A_SPACE = re.compile(r'\S')
 
 
 class OpenRequests:
@@ -49,9 +51,6 @@ class OpenRequests:
         self.is_closed = False
         self._text = text
         self._limits: set[Timeout] = set()
-
-    def __repr__(self) -> str:
-        return f'OpenRequests({len(self._limits)}, is_closed={self.is_closed})'
 
     def check(self) -> None:
         """Raise `EtcdError` if requests are not allowed."""
@@ -119,14 +118,7 @@ class JsonStream:
         line = _encode({'result': fields}) + b'\n'
         self._unread.check_room(len(line))
         self._unread.add(self, len(line))
-        try:
-            async with time_limit(SEND_TIMEOUT):
-                if not self._response.prepared:
-                    await self._response.prepare(self._request)
-                await self._response.write(line)
-        except TimeoutError:
-            self.abort()
-            raise
+        await write_part(self._request, self._response, line, SEND_TIMEOUT)
 
     async def _read(self) -> AsyncIterator[Any]:
         """Yield the JSON values in the body as they arrive.
@@ -139,9 +131,9 @@ class JsonStream:
         async for chunk in self._request.content.iter_any():
             text += chunk.decode('latin-1')  # the bytes outside of ASCII do not matter here
             position = 0
-            while (position := _skip_spaces(text, position)) < len(text):
+            while start := _NOT_A_SPACE.search(text, position):
                 try:
-                    value, position = _decode_first(text, position)
+                    value, position = _decode_first(text, start.start())
                 except ValueError:
                     break  # incomplete, or invalid: wait for more
                 except RecursionError:
@@ -149,15 +141,8 @@ class JsonStream:
                     break
                 yield value
                 await sleep(0)  # there may be many values in a chunk
-            text = text[position:]
+            text = text[position:].lstrip()
             if problem or len(text) > MESSAGE_LIMIT:
                 break
         if text and not self._response.prepared:
             raise EtcdError(UNKNOWN, problem or 'unexpected EOF')
-
-
-def _skip_spaces(text: str, position: int) -> int:
-    """Return the position of the next character that is not a space."""
-    while text[position : position + 1].isspace():
-        position += 1
-    return position

@@ -8,6 +8,7 @@ would get changes twice.
 
 from asyncio import Future, Lock, Task, create_task, get_running_loop, sleep, wait
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from dataclasses import dataclass
 from typing import Any, Optional, Union
 
 from consensual import raft
@@ -84,27 +85,21 @@ class WatchStreams:
         self.watch_count = 0
         self._until_current = until_current
 
-    def __repr__(self) -> str:
-        return f'WatchStreams({self.watch_count} watches)'
-
     async def serve(self, requests: AsyncIterator[Any], send: Send) -> None:
         """Send changes until the requests and all watches have ended. See `Stream`."""
         await self._until_current()
         await WatchStream(self, send).run(requests)
 
 
+@dataclass(slots=True, eq=False)
 class _Watch:
-    """One watch of a stream.
+    """One watch of a stream."""
 
-    since: the client has all changes up to this revision.
-    reported: the greatest revision that the client has received, and may continue after.
-    """
-
-    __slots__ = 'id', 'keys', 'options', 'reported', 'since'
-
-    def __init__(self, watch_id: int, keys: Keys, options: dict[str, Any], since: int) -> None:
-        self.id, self.keys, self.options = watch_id, keys, options
-        self.since = self.reported = since
+    id: int
+    keys: Keys
+    options: dict[str, Any]
+    since: int  # the client has all changes up to this revision
+    reported: int  # the greatest revision that the client has received, and may continue after
 
 
 class WatchStream:
@@ -194,7 +189,8 @@ class WatchStream:
                 return
             await self._send(watch_id, revision, created=True)
             start = options.get('start_revision', 0)
-            watch = _Watch(watch_id, keys, options, start - 1 if start else revision)
+            since = start - 1 if start else revision
+            watch = _Watch(watch_id, keys, options, since, reported=since)
             task = self._own(create_task(self._follow(watch)))
             self._watches[watch_id] = watch, task
         self._streams.watch_count += 1
