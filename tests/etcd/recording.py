@@ -10,6 +10,7 @@ character for each.
 
 import json
 from collections.abc import Sequence
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -54,6 +55,7 @@ def recorded_sequences() -> list[tuple[list[Request], Answers]]:
     ]
 
 
+@cache
 def _read() -> list[tuple[Any, Answers]]:
     with PATH.open() as file:
         lines = [json.loads(line, object_hook=_to_bytes) for line in file]

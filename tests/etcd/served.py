@@ -3,7 +3,7 @@
 import ssl
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import NamedTuple, Optional
+from typing import Any, NamedTuple, Optional
 
 from grpc import aio
 
@@ -15,6 +15,7 @@ from consensual.raft import Node
 from consensual.testing.free_ports import free_url
 from tests.etcd.grpc_connection import OPTIONS, GrpcClient
 from tests.http.serving import Open
+from tests.http.test_etcd_api import Stores
 
 
 class Served(NamedTuple):
@@ -48,3 +49,10 @@ async def served(
     finally:
         await server.stop()
         await api.close()
+
+
+@asynccontextmanager
+async def served_store(access: Optional[Access] = None, **options: Any) -> AsyncIterator[Served]:
+    """Serve the API of a cluster of one node. See `served`."""
+    async with Stores('a') as cluster, served(cluster['a'], access, **options) as port:
+        yield port

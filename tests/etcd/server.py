@@ -7,10 +7,9 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Union
 
 from tests.etcd.connection import Answer, Connection
+from tests.etcd.examples import EVERYTHING
 from tests.etcd.grpc_connection import GrpcConnection
 from tests.etcd.sequences import LEASES, Body, Expiry, Request, Step, Watch
-
-EVERYTHING = {'key': b'\0', 'range_end': b'\0'}
 
 # Put after each sequence: when its event has arrived, all events of the sequence have. It is
 # deleted before the next sequence, which increases the revision. So a sequence may compact the

@@ -4,19 +4,16 @@ import shutil
 import subprocess
 import sys
 import tempfile
-import time
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Optional
 
 from consensual.testing.free_ports import free_url
 from tests.etcd.connection import Connection
+from tests.etcd.nodes import TIMEOUT, wait_for
 
 ETCD: Optional[str] = shutil.which('etcd')
-
-TIMEOUT = 30.0
-"""Seconds until a store must be ready."""
 
 
 @contextmanager
@@ -57,7 +54,9 @@ def _running(command: Sequence[str], url: str) -> Iterator[None]:
         ) as process,
     ):
         try:
-            _wait_until_ready(process, url)
+            wait_for(url, lambda: process.poll() is not None or _is_ready(url))
+            if process.returncode is not None:
+                raise ConnectionError(f'{command} has ended with exit code {process.returncode}')
             yield
         finally:
             process.kill()
@@ -70,18 +69,9 @@ def _memory() -> Optional[Path]:
     return folder if is_large else None
 
 
-def _wait_until_ready(process: 'subprocess.Popen[bytes]', url: str) -> None:
-    """Wait until the store answers a read."""
-    deadline = time.monotonic() + TIMEOUT
-    while process.poll() is None and time.monotonic() < deadline:
-        connection = Connection(url, TIMEOUT)
-        try:
-            connection.send([('kv/range', {'key': 'YQ=='})])
-            if connection.receive()[0] == 200:
-                return
-        except OSError:
-            pass  # it does not listen yet
-        finally:
-            connection.close()
-        time.sleep(0.05)
-    raise TimeoutError(f'{url} was not ready within {TIMEOUT} s (exit code {process.poll()})')
+def _is_ready(url: str) -> bool:
+    """Return whether the store listens, and answers a read."""
+    with suppress(OSError), closing(Connection(url, TIMEOUT)) as connection:
+        connection.send([('kv/range', {'key': 'YQ=='})])
+        return connection.receive()[0] == 200
+    return False

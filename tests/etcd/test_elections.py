@@ -11,7 +11,7 @@ import pytest
 
 from consensual.http.etcd.responses import base64
 from tests.etcd.grpc_connection import GrpcClient, outcome_of
-from tests.etcd.served import served
+from tests.etcd.served import served, served_store
 from tests.http import test_etcd_api as by_json
 from tests.http.test_etcd_api import A, B, Stores
 
@@ -61,7 +61,7 @@ async def test_lock_goes_to_the_clients_in_order_at_any_member() -> None:
 
 @pytest.mark.parametrize('path', ['lock/lock', 'election/campaign'])
 async def test_client_whose_lease_has_ended_does_not_win(path: str) -> None:
-    async with Stores('a') as cluster, served(cluster['a']) as port:
+    async with served_store() as port:
         client, watch = port.client, await watch_queue(port.client)
         await (await enter(client, watch, 1))
         waiting = client.start(path, {'name': A, 'lease': 2})
@@ -73,7 +73,7 @@ async def test_client_whose_lease_has_ended_does_not_win(path: str) -> None:
 
 async def test_client_that_stops_waiting_leaves_the_queue() -> None:
     """The one behind it does not get the lock while the first one has it."""
-    async with Stores('a') as cluster, served(cluster['a']) as port:
+    async with served_store() as port:
         client, watch = port.client, await watch_queue(port.client)
         _, second, third = [await enter(client, watch, lease) for lease in (1, 2, 3)]
         second.cancel()

@@ -3,7 +3,6 @@
 import asyncio
 import socket
 from base64 import b64encode
-from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from itertools import count
 from pathlib import Path
@@ -21,9 +20,10 @@ from consensual.http.unread_answers import UnreadAnswers
 from consensual.machines.key_value import REQUEST_LIMIT
 from consensual.tls import TLS
 from tests.etcd.grpc_connection import NAMES, OPTIONS, GrpcClient, outcome_of
-from tests.etcd.served import served
+from tests.etcd.served import served, served_store
 from tests.http.serving import Guarded
 from tests.http.test_etcd_api import A, B, Stores
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
 
@@ -40,13 +40,6 @@ def zeros(size: int) -> str:
     return b64encode(bytes(size)).decode()
 
 
-async def until(condition: Callable[[], Awaitable[Any]]) -> None:
-    """Repeat a request until its answer shows something that the server does in the background."""
-    async with asyncio.timeout(60):
-        while not await condition():
-            pass
-
-
 async def until_closed(reader: asyncio.StreamReader) -> None:
     async with asyncio.timeout(60):
         with suppress(ConnectionError):
@@ -54,7 +47,7 @@ async def until_closed(reader: asyncio.StreamReader) -> None:
 
 
 async def test_all_methods_but_the_public_ones_need_the_token() -> None:
-    async with Stores('a') as cluster, served(cluster['a'], Guarded()) as port:
+    async with served_store(Guarded()) as port:
         wrong = GrpcClient(port.client.channel, token='barley')  # noqa: S106
         for path in NAMES.keys() - PUBLIC:
             assert await port.client.ask(path) == (
@@ -70,7 +63,7 @@ async def test_all_methods_but_the_public_ones_need_the_token() -> None:
 
 async def test_backup_needs_the_operator_token() -> None:
     access = Access(client_token='sesame', operator_token='master')  # noqa: S106
-    async with Stores('a') as cluster, served(cluster['a'], access) as port:
+    async with served_store(access) as port:
         client, operator = (GrpcClient(port.client.channel, token=t) for t in ('sesame', 'master'))
         assert await client.ask('maintenance/snapshot') == (
             'PERMISSION_DENIED',
@@ -81,7 +74,7 @@ async def test_backup_needs_the_operator_token() -> None:
 
 
 async def test_web_page_is_refused() -> None:
-    async with Stores('a') as cluster, served(cluster['a']) as port:
+    async with served_store() as port:
         page = GrpcClient(port.client.channel, origin='http://127.0.0.1:1')
         assert (await page.ask('kv/put', {'key': A}))[0] == 'PERMISSION_DENIED'
 
@@ -104,7 +97,7 @@ async def test_mutual_tls_cannot_be_avoided(tmp_path: Path) -> None:
             return await GrpcClient(channel).ask('kv/put', {'key': A, 'value': B})
 
     before = listening_ports()
-    async with Stores('a') as cluster, served(cluster['a'], context=context) as port:
+    async with served_store(context=context) as port:
         assert await put(port.port, pem.bytes(), pem.bytes()) == {}
         assert (await put(port.port))[0] == 'UNAVAILABLE'
         assert (await port.client.ask('kv/put', {'key': A}))[0] == 'UNAVAILABLE'
@@ -117,7 +110,7 @@ async def test_mutual_tls_cannot_be_avoided(tmp_path: Path) -> None:
 
 
 async def test_size_of_a_request_is_limited() -> None:
-    async with Stores('a') as cluster, served(cluster['a']) as port:
+    async with served_store() as port:
         too_large = 'INVALID_ARGUMENT', 'etcdserver: request is too large'
         ask = port.client.ask
         assert await ask('kv/put', {'key': A, 'value': zeros(REQUEST_LIMIT)}) == too_large
@@ -128,7 +121,7 @@ async def test_size_of_a_request_is_limited() -> None:
 
 
 async def test_invalid_and_unknown_calls_get_errors() -> None:
-    async with Stores('a') as cluster, served(cluster['a']) as port:
+    async with served_store() as port:
         channel = port.client.channel
         code, text = await outcome_of(channel.unary_unary(NAMES['kv/put'])(b'\xff\xff'))
         assert (code, text[:33]) == ('INTERNAL', 'grpc: error unmarshalling request')
@@ -148,7 +141,7 @@ async def test_invalid_and_unknown_calls_get_errors() -> None:
 
 async def test_request_must_arrive_in_time(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr('consensual.grpc.calls.BODY_TIMEOUT', 0.01)
-    async with Stores('a') as cluster, served(cluster['a']) as port:
+    async with served_store() as port:
         stream = await port.client.open('kv/put')
         assert await outcome_of(stream.read()) == (
             'UNAVAILABLE',
@@ -161,7 +154,7 @@ async def test_number_of_open_calls_is_limited(monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setattr('consensual.grpc.server.CALL_LIMIT', 2)
     monkeypatch.setattr('consensual.grpc.server.UNAUTHORISED_CALL_LIMIT', 1)
     refused = 'RESOURCE_EXHAUSTED', 'etcdserver: too many requests'
-    async with Stores('a') as cluster, served(cluster['a']) as port, port.connect() as channel:
+    async with served_store() as port, port.connect() as channel:
         health = await GrpcClient(channel).open('health/watch', {})
         await health.read()
         assert await GrpcClient(channel).ask('health/check') == refused
@@ -182,7 +175,7 @@ async def test_connections_without_a_token_make_room(monkeypatch: pytest.MonkeyP
     monkeypatch.setattr('consensual.grpc.port.UNAUTHORISED_LIMIT', 2)
     monkeypatch.setattr('consensual.grpc.port.count_descriptors', lambda: 96)
     monkeypatch.setattr('consensual.grpc.port.CLIENT_SHARE', 1 / 96)
-    async with Stores('a') as cluster, served(cluster['a']) as port:
+    async with served_store() as port:
         watch = await port.client.open('watch', WATCH)
         await watch.read()
         silent = [await asyncio.open_connection('127.0.0.1', port.port) for _ in range(3)]
@@ -202,7 +195,7 @@ async def test_connection_that_sends_much_without_a_token_is_closed(
 ) -> None:
     """The frames are valid, and of a type that HTTP/2 ignores."""
     monkeypatch.setattr('consensual.grpc.port.AUTHORISATION_TIMEOUT', 0.01)
-    async with Stores('a') as cluster, served(cluster['a'], Guarded()) as port:
+    async with served_store(Guarded()) as port:
         reader, writer = await asyncio.open_connection('127.0.0.1', port.port)
         writer.write(PREFACE + (b'\0\x10\0\xf0\0\0\0\0\0' + bytes(4096)) * 20)
         await until_closed(reader)
@@ -211,13 +204,13 @@ async def test_connection_that_sends_much_without_a_token_is_closed(
 
 async def test_health_checks_do_not_add_up_to_that_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr('consensual.grpc.port.UNAUTHORISED_BYTES', 2000)
-    async with Stores('a') as cluster, served(cluster['a'], Guarded()) as port:
+    async with served_store(Guarded()) as port:
         for _ in range(100):
             assert await port.client.ask('health/check') == {'status': 'SERVING'}
 
 
 async def test_first_request_of_a_client_may_be_large() -> None:
-    async with Stores('a') as cluster, served(cluster['a'], Guarded()) as port:
+    async with served_store(Guarded()) as port:
         client = GrpcClient(port.client.channel, token='sesame')  # noqa: S106
         value = b64encode(b'x' * 900_000).decode()
         assert await client.ask('kv/put', {'key': A, 'value': value}) == {}
@@ -227,11 +220,7 @@ async def test_first_request_of_a_client_may_be_large() -> None:
 async def test_client_that_does_not_read_its_watch_is_disconnected(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    async with (
-        Stores('a') as cluster,
-        served(cluster['a']) as port,
-        port.connect(SMALL_WINDOW) as channel,
-    ):
+    async with served_store() as port, port.connect(SMALL_WINDOW) as channel:
         watch = await GrpcClient(channel).open('watch', WATCH)
         await watch.read()
         monkeypatch.setattr('consensual.grpc.calls.SEND_TIMEOUT', 0.01)
@@ -244,11 +233,7 @@ async def test_unread_answers_are_limited_and_their_client_is_disconnected() -> 
     """As long as it may still read, other large reads are refused."""
     ticks = count()
     unread = UnreadAnswers(2_000_000, clock=lambda: next(ticks) * 0.2)
-    async with (
-        Stores('a') as cluster,
-        served(cluster['a'], unread=unread) as port,
-        port.connect(SMALL_WINDOW) as channel,
-    ):
+    async with served_store(unread=unread) as port, port.connect(SMALL_WINDOW) as channel:
         await port.client.ask('kv/put', {'key': A, 'value': b64encode(b'x' * 700_000).decode()})
         calls = [await GrpcClient(channel).open('kv/range', {'key': A}) for _ in range(2)]
         for call in calls:
@@ -262,7 +247,7 @@ async def test_unread_answers_are_limited_and_their_client_is_disconnected() -> 
 
 async def test_response_with_many_keys_is_complete(monkeypatch: pytest.MonkeyPatch) -> None:
     """A thread encodes it in pieces."""
-    async with Stores('a') as cluster, served(cluster['a']) as port:
+    async with served_store() as port:
         for key in A, B:
             await port.client.ask('kv/put', {'key': key})
         request = {'key': A, 'range_end': 'AA=='}
@@ -273,7 +258,7 @@ async def test_response_with_many_keys_is_complete(monkeypatch: pytest.MonkeyPat
 
 
 async def test_leases_of_a_stream_are_renewed_in_order() -> None:
-    async with Stores('a') as cluster, served(cluster['a']) as port:
+    async with served_store() as port:
         await port.client.ask('lease/grant', {'ID': 7, 'TTL': 600})
         stream = await port.client.open('lease/keepalive', *({'ID': n} for n in range(1, 101)))
         await stream.done_writing()
@@ -307,7 +292,7 @@ async def test_health_follows_the_leader_and_ends_watches_that_require_one(
 
 
 async def test_shutdown_ends_streams_with_an_error_that_lets_clients_change_the_member() -> None:
-    async with Stores('a') as cluster, served(cluster['a']) as port:
+    async with served_store() as port:
         streams = [
             await port.client.open('watch', WATCH),
             await port.client.open('lease/keepalive', {'ID': 1}),
@@ -323,7 +308,7 @@ async def test_shutdown_ends_streams_with_an_error_that_lets_clients_change_the_
 
 async def test_shutdown_finishes_the_calls_that_a_client_has_begun() -> None:
     """Most of them still wait in grpcio, which passes them on one by one."""
-    async with Stores('a') as cluster, served(cluster['a']) as port:
+    async with served_store() as port:
         await port.client.ask('kv/put', {'key': A})
         calls = [port.client.start('kv/put', {'key': A}) for _ in range(50)]
         await asyncio.wait(map(asyncio.ensure_future, calls), return_when=asyncio.FIRST_COMPLETED)
@@ -342,7 +327,7 @@ async def test_client_is_sent_away_between_two_frames() -> None:
 
 
 async def test_silent_connection_does_not_delay_the_shutdown() -> None:
-    async with Stores('a') as cluster, served(cluster['a']) as port:
+    async with served_store() as port:
         reader, writer = await asyncio.open_connection('127.0.0.1', port.port)
         writer.write(PREFACE)
         await reader.read(1)

@@ -92,6 +92,7 @@ def test_long_list_of_operations_is_refused_before_it_is_converted() -> None:
         messages.decode('.etcdserverpb.TxnRequest', b'\x12\x00' * 500_000)
 
 
+@pytest.mark.more
 def test_serve_without_the_option_does_not_import_grpcio() -> None:
     """Nor do the other parts of the package."""
     code = (

@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 
 from consensual.raft import Node
-from tests.etcd.served import served
-from tests.http.test_etcd_api import A, B, Stores
+from tests.etcd.served import served_store
+from tests.http.test_etcd_api import A, B
 
 pytestmark = pytest.mark.asyncio
 
@@ -41,7 +41,7 @@ async def test_progress_is_not_behind_the_events_of_another_watch(
     may_notice: asyncio.Event,
 ) -> None:
     """The client would set both watches back, and get the event of `b` again after a failure."""
-    async with Stores('a') as cluster, served(cluster['a']) as port:
+    async with served_store() as port:
         stream = await port.client.open('watch', *({'create_request': {'key': k}} for k in (A, B)))
         assert [(await next_message(stream))[2] for _ in (A, B)] == ['created', 'created']
         for key in A, B:
@@ -58,7 +58,7 @@ async def test_progress_is_not_behind_the_events_of_another_watch(
 async def test_progress_does_not_skip_changes_that_were_compacted(
     may_notice: asyncio.Event,
 ) -> None:
-    async with Stores('a') as cluster, served(cluster['a']) as port:
+    async with served_store() as port:
         stream = await port.client.open('watch', {'create_request': {'key': A}})
         await stream.read()
         for key in A, B:
@@ -72,7 +72,7 @@ async def test_progress_does_not_skip_changes_that_were_compacted(
 
 async def test_progress_waits_until_the_member_has_reached_the_beginning_of_a_watch() -> None:
     """The client comes from a member that is ahead. It must not go back."""
-    async with Stores('a') as cluster, served(cluster['a']) as port:
+    async with served_store() as port:
         create = {'create_request': {'key': A, 'start_revision': 3}}
         stream = await port.client.open('watch', create, PROGRESS, create)
         assert [(await next_message(stream))[2] for _ in range(2)] == ['created', 'created']
@@ -82,9 +82,43 @@ async def test_progress_waits_until_the_member_has_reached_the_beginning_of_a_wa
 
 async def test_watch_without_changes_is_told_the_revision(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr('consensual.http.etcd.watch.PROGRESS_INTERVAL', 0.01)
-    async with Stores('a') as cluster, served(cluster['a']) as port:
+    async with served_store() as port:
         await port.client.ask('kv/put', {'key': B})
         create = {'key': A, 'start_revision': 1, 'progress_notify': True}
         stream = await port.client.open('watch', {'create_request': create})
         assert await next_message(stream) == ('0', '2', 'created')
         assert await next_message(stream) == ('0', '2', 'progress')
+
+
+async def test_progress_is_not_ahead_of_the_events(may_notice: asyncio.Event) -> None:
+    """After a failure, the client continues from there. It would miss the events in between."""
+    async with served_store() as port:
+        stream = await port.client.open('watch', {'create_request': {'key': A}})
+        assert await next_message(stream) == ('0', '1', 'created')
+        await port.client.ask('kv/put', {'key': A})
+        await stream.write(PROGRESS)
+        assert await next_message(stream) == ('-1', '1', 'progress')
+        may_notice.set()
+        assert await next_message(stream) == ('0', '2', 'events')
+
+
+async def test_progress_of_many_watches_does_not_block_the_event_loop(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Each watch is searched for changes, which can take several milliseconds."""
+    steps, query = [], Node.query
+
+    async def record(self: Node, name: str, parameters: Any = None, **options: Any) -> Any:
+        if name == 'events' and not parameters['seconds']:
+            steps.append('search')
+            asyncio.get_running_loop().call_soon(steps.append, 'other work')
+        return await query(self, name, parameters, **options)
+
+    async with served_store() as port:
+        stream = await port.client.open('watch', *[{'create_request': {'key': A}}] * 5)
+        for _ in range(5):
+            await stream.read()
+        monkeypatch.setattr(Node, 'query', record)
+        await stream.write(PROGRESS)
+        assert await next_message(stream) == ('-1', '1', 'progress')
+    assert steps[-10:] == ['search', 'other work'] * 5

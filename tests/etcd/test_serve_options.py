@@ -65,6 +65,7 @@ def test_port_in_use_is_named(serve: Serve, monkeypatch: pytest.MonkeyPatch) -> 
     assert 'or set grpc to another port' in output
 
 
+@pytest.mark.more
 def test_missing_extra_is_named(serve: Serve, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, 'consensual.grpc', None)
     output = serve('--grpc', '127.0.0.1:9')

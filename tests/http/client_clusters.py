@@ -4,21 +4,24 @@ Each node has its own port for clients. The port can be closed and opened again 
 """
 
 import asyncio
+import re
 from collections import Counter
 from typing import Any, Optional, Self
 
+import pytest
 from aiohttp import web
 from yarl import URL
 
 from consensual.http.client import Client
 from consensual.http.client_server import ClientServer
 from consensual.raft import Node, communication
-from consensual.raft.errors import OutcomeUnknown
+from consensual.raft.errors import NoLeader, OutcomeUnknown
 from consensual.testing.free_ports import free_url
 from tests.http.serving import Open
 from tests.support.cluster import Network
 from tests.support.ledger import Ledger
 from tests.support.storages import FaultyStorage
+from tests.support.waiting import until
 
 HEARTBEAT = 0.05
 """In seconds."""
@@ -83,11 +86,15 @@ class ServedCluster:
             await member.open()
         return self
 
-    async def __aexit__(self, _: object, error: Optional[BaseException], __: object) -> None:
+    async def stop(self) -> None:
+        """Close all ports, and stop all nodes."""
         self.network.heal()
         for member in self.members:
             await member.close()
         await asyncio.gather(*(member.node.stop() for member in self.members))
+
+    async def __aexit__(self, _: object, error: Optional[BaseException], __: object) -> None:
+        await self.stop()
         if error is None:
             assert not asyncio.all_tasks() - self._tasks, 'a task is left'
 
@@ -107,12 +114,6 @@ class ServedCluster:
         """The nodes with the role of a follower."""
         return [member for member in self.members if member.node.status.role == 'follower']
 
-    async def until(self, condition: Any, seconds: float = 20.0) -> None:
-        """Wait until a condition holds; fail after a timeout."""
-        async with asyncio.timeout(seconds):
-            while not condition():  # noqa: ASYNC110 - a condition has no event to wait for
-                await asyncio.sleep(HEARTBEAT / 5)
-
     async def until_equal(self) -> None:
         """Wait until all nodes have applied the same log."""
 
@@ -120,7 +121,7 @@ class ServedCluster:
             statuses = [member.node.status for member in self.members]
             return {index for each in statuses for index in (each.last_index, each.applied_index)}
 
-        await self.until(lambda: len(indexes()) == 1)
+        await until(lambda: len(indexes()) == 1)
 
 
 class Load:
@@ -141,11 +142,16 @@ class Load:
         number = 0
         while not self.is_over:
             try:
-                await self.client.execute('add', [caller, number], timeout=15.0)
+                await self.client.execute('add', [caller, number], timeout=60.0)
                 self.done.append((caller, number))
             except OutcomeUnknown:
                 self.unknown.append((caller, number))
             number += 1
+
+    async def wait_for(self, count: int) -> None:
+        """Wait until more than so many further commands have succeeded."""
+        target = len(self.done) + count
+        await until(lambda: len(self.done) > target)
 
     async def end(self) -> None:
         """Wait until each caller has finished its last command."""
@@ -161,3 +167,16 @@ class Load:
         assert max(counts.values()) == 1
         assert set(self.done) <= set(counts)
         assert self.unknown == []
+
+
+async def error_of_calls(client: Client, reason: str) -> str:
+    """Return the text of the `NoLeader` with which commands fail, once it matches a pattern.
+
+    A command may time out before the client has found out why it cannot connect.
+    """
+    async with asyncio.timeout(60):
+        while True:
+            with pytest.raises(NoLeader) as raised:
+                await client.execute('add', 'refused', timeout=0.05)
+            if re.search(reason, str(raised.value)):
+                return str(raised.value)

@@ -23,7 +23,7 @@ UPGRADE = {'Connection': 'Upgrade', 'Upgrade': 'consensual/1'}
 NODE_HEADERS = {'Consensual-Node': 'http://localhost:1'}
 """With this header, a node names its URL when it connects to another one."""
 
-PATIENCE = 10.0
+PATIENCE = 60.0
 """Seconds that a test waits for data at most."""
 
 

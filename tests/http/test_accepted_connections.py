@@ -10,22 +10,17 @@ import pytest
 from aiohttp import ClientSession, web
 from aiohttp.test_utils import TestClient, TestServer
 
-from consensual.http import Receiver, accepted_connections
+from consensual.http import accepted_connections
 from consensual.http.accepted_connections import LOSS_TIMEOUT
 from consensual.http.etcd import EtcdApi
 from consensual.http.rest import Rest
-from consensual.testing.conformance.transport_under_test import FakeNode
-from consensual.testing.free_ports import free_url
+from tests.http.peers import listening
 from tests.http.raw_connections import tcp_connection_to
 from tests.http.serving import Open
 from tests.http.test_etcd_api import Stores
-from tests.processes.cluster import wait_until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
-
-
-async def answer(_: object) -> None:
-    """Answer a message of another node."""
 
 
 def timer_of(port: int) -> tuple[int, float]:
@@ -43,12 +38,7 @@ def timer_of(port: int) -> tuple[int, float]:
 
 async def until_probed(port: int) -> None:
     """Wait until all data are acknowledged. Fail unless the connection is probed in time then."""
-
-    async def is_silent() -> bool:
-        return timer_of(port)[0] == 2
-
-    async with asyncio.timeout(10):
-        await wait_until(is_silent)
+    await until(lambda: timer_of(port)[0] == 2)
     assert timer_of(port)[1] < LOSS_TIMEOUT
 
 
@@ -60,8 +50,7 @@ only_linux = pytest.mark.skipif(
 @only_linux
 async def test_silent_connection_is_probed_in_time() -> None:
     """By default, Linux waits for two hours."""
-    node = FakeNode(free_url(), answer)
-    async with Receiver(node), tcp_connection_to(node.url) as connection:
+    async with listening() as node, tcp_connection_to(node.url) as connection:
         connection.send_http('GET / HTTP/1.1', {'Host': 'localhost'})
         await connection.receive_http()
         await until_probed(node.url.port or 0)
@@ -89,10 +78,9 @@ async def test_connections_with_many_unfinished_headers_are_closed(
 ) -> None:
     """They need no token. The connection with the most data is closed first."""
     monkeypatch.setattr(accepted_connections, 'HEADERS_LIMIT', 100_000)
-    node = FakeNode(free_url(), answer)
     async with (
-        asyncio.timeout(20),
-        Receiver(node),
+        asyncio.timeout(60),
+        listening() as node,
         tcp_connection_to(node.url) as small,
         tcp_connection_to(node.url) as large,
         ClientSession() as session,

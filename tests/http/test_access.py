@@ -11,6 +11,7 @@ from typing import Any, Optional
 
 import pytest
 from aiohttp import ClientSession, web
+from aiohttp.test_utils import TestServer
 
 from consensual.http import Receiver, Sender
 from consensual.machines import KeyValueStore
@@ -28,6 +29,8 @@ CLIENT_ROUTES = (
     ('GET', '/metrics'),
     ('POST', '/put'),
     ('POST', '/range'),
+    ('POST', '/unknown'),
+    ('GET', '/events'),
 )
 OPERATOR_ROUTES = (
     ('POST', '/'),
@@ -82,13 +85,16 @@ async def test_single_token_serves_clients_and_operators(name: str) -> None:
     """If only one of the two tokens is set, all routes require it."""
     async with listening(**{name: CLIENT}) as (_, session):
         for method, path in OPERATOR_ROUTES + CLIENT_ROUTES:
-            assert await status_of(session, method, path) == 401
+            async with session.request(method, path) as missing:
+                assert (missing.status, missing.headers['WWW-Authenticate']) == (401, 'Bearer')
+            assert await status_of(session, method, path, 'other') == 403
             assert await status_of(session, method, path, CLIENT) not in (401, 403)
 
 
 # host names
 
-OTHER_ROUTES = ('GET', '/health'), ('GET', '/raft'), ('GET', '/client')
+OTHER_PATHS = '/health', '/raft', '/client', '/', '/page/main.js', '/page/state', '/page/keys'
+OTHER_ROUTES = tuple(('GET', path) for path in OTHER_PATHS)
 
 
 @pytest.mark.parametrize('host', ['evil.example', 'localhost.evil.example', '127.0.0.1.evil', ''])
@@ -145,14 +151,10 @@ async def test_other_routes_of_an_application_accept_any_host_name() -> None:
 
     app.router.add_get('/page', page)
     Receiver(node).install(app)
-    runner = web.AppRunner(app)
-    await runner.setup()
-    await web.TCPSite(runner, '127.0.0.1', url.port).start()
-    async with node, ClientSession(url) as session:
+    async with TestServer(app, port=url.port), node, ClientSession(url) as session:
         assert await status_of(session, 'GET', '/page', Host='www.example') == 200
         assert await status_of(session, 'GET', '/status', Host='www.example') == 403
         assert await status_of(session, 'GET', '/status') == 200
-    await runner.cleanup()
 
 
 # logs
@@ -170,19 +172,13 @@ async def test_token_in_a_malformed_request_is_not_logged(
     url = free_url()
     node = Node.from_url(url, sender=Sender(url))
     receiver, app = Receiver(node, client_token=CLIENT), web.Application()
-    runner = web.AppRunner(app)
     if is_installed:
         receiver.install(app)
-        await runner.setup()
-        await web.TCPSite(runner, '127.0.0.1', url.port).start()
-    else:
-        await receiver.start()
-    for line in (b'Authorization : Bearer perch', b'Authorization: Bearer perch\x01', b'perch'):
-        reader, writer = await asyncio.open_connection('127.0.0.1', url.port)
-        writer.write(b'GET /status HTTP/1.1\r\nHost: localhost\r\n' + line + b'\r\n\r\n')
-        assert b' 400 ' in await reader.readline()
-        writer.close()
-    await receiver.stop()
-    await runner.cleanup()
+    async with TestServer(app, port=url.port) if is_installed else receiver:
+        for line in (b'Authorization : Bearer perch', b'Authorization: Bearer perch\x01', b'perch'):
+            reader, writer = await asyncio.open_connection('127.0.0.1', url.port)
+            writer.write(b'GET /status HTTP/1.1\r\nHost: localhost\r\n' + line + b'\r\n\r\n')
+            assert b' 400 ' in await reader.readline()
+            writer.close()
     assert 'Error handling request' in caplog.text
     assert CLIENT not in caplog.text

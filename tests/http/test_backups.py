@@ -1,25 +1,25 @@
 """`GET /backup` and `consensual backup`: what a backup contains, and what leaves no file."""
 
-import asyncio
+from functools import partial
 from pathlib import Path
 
 import msgspec
 import pytest
 from aiohttp import ClientError, web
-from aiohttp.test_utils import TestClient, TestServer
+from aiohttp.test_utils import TestServer
 from msgspec.structs import replace
 
+from consensual.http import rest
 from consensual.http.backups import Backups
-from consensual.http.responses import json_errors
 from consensual.machines import KeyValueStore
 from consensual.raft import Node, communication
-from consensual.raft.errors import Overloaded
 from consensual.storage.backup import read_backup
 from tests.cli.served_cluster import cluster_served, consensual
 from tests.http.serving import Guarded, ask, served
 from tests.storage.sqlite_files import STORED, files_beside
 from tests.support.cluster import Cluster
 from tests.support.ledger import LedgerWithoutSnapshots
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
 Output = pytest.CaptureFixture[str]
@@ -97,37 +97,21 @@ async def test_incomplete_or_wrong_reply_leaves_no_file(
     assert files_beside(tmp_path / 'backup.db') == []
 
 
-async def read_size(client: TestClient[web.Request, web.Application]) -> int:
-    """Request a backup; return the size of the reply."""
-    async with client.get('/backup') as response:
-        return len(await response.read())
-
-
-async def test_client_that_does_not_read_is_disconnected() -> None:
+@pytest.mark.more
+async def test_client_that_does_not_read_is_disconnected(monkeypatch: pytest.MonkeyPatch) -> None:
     """A node sends one backup at a time. A client that stopped must not prevent the next one."""
-    async with Cluster('a') as cluster:
+    monkeypatch.setattr(rest, 'Backups', partial(Backups, send_timeout=2.0))
+    async with Cluster('a') as cluster, served(cluster['a']) as client:
+
+        async def is_sent() -> bool:
+            async with client.get('/backup') as response:
+                return response.status == 200
+
         cluster.ledgers['a'].entries.append('x' * 30_000_000)  # more than the system buffers
-        app = web.Application(middlewares=[json_errors])
-        backups = Backups(cluster['a'], send_timeout=0.5)
-        is_sending = asyncio.Event()
-        outcomes: list[object] = []
-
-        async def serve(request: web.Request) -> web.StreamResponse:
-            is_sending.set()
-            try:
-                return await backups.serve(request)
-            except Overloaded as error:
-                outcomes.append(error)
-                raise web.HTTPServiceUnavailable from error
-
-        app.router.add_get('/backup', serve)
-        async with TestClient(TestServer(app)) as client, client.get('/backup') as unread:
-            await is_sending.wait()
-            async with client.get('/backup') as refused:
-                assert (refused.status, len(outcomes)) == (503, 1)
-            async with asyncio.timeout(20):
-                while not await read_size(client) > 30_000_000:
-                    pass
+        async with client.get('/backup') as unread:
+            refused = await ask(client, 'GET', '/backup')
+            assert (refused.status, 'another backup' in str(refused.error)) == (503, True)
+            await until(is_sent, pause=0.1)
             with pytest.raises(ClientError):
                 await unread.read()
 

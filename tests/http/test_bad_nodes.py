@@ -13,6 +13,9 @@ from consensual.http.client_protocol import ANSWER_LIMIT, Answers, Result, encod
 from consensual.testing.free_ports import free_url
 from tests.http.client_clusters import ServedCluster
 from tests.http.raw_connections import HEAD, PART, RawConnection, fake_server, frames_of
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.asyncio
 
 INVALID = [
     frames_of(0, data=b''),
@@ -52,32 +55,29 @@ async def fake_node(data: bytes) -> AsyncIterator[tuple[URL, list[bytes]]]:
         yield url, received
 
 
-@pytest.mark.asyncio
 @pytest.mark.parametrize('number', range(len(INVALID)))
 async def test_client_switches_to_another_node_after_invalid_data(number: int) -> None:
     async with fake_node(INVALID[number]) as (url, received), ServedCluster(1) as cluster:
         (member,) = cluster.members
         await member.close()  # so that the client connects to the fake node first
-        async with asyncio.timeout(20), Client([url, member.url], timeout=15.0) as client:
+        async with Client([url, member.url], timeout=60.0) as client:
             query = asyncio.create_task(client.query('entries'))
-            await cluster.until(lambda: received)
+            await until(lambda: received)
             await member.open()
             assert await query == []
 
 
-@pytest.mark.asyncio
 async def test_answers_with_unknown_request_numbers_are_ignored() -> None:
     forged = encode(Answers('', 'cluster', [Result(n, '"forged"') for n in range(100, 200)]))
     async with (
         fake_node(frames_of(0, data=forged)) as (url, received),
         Client([url], timeout=0.5) as client,
     ):
-        with pytest.raises(Exception, match=r'0\.5 s'):
-            await client.query('entries')
-    assert received
+        while not received:  # a call may time out before the client is connected
+            with pytest.raises(Exception, match=r'0\.5 s'):
+                await client.query('entries')
 
 
-@pytest.mark.asyncio
 async def test_client_that_is_closed_while_it_changes_to_the_leader_leaves_no_connection() -> None:
     """The follower does not react when the client disconnects from it."""
     leader, open_connections = free_url(), set[RawConnection]()
@@ -99,6 +99,4 @@ async def test_client_that_is_closed_while_it_changes_to_the_leader_leaves_no_co
         async with Client([follower]):
             await is_disconnecting.wait()
             assert len(open_connections) == 2
-        async with asyncio.timeout(5):
-            while open_connections:  # noqa: ASYNC110
-                await asyncio.sleep(0)
+        await until(lambda: not open_connections)

@@ -1,27 +1,25 @@
-"""Connections between nodes: limits, and peers that are slow, silent or in another cluster."""
+"""Connections between nodes: limits, and peers that are slow or silent."""
 
 import asyncio
 import socket
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from typing import Any
 
 import pytest
 from aiohttp import web
+from aiohttp.test_utils import TestServer
 from yarl import URL
 
 from consensual.http import Receiver, Sender
 from consensual.http.peer_server import CALL_LIMIT
 from consensual.http.sender import MESSAGE_LIMIT, UNSENT_LIMIT
-from consensual.raft import MessageKind, Node, ReceiverUnavailable
+from consensual.raft import Node, ReceiverUnavailable
 from consensual.testing.conformance.transport_under_test import FakeNode, echo
 from consensual.testing.free_ports import free_url
-from tests.http.fuzz import raft_state_of
+from tests.http.peers import listening, sending_to
 from tests.http.raw_connections import REPLY, RawConnection, fake_server
 from tests.support.host_names import resolve_names
 
 pytestmark = pytest.mark.asyncio
-KIND = MessageKind.APPEND_ENTRIES  # any kind: the fake nodes ignore it
 MIB = 1 << 20
 INCOMPLETE_REQUESTS = (
     b'',
@@ -32,33 +30,15 @@ INCOMPLETE_REQUESTS = (
 )
 
 
-@asynccontextmanager
-async def linked(answer: Any = echo) -> AsyncIterator[tuple[Sender, FakeNode]]:
-    """Serve a fake node; yield a sender that is connected to it, and the fake node."""
-    fake_node = FakeNode(free_url(), answer)
-    sender = Sender(free_url())
-    sender.urls = [fake_node.url]
-    async with Receiver(fake_node):
-        try:
-            yield sender, fake_node
-        finally:
-            await sender.close()
-
-
-async def send(sender: Sender, fake_node: FakeNode, message: Any) -> Any:
-    return await sender.send(kind=KIND, message=message, url=fake_node.url)
-
-
 async def test_connections_with_incomplete_requests_do_not_delay_others() -> None:
     """The receiver can also stop while these connections are open."""
-    async with linked() as (sender, fake_node):
-        assert fake_node.url.port is not None
+    async with listening() as fake_node, sending_to(fake_node.url) as send:
         writers = []
         for beginning in INCOMPLETE_REQUESTS * 10:
             _, writer = await asyncio.open_connection('127.0.0.1', fake_node.url.port)
             writer.write(beginning)
             writers.append(writer)
-        assert await send(sender, fake_node, {'a': 1}) == {'a': 1}
+        assert await send({'a': 1}) == {'a': 1}
         assert len(fake_node.arrived) == 1
     for writer in writers:
         writer.close()
@@ -66,24 +46,10 @@ async def test_connections_with_incomplete_requests_do_not_delay_others() -> Non
 
 async def test_many_large_messages_can_be_sent_concurrently() -> None:
     """The sender sends one after another, because a receiver accepts one incomplete message."""
-    async with linked() as (sender, fake_node):
+    async with listening() as fake_node, sending_to(fake_node.url) as send:
         messages = [{'number': number, 'text': 'x' * MIB} for number in range(15)]
-        replies = await asyncio.gather(*(send(sender, fake_node, message) for message in messages))
+        replies = await asyncio.gather(*(send(message) for message in messages))
         assert replies == messages
-
-
-async def test_small_message_does_not_wait_for_large_ones() -> None:
-    """A heartbeat overtakes pieces of a snapshot that were sent before it."""
-    async with linked() as (sender, fake_node):
-        await send(sender, fake_node, {})  # opens the connection
-        large = [
-            asyncio.create_task(send(sender, fake_node, {'text': 'x' * MIB})) for _ in range(5)
-        ]
-        await asyncio.sleep(0)
-        await send(sender, fake_node, {'small': True})
-        # The first message opened the connection, and the small one overtook most of the others.
-        assert {'small': True} in [message for _, message in fake_node.arrived[:4]]
-        await asyncio.gather(*large)
 
 
 @pytest.mark.parametrize('is_connected', [False, True])
@@ -97,46 +63,41 @@ async def test_messages_for_a_peer_that_does_not_read_are_limited(*, is_connecte
             connection.send(REPLY, (await connection.receive()).number, b'\x80')
         await must_close.wait()
 
-    sender, refused = Sender(free_url()), 0
-    async with fake_server(serve) as url:
-        sender.urls = [url]
+    async with fake_server(serve) as url, sending_to(url) as send:
         if is_connected:
-            await sender.send(kind=KIND, message={}, url=url)
+            await send({})
         calls = [
-            asyncio.create_task(sender.send(kind=KIND, message={'text': 'x' * MIB}, url=url))
-            for _ in range(2 * UNSENT_LIMIT // MIB)
+            asyncio.create_task(send({'text': 'x' * MIB})) for _ in range(2 * UNSENT_LIMIT // MIB)
         ]
         for _ in range(3):  # let each call queue its message, or fail
             await asyncio.sleep(0)
-        for call in calls:
-            if call.done():
-                with pytest.raises(ReceiverUnavailable, match='does not keep up'):
-                    call.result()
-                refused += 1
-        assert UNSENT_LIMIT // MIB - 2 < refused < UNSENT_LIMIT // MIB + 2
+        refused = [call for call in calls if call.done()]
+        for call in refused:
+            with pytest.raises(ReceiverUnavailable, match='does not keep up'):
+                call.result()
+        assert UNSENT_LIMIT // MIB - 2 < len(refused) < UNSENT_LIMIT // MIB + 2
         for call in calls:
             call.cancel()
         await asyncio.wait(calls)
-        next_call = asyncio.create_task(sender.send(kind=KIND, message={}, url=url))
+        next_call = asyncio.create_task(send({}))
         for _ in range(3):
             await asyncio.sleep(0)
         assert not next_call.done(), 'the message was refused'
         must_close.set()
         with pytest.raises(ReceiverUnavailable):
             await next_call
-        await sender.close()
 
 
 async def test_too_large_message_fails_and_keeps_the_connection() -> None:
     """This is true for requests and replies."""
-    async with linked() as (sender, fake_node):
+    async with listening() as fake_node, sending_to(fake_node.url) as send:
         with pytest.raises(ReceiverUnavailable, match='bytes'):
-            await send(sender, fake_node, {'text': 'x' * MESSAGE_LIMIT})
+            await send({'text': 'x' * MESSAGE_LIMIT})
         fake_node.answer = lambda _: echo({'text': 'x' * MESSAGE_LIMIT})
         with pytest.raises(ReceiverUnavailable, match='too large'):
-            await send(sender, fake_node, {})
+            await send({})
         fake_node.answer = echo
-        assert await send(sender, fake_node, {'a': 1}) == {'a': 1}
+        assert await send({'a': 1}) == {'a': 1}
 
 
 async def test_concurrent_calls_on_a_connection_are_limited() -> None:
@@ -147,33 +108,15 @@ async def test_concurrent_calls_on_a_connection_are_limited() -> None:
         await may_reply.wait()
         return message
 
-    async with linked(answer) as (sender, fake_node):
-        calls = [
-            asyncio.create_task(send(sender, fake_node, {'number': number}))
-            for number in range(CALL_LIMIT + 5)
-        ]
+    async with listening(answer) as fake_node, sending_to(fake_node.url) as send:
+        calls = [asyncio.create_task(send({'number': number})) for number in range(CALL_LIMIT + 5)]
         done, _ = await asyncio.wait(calls, return_when=asyncio.FIRST_EXCEPTION)
         may_reply.set()
         results = await asyncio.gather(*calls, return_exceptions=True)
         assert done
         refused = [result for result in results if isinstance(result, ReceiverUnavailable)]
         assert len(refused) == 5
-        assert await send(sender, fake_node, {'a': 1}) == {'a': 1}
-
-
-async def test_leader_of_another_cluster_cannot_be_attached() -> None:
-    """The request changes neither of the two clusters."""
-    nodes = [node_at(free_url()) for _ in range(2)]
-    async with Receiver(nodes[0]), Receiver(nodes[1]), nodes[0], nodes[1]:
-        for node in nodes:
-            assert await node.solo() is None
-        before = [raft_state_of(node) for node in nodes]
-        error = await nodes[0].attach_nodes([nodes[1].url])
-        assert error is not None
-        assert nodes[1].status.role == 'leader'
-        # The log of the first node may have grown. Its role, term and cluster id must be the same.
-        assert raft_state_of(nodes[0])[:3] == before[0][:3]
-        assert raft_state_of(nodes[1]) == before[1]
+        assert await send({'a': 1}) == {'a': 1}
 
 
 def node_at(url: URL) -> Node:
@@ -192,14 +135,11 @@ async def test_each_connection_resolves_the_host_name_again(
 
     resolve_names(monkeypatch, resolve)
     fake_node = FakeNode(free_url().with_host('node.example'), echo)
-    sender = Sender(free_url())
-    sender.urls = [fake_node.url]
-    for _ in range(2):
-        async with Receiver(fake_node, host='127.0.0.1'):
-            assert await send(sender, fake_node, {'a': 1}) == {'a': 1}
-            assert await send(sender, fake_node, {'a': 2}) == {'a': 2}
+    async with sending_to(fake_node.url) as send:
+        for _ in range(2):
+            async with Receiver(fake_node, host='127.0.0.1'):
+                assert [await send(1), await send(2)] == [1, 2]
     assert resolved == ['node.example', 'node.example']
-    await sender.close()
 
 
 async def test_nodes_form_a_cluster_when_their_names_can_be_resolved(
@@ -222,7 +162,7 @@ async def test_nodes_form_a_cluster_when_their_names_can_be_resolved(
     ]
     receivers = [Receiver(node, host='127.0.0.1', insecure=True) for node in nodes]
     async with receivers[0], receivers[1], nodes[0], nodes[1]:
-        assert await nodes[0].execute('keep', 5, timeout=20) == 5
+        assert await nodes[0].execute('keep', 5, timeout=60) == 5
     assert set(failed) == {'a.example', 'b.example'}
 
 
@@ -234,12 +174,8 @@ async def test_receiver_can_be_installed_under_a_path_of_an_application() -> Non
     subapp, app = web.Application(), web.Application()
     receiver.install(subapp)
     app.add_subapp('/service/node', subapp)
-    runner = web.AppRunner(app)
-    await runner.setup()
-    await web.TCPSite(runner, '127.0.0.1', url.port).start()
     other = node_at(free_url())
-    async with Receiver(other), node, other:
+    async with TestServer(app, port=url.port), Receiver(other), node, other:
         assert await other.solo() is None
         assert await other.attach_nodes([url]) is None
         assert await node.execute('keep', 5) == 5
-    await runner.cleanup()

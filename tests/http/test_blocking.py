@@ -5,10 +5,7 @@ returns the length of the list.
 """
 
 import asyncio
-import os
 import signal
-import subprocess
-import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -27,29 +24,16 @@ from tests.http.client_clusters import ServedCluster
 @contextmanager
 def running_cluster() -> Iterator[list[URL]]:
     """Run a cluster of three nodes in another thread; yield their URLs."""
-    seeds: list[URL] = []
-    is_running, must_stop = Event(), asyncio.Event()
-    loop = asyncio.new_event_loop()
-
-    async def run() -> None:
-        async with ServedCluster(3) as cluster:
-            seeds.extend(cluster.seeds)
-            is_running.set()
-            await must_stop.wait()
-
-    thread = Thread(target=loop.run_until_complete, args=(run(),))
-    thread.start()
+    thread, cluster = loop_thread.LoopThread('cluster', ClientClosed), ServedCluster(3)
+    thread.open()
     try:
-        assert is_running.wait(20)
-        yield seeds
+        yield thread.run(cluster.__aenter__()).seeds
     finally:
-        loop.call_soon_threadsafe(must_stop.set)
-        thread.join()
-        loop.close()
+        thread.close(cluster.stop())
 
 
 def test_calls_have_the_results_and_errors_of_the_asynchronous_client() -> None:
-    with running_cluster() as seeds, BlockingClient(seeds) as client:
+    with running_cluster() as seeds, BlockingClient(seeds, timeout=60) as client:
         assert client.execute('add', 'x') == 1
         assert client.query('entries') == ['x']
         assert client.query('count', 'y', consistency='local') == 0
@@ -63,7 +47,7 @@ def test_many_threads_can_share_one_client() -> None:
     """Each command is applied once."""
     with (
         running_cluster() as seeds,
-        BlockingClient(seeds) as client,
+        BlockingClient(seeds, timeout=60) as client,
         ThreadPoolExecutor(16) as pool,
     ):
         results = list(pool.map(lambda n: client.execute('add', n), range(200)))
@@ -130,7 +114,7 @@ def test_calls_of_other_threads_end_although_the_close_is_interrupted() -> None:
     assert is_running.wait(20)
     with pytest.raises(KeyboardInterrupt):
         thread.close(close_slowly())
-    caller.join(10)
+    caller.join(60)
     assert not caller.is_alive()
 
 
@@ -161,25 +145,6 @@ def test_client_can_be_used_only_inside_with() -> None:
         """Not reached: `with` raises."""
 
 
-FORK_SCRIPT = """
-import os, signal, sys
-from consensual.http.blocking import BlockingClient
-from consensual.http.client import ClientClosed
-
-with BlockingClient(['http://127.0.0.1:1']) as client:
-    child = os.fork()
-    if child:
-        status = os.waitpid(child, 0)[1]
-        sys.exit(os.waitstatus_to_exitcode(status))
-    signal.alarm(15)
-    try:
-        client.execute('add', 1, timeout=60)
-    except ClientClosed as error:
-        print(error)
-"""
-
-
-@pytest.mark.skipif(not hasattr(os, 'fork'), reason='this system has no fork()')
 def test_client_can_be_closed_in_a_thread_with_a_running_event_loop() -> None:
     """A cell of a notebook runs in such a thread."""
 
@@ -188,16 +153,3 @@ def test_client_can_be_closed_in_a_thread_with_a_running_event_loop() -> None:
             assert client.url is None
 
     asyncio.run(cell())
-
-
-def test_client_raises_in_a_forked_process() -> None:
-    """`fork` does not copy the thread of the client, so a call would wait for ever."""
-    done = subprocess.run(
-        [sys.executable, '-W', 'ignore', '-c', FORK_SCRIPT],
-        capture_output=True,
-        text=True,
-        timeout=20,
-        check=False,
-    )
-    assert (done.returncode, done.stderr) == (0, '')
-    assert 'create a new one in this process' in done.stdout

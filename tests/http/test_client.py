@@ -7,6 +7,7 @@ a value.
 
 import asyncio
 import gc
+from contextlib import AsyncExitStack
 from random import Random
 from typing import Any
 
@@ -29,9 +30,12 @@ from consensual.raft.errors import (
     UnknownAction,
     UnknownQuery,
 )
-from tests.http.client_clusters import HEARTBEAT, Load, ServedCluster
+from tests.http.client_clusters import HEARTBEAT, Load, ServedCluster, error_of_calls
 from tests.http.serving import Guarded
 from tests.support.cluster import hang, swallow_reply
+from tests.support.heap import only_new_objects
+from tests.support.marks import seeds
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
 
@@ -56,7 +60,7 @@ async def test_commands_queries_and_status_return_the_results_of_the_node() -> N
 async def test_client_finds_the_leader_from_any_single_seed(index: int) -> None:
     async with ServedCluster(3) as cluster, Client(cluster.seeds[index : index + 1]) as client:
         assert await client.execute('add', 1) == 1
-        await cluster.until(lambda: client.url == cluster.leader.url)
+        await until(lambda: client.url == cluster.leader.url)
         assert (await client.status()).role == 'leader'
 
 
@@ -86,7 +90,7 @@ async def test_errors_have_the_class_and_text_of_the_error_on_the_node() -> None
 
 async def test_large_parameters_and_results_are_sent() -> None:
     """Parameters of almost 1 MiB, which is the limit, and a result of almost 4 MiB."""
-    async with ServedCluster(1) as cluster, Client(cluster.seeds) as client:
+    async with ServedCluster(1) as cluster, Client(cluster.seeds, timeout=60) as client:
         large = 'ü' * (2**19 - 100)
         assert await client.execute('add', large) == 1
         assert await asyncio.gather(*(client.execute('add', large) for _ in range(3))) == [2, 3, 4]
@@ -95,7 +99,7 @@ async def test_large_parameters_and_results_are_sent() -> None:
 
 async def test_largest_message_is_accepted() -> None:
     """Each of these characters takes 4 bytes. The client sends all commands in one message."""
-    async with ServedCluster(1) as cluster, Client(cluster.seeds) as client:
+    async with ServedCluster(1) as cluster, Client(cluster.seeds, timeout=60) as client:
         assert await client.execute('add', 0) == 1
         text = '🎈' * (LARGE_TEXT - 10)
         calls = [client.execute('add', text) for _ in range(MESSAGE_LENGTH)]
@@ -113,16 +117,13 @@ async def test_error_for_a_result_that_is_not_json_says_that_the_call_succeeded(
             await client.execute('odd')
 
 
-@pytest.mark.parametrize('seeds', [[], 'http://127.0.0.1:1'])
-async def test_seeds_must_be_a_list_that_is_not_empty(seeds: Any) -> None:
-    with pytest.raises(InvalidParameters, match='seeds'):
-        Client(seeds)
-
-
-@pytest.mark.parametrize('seed', ['memory://a', 'http://', 5, 'a:1'])
-async def test_seeds_must_be_http_urls(seed: Any) -> None:
-    with pytest.raises(InvalidAddress):
-        Client([seed])
+async def test_seeds_must_be_a_list_of_http_urls_that_is_not_empty() -> None:
+    for value in [], 'http://127.0.0.1:1':
+        with pytest.raises(InvalidParameters, match='seeds'):
+            Client(value)
+    for seed in 'memory://a', 'http://', 5, 'a:1':
+        with pytest.raises(InvalidAddress):
+            Client([seed])
 
 
 async def test_client_can_be_used_only_inside_async_with() -> None:
@@ -143,9 +144,9 @@ async def test_call_fails_with_no_leader_if_no_node_is_reachable() -> None:
     async with ServedCluster(1) as cluster:
         await cluster.members[0].close()
         async with Client(cluster.seeds) as client:
-            for call in (client.execute, client.query):
-                with pytest.raises(NoLeader, match=rf'within 0.2 s: {cluster.seeds[0]}'):
-                    await call('add', 1, timeout=0.2)
+            await error_of_calls(client, f'within 0.05 s: {cluster.seeds[0]}')
+            with pytest.raises(NoLeader, match=f'within 0.2 s: {cluster.seeds[0]}'):
+                await client.query('entries', timeout=0.2)
         assert cluster.members[0].ledger.entries == []
 
 
@@ -155,9 +156,7 @@ async def test_command_fails_with_no_leader_if_the_reachable_nodes_know_none() -
         await client.execute('add', 1)
         for member in cluster.members:
             cluster.network.cut_off(member.url.authority, fault=hang)
-        await cluster.until(
-            lambda: all(member.node.status.leader is None for member in cluster.members)
-        )
+        await until(lambda: all(member.node.status.leader is None for member in cluster.members))
         with pytest.raises(NoLeader):
             await client.execute('add', 2, timeout=3 * ELECTION_TIMEOUT)
         cluster.network.heal()
@@ -168,7 +167,7 @@ async def test_outcome_is_unknown_if_the_leader_cannot_commit_the_command() -> N
     """The command is in the log of the leader, so it may be applied later."""
     async with ServedCluster(3) as cluster, Client(cluster.seeds) as client:
         await client.execute('add', 1)
-        await cluster.until(lambda: client.url == cluster.leader.url)
+        await until(lambda: client.url == cluster.leader.url)
         cluster.network.cut_off(*(member.url.authority for member in cluster.members), fault=hang)
         with pytest.raises(OutcomeUnknown, match=r"'add'.*repeat it only if"):
             await client.execute('add', 2, timeout=ELECTION_TIMEOUT)
@@ -179,10 +178,9 @@ async def test_outcome_is_unknown_if_the_leader_cannot_commit_the_command() -> N
 async def test_client_switches_from_a_detached_node_to_a_member() -> None:
     """If all known nodes are detached, the call fails with `NotMember`."""
     async with ServedCluster(2) as cluster:
-        leader = cluster.leader
-        other = next(member for member in cluster.members if member is not leader)
+        leader, other = cluster.members
         assert await leader.node.detach_nodes([other.url]) is None
-        await cluster.until(lambda: other.node.status.role == 'detached')
+        await until(lambda: other.node.status.role == 'detached')
         async with Client([other.url]) as client:
             with pytest.raises(NotMember):
                 await client.execute('add', 1, timeout=2)
@@ -201,24 +199,26 @@ async def test_very_short_timeouts_do_not_disturb_other_calls() -> None:
             assert all(isinstance(each, (int, ConsensualError)) for each in outcomes)
 
 
-async def test_node_that_shuts_down_counts_as_a_missing_leader() -> None:
+async def test_node_that_shuts_down_counts_as_a_missing_leader(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """`NodeStopped` would end a watch, although the node may be started again."""
-    async with ServedCluster(1) as cluster, Client(cluster.seeds) as client:
+    monkeypatch.setattr('consensual.http.client.RETRY_DELAY', 60)  # no time for another attempt
+    async with ServedCluster(1) as cluster, Client(cluster.seeds, timeout=60) as client:
         (member,) = cluster.members
         assert await client.execute('add', 0) == 1  # opens the session of the client
         member.ledger.gate.clear()
         # While this command is in progress, the node answers new calls, and refuses them.
-        command = asyncio.create_task(client.execute('add when open', 1, timeout=0.6))
-        await cluster.until(
-            lambda: member.node.status.last_index > member.node.status.applied_index
-        )
-        draining = asyncio.create_task(member.server.drain(10))
+        command = asyncio.create_task(client.execute('add when open', 1))
+        await until(lambda: member.node.status.last_index > member.node.status.applied_index)
+        await member.server.drain(0)
         try:
             with pytest.raises(NoLeader, match='shutting down'):
-                await client.query('entries', consistency='local', timeout=0.04)
+                await client.query('entries', consistency='local')
         finally:
             member.ledger.gate.set()  # the node cannot stop before
-        await asyncio.gather(command, draining, return_exceptions=True)
+        command.cancel()
+        await asyncio.gather(command, return_exceptions=True)
 
 
 async def test_calls_that_have_timed_out_use_no_memory_while_no_node_is_reachable() -> None:
@@ -226,12 +226,12 @@ async def test_calls_that_have_timed_out_use_no_memory_while_no_node_is_reachabl
     async with Client(['http://127.0.0.1:1']) as client:
         first = asyncio.create_task(client.query('entries', timeout=60.0))
         await asyncio.sleep(0)
-        calls = [client.query('entries', n, timeout=0.001) for n in range(1000)]
-        await asyncio.gather(*calls, return_exceptions=True)
-        del calls
-        await asyncio.sleep(0)  # the event loop still refers to the results
-        gc.collect()
-        assert sum(issubclass(type(each), PendingCall) for each in gc.get_objects()) < 200
+        with only_new_objects():
+            calls = (client.query('entries', n, timeout=0.001) for n in range(1000))
+            await asyncio.gather(*calls, return_exceptions=True)
+            await asyncio.sleep(0)  # the event loop still refers to the results
+            gc.collect()
+            assert sum(issubclass(type(each), PendingCall) for each in gc.get_objects()) < 200
         first.cancel()
         await asyncio.wait([first])
 
@@ -244,9 +244,7 @@ async def test_client_needs_the_token_and_errors_do_not_contain_it() -> None:
             assert 'sesame' not in repr(client)
         for token, status in ((None, '401'), ('parsley', '403')):
             async with Client(cluster.seeds, token=token) as client:
-                with pytest.raises(NoLeader, match=status) as raised:
-                    await client.execute('add', 2, timeout=0.3)
-                assert 'parsley' not in str(raised.value)
+                assert 'parsley' not in await error_of_calls(client, f'status {status}')
         assert cluster.members[0].ledger.entries == [1]
     with pytest.raises(InvalidParameters, match='token') as refused:
         Client(['http://127.0.0.1:1'], token='two\nlines')  # noqa: S106
@@ -258,9 +256,7 @@ async def test_error_names_the_reason_but_not_the_credentials_of_a_url(user: str
     """HTTP cannot send the last two names. Such a seed counts as unreachable."""
     seed = URL('http://127.0.0.1:1').with_user(user).with_password('sesame')
     async with Client([seed]) as client:
-        with pytest.raises(NoLeader, match=r'…@127\.0\.0\.1:1: .') as raised:
-            await client.execute('add', 1, timeout=0.3)
-        assert 'sesame' not in str(raised.value)
+        assert 'sesame' not in await error_of_calls(client, r'…@127\.0\.0\.1:1: .')
 
 
 async def test_session_can_be_used_after_a_call_was_cancelled() -> None:
@@ -291,11 +287,10 @@ async def test_client_switches_from_a_leader_with_a_full_disk_to_the_next_leader
     """The error of the storage is not the outcome of a command: the client retries it."""
     async with ServedCluster(3) as cluster, Client(cluster.seeds) as client:
         load = Load(client, 20)
-        await cluster.until(lambda: len(load.done) > 100)
+        await load.wait_for(100)
         leader = cluster.leader
         leader.storage.write_error = StorageFull('no room')
-        count = len(load.done)
-        await cluster.until(lambda: len(load.done) > count + 100)
+        await load.wait_for(100)
         await load.end()
         load.check_applied_once(cluster.leader.ledger.entries)
 
@@ -312,7 +307,7 @@ async def test_invalid_names_are_refused_before_they_are_sent(name: str) -> None
 
 async def test_more_concurrent_calls_than_the_limit_all_succeed() -> None:
     """The calls above the limit of one connection wait in the client."""
-    async with ServedCluster(3) as cluster, Client(cluster.seeds, timeout=30.0) as client:
+    async with ServedCluster(3) as cluster, Client(cluster.seeds, timeout=60.0) as client:
         results = await asyncio.gather(*(client.execute('add', n) for n in range(5000)))
         assert sorted(results) == list(range(1, 5001))
         counts = await asyncio.gather(*(client.query('count', n) for n in range(100)))
@@ -321,23 +316,18 @@ async def test_more_concurrent_calls_than_the_limit_all_succeed() -> None:
 
 async def test_linearizable_query_sees_commands_completed_at_other_nodes() -> None:
     """Each client is connected to another node at first (thesis §6.4)."""
-    async with ServedCluster(3) as cluster:
-        clients = [Client([member.url]) for member in cluster.members]
-        for client in clients:
-            await client.__aenter__()
+    async with ServedCluster(3) as cluster, AsyncExitStack() as stack:
+        clients = [await stack.enter_async_context(Client([url])) for url in cluster.seeds]
         for n in range(30):
             await clients[n % 3].execute('add', n)
             assert len(await clients[(n + 1) % 3].query('entries')) == n + 1
-        for client in clients:
-            await client.__aexit__()
 
 
 async def test_leadership_transfers_under_load_lose_and_duplicate_no_command() -> None:
     async with ServedCluster(3) as cluster, Client(cluster.seeds) as client:
         load = Load(client, 20)
         for _ in range(8):
-            count = len(load.done)
-            await cluster.until(lambda count=count: len(load.done) > count + 100)
+            await load.wait_for(100)
             await cluster.leader.node.transfer_leadership()
         await load.end()
         await cluster.until_equal()
@@ -350,12 +340,10 @@ async def test_client_switches_from_an_isolated_leader_to_the_new_one() -> None:
     async with ServedCluster(3) as cluster, Client(cluster.seeds) as client:
         load = Load(client, 10)
         for fault in (hang, swallow_reply):
-            count = len(load.done)
-            await cluster.until(lambda count=count: len(load.done) > count + 100)
+            await load.wait_for(100)
             old = cluster.leader
             cluster.network.cut_off(old.url.authority, fault=fault)
-            count = len(load.done)
-            await cluster.until(lambda count=count: len(load.done) > count + 100)
+            await load.wait_for(100)
             assert client.url != old.url
             cluster.network.heal()
         await load.end()
@@ -363,15 +351,14 @@ async def test_client_switches_from_an_isolated_leader_to_the_new_one() -> None:
         load.check_applied_once(cluster.leader.ledger.entries)
 
 
-@pytest.mark.parametrize('seed', range(3))
+@pytest.mark.parametrize('seed', seeds(quick=1, total=3))
 async def test_lost_connections_under_load_lose_and_duplicate_no_command(seed: int) -> None:
     """Ports of random nodes, mostly of the leader, are closed at random times and opened again."""
     random = Random(seed)
     async with ServedCluster(3) as cluster, Client(cluster.seeds, random=random) as client:
         load = Load(client, 20)
         for _ in range(12):
-            target = len(load.done) + random.randrange(60)
-            await cluster.until(lambda target=target: len(load.done) > target)
+            await load.wait_for(random.randrange(60))
             member = cluster.leader if random.random() < 0.7 else random.choice(cluster.members)
             await member.close()
             await asyncio.sleep(random.uniform(0, HEARTBEAT))
@@ -385,11 +372,10 @@ async def test_no_command_fails_when_the_leader_is_stopped() -> None:
     """The leader transfers its leadership first, and then disconnects its clients."""
     async with ServedCluster(3) as cluster, Client(cluster.seeds) as client:
         load = Load(client, 20)
-        await cluster.until(lambda: len(load.done) > 100)
+        await load.wait_for(100)
         old = cluster.leader
         await old.node.stop()
-        count = len(load.done)
-        await cluster.until(lambda: len(load.done) > count + 100)
+        await load.wait_for(100)
         await load.end()
         assert client.url in {member.url for member in cluster.members} - {old.url}
         await old.node.start()
@@ -403,7 +389,7 @@ async def test_client_switches_from_an_alias_in_its_seeds_to_the_url_of_the_lead
         seed = f'http://localhost:{cluster.members[0].url.port}'
         async with Client([seed]) as client:
             assert await client.execute('add', 1) == 1
-            await cluster.until(lambda: client.url == cluster.members[0].url)
+            await until(lambda: client.url == cluster.members[0].url)
         assert cluster.members[0].ledger.entries == [1]
 
 

@@ -13,6 +13,7 @@ from consensual.http.client import Client
 from consensual.raft.errors import NoLeader, OutcomeUnknown
 from tests.http.client_clusters import Load, ServedCluster
 from tests.support.cluster import hang
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
 
@@ -24,7 +25,7 @@ async def test_client_uses_another_cluster_only_after_a_call_has_timed_out() -> 
     first client still used that number, the node would confuse the commands of both clients.
     """
     async with ServedCluster(1) as cluster, Client(cluster.seeds, timeout=0.5) as client:
-        assert await client.execute('add', 1) == 1
+        assert await client.execute('add', 1, timeout=60) == 1
         node = cluster.members[0].node
         # Leave the cluster, reset the node, and create a new cluster.
         assert [await node.detach(), await node.detach(), await node.solo()] == [None] * 3
@@ -32,8 +33,8 @@ async def test_client_uses_another_cluster_only_after_a_call_has_timed_out() -> 
             for n in range(3):
                 assert await other.execute('add', [n]) == n + 1
             with pytest.raises(NoLeader, match='is in another cluster'):
-                await client.execute('add', 'lost')
-            assert await client.execute('add', 2, timeout=5.0) == 4
+                await client.execute('add', 'lost', timeout=2.0)
+            assert await client.execute('add', 2, timeout=60) == 4
         assert cluster.members[0].ledger.entries == [[0], [1], [2], 2]
 
 
@@ -43,13 +44,13 @@ async def test_command_that_may_have_been_applied_is_not_sent_to_another_cluster
     The client therefore searches for a node of this cluster until the command has timed out.
     """
     async with ServedCluster(3) as cluster, Client(cluster.seeds, timeout=0.5) as client:
-        await client.execute('add', 1)
-        await cluster.until(lambda: client.url == cluster.leader.url)
+        await client.execute('add', 1, timeout=60)
+        await until(lambda: client.url == cluster.leader.url)
         leader, (separate, other) = cluster.leader, cluster.followers
         # The leader appends this command, but cannot commit it.
         cluster.network.cut_off(leader.url.authority, fault=hang)
-        uncommitted = asyncio.create_task(client.execute('add', 2, timeout=2.0))
-        await cluster.until(lambda: leader.node.status.last_index > separate.node.status.last_index)
+        uncommitted = asyncio.create_task(client.execute('add', 2, timeout=4.0))
+        await until(lambda: leader.node.status.last_index > separate.node.status.last_index)
         # The client can now reach only a node that has created another cluster.
         assert await separate.node.solo() is None
         await leader.close()
@@ -58,7 +59,7 @@ async def test_command_that_may_have_been_applied_is_not_sent_to_another_cluster
             await client.execute('add', 'lost', timeout=1.0)
         with pytest.raises(OutcomeUnknown, match='another cluster'):
             await uncommitted
-        assert await client.execute('add', 3, timeout=5.0) == 2
+        assert await client.execute('add', 3, timeout=60) == 2
         assert separate.ledger.entries == [1, 3]
 
 
@@ -73,19 +74,18 @@ async def test_detached_seed_is_not_used_when_the_leader_is_lost(
     async with ServedCluster(4) as cluster:
         detached = cluster.followers[0]
         assert await cluster.leader.node.detach_nodes([detached.url]) is None
-        await cluster.until(lambda: detached.node.status.role == 'detached')
+        await until(lambda: detached.node.status.role == 'detached')
         cluster.members.remove(detached)  # `until_equal` must not wait for it
         async with Client([detached.url, *cluster.seeds], random=Random(1)) as client:
             load = Load(client, 20)
-            await cluster.until(lambda: load.done)
+            await until(lambda: load.done)
             if is_in_another_cluster:
                 assert await detached.node.solo() is None
             for _ in range(6):
                 old = cluster.leader
                 cluster.network.cut_off(old.url.authority)
                 await old.close()
-                count = len(load.done)
-                await cluster.until(lambda count=count: len(load.done) > count + 50)
+                await load.wait_for(50)
                 cluster.network.heal()
                 await old.open()
             await load.end()
@@ -99,7 +99,7 @@ async def test_client_reconnects_to_the_same_node_if_no_other_is_reachable() -> 
     """After a lost connection it tries other nodes first, but their ports are closed."""
     async with ServedCluster(3) as cluster, Client(cluster.seeds) as client:
         assert await client.execute('add', 1) == 1
-        await cluster.until(lambda: client.url == cluster.leader.url)
+        await until(lambda: client.url == cluster.leader.url)
         for member in cluster.followers:
             await member.close()
         await cluster.leader.close()
@@ -112,9 +112,9 @@ async def test_client_with_one_seed_leaves_an_isolated_leader() -> None:
     async with ServedCluster(3) as cluster, Client([cluster.followers[0].url]) as client:
         old = cluster.leader
         assert await client.execute('add', 1) == 1
-        await cluster.until(lambda: client.url == old.url)
+        await until(lambda: client.url == old.url)
         cluster.network.cut_off(old.url.authority, fault=hang)
-        assert await client.execute('add', 2, timeout=15.0) == 2
+        assert await client.execute('add', 2, timeout=60) == 2
 
 
 async def test_client_reconnects_to_a_leader_that_is_not_a_seed() -> None:
@@ -123,7 +123,7 @@ async def test_client_reconnects_to_a_leader_that_is_not_a_seed() -> None:
         leader, seed = cluster.leader, cluster.followers[0]
         async with Client([seed.url]) as client:
             assert await client.execute('add', 1) == 1
-            await cluster.until(lambda: client.url == leader.url)
+            await until(lambda: client.url == leader.url)
             await seed.close()
             await leader.close()
             await leader.open()
@@ -135,11 +135,11 @@ async def test_client_uses_another_cluster_although_the_lost_leader_was_not_a_se
     async with ServedCluster(2) as cluster:
         leader, seed = cluster.leader, cluster.followers[0]
         async with Client([seed.url], timeout=0.5) as client:
-            assert await client.execute('add', 1) == 1
-            await cluster.until(lambda: client.url == leader.url)
+            assert await client.execute('add', 1, timeout=60) == 1
+            await until(lambda: client.url == leader.url)
             assert await seed.node.solo() is None
             await leader.close()
             with pytest.raises(NoLeader, match='is in another cluster'):
-                await client.execute('add', 'lost', timeout=1.0)
-            assert await client.execute('add', 2, timeout=5.0) == 2
+                await client.execute('add', 'lost', timeout=2.0)
+            assert await client.execute('add', 2, timeout=60) == 2
         assert seed.ledger.entries == [1, 2]

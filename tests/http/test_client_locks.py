@@ -4,7 +4,8 @@
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from functools import partial
 from typing import Any
 
@@ -21,6 +22,7 @@ from consensual.raft.errors import InvalidParameters, LockLost, OutcomeUnknown, 
 from consensual.testing.free_ports import free_url
 from tests.http.client_clusters import ServedCluster
 from tests.objects.stock import Stock
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
 
@@ -32,6 +34,32 @@ def cluster_machine() -> ObjectMachine:
 
 MACHINES: list[Callable[[], Any]] = [KeyValueStore, Lock, cluster_machine]
 with_each_machine = pytest.mark.parametrize('make_machine', MACHINES)
+
+
+class PollingClient(Client):
+    """Counts the queries by which it waits for a lock."""
+
+    polls = 0
+
+    async def query(self, name: str, parameters: Any = None, **options: Any) -> Any:
+        self.polls += name.endswith('lease') or 'compare' in (parameters or ())
+        return await super().query(name, parameters, **options)
+
+    async def until_polled(self, count: int) -> None:
+        """Wait for so many further queries. With the first one, its place in a queue is taken."""
+        target = self.polls + count
+        await until(lambda: self.polls >= target)
+
+
+@asynccontextmanager
+async def connected(machine: Any) -> AsyncIterator[tuple[ServedCluster, PollingClient]]:
+    """Yield a cluster of one node with that state machine, and a client of it."""
+    async with (
+        asyncio.timeout(60),
+        ServedCluster(1, state_machine=machine) as cluster,
+        PollingClient(cluster.seeds) as client,
+    ):
+        yield cluster, client
 
 
 async def get_token(token: int) -> int:
@@ -54,11 +82,7 @@ async def test_one_client_holds_a_lock_and_tokens_grow(make_machine: Callable[[]
                 tokens.append(token)
                 holders -= 1
 
-    async with (
-        ServedCluster(1, state_machine=make_machine()) as cluster,
-        Client(cluster.seeds) as a,
-        Client(cluster.seeds) as b,
-    ):
+    async with connected(make_machine()) as (cluster, a), PollingClient(cluster.seeds) as b:
         await asyncio.gather(work(a), work(b), work(b))
     assert len(tokens) == 6
     assert tokens == sorted(set(tokens))
@@ -68,19 +92,15 @@ async def test_one_client_holds_a_lock_and_tokens_grow(make_machine: Callable[[]
 async def test_waiting_client_writes_nothing_and_notices_the_release(
     make_machine: Callable[[], Any],
 ) -> None:
-    async with (
-        ServedCluster(1, state_machine=make_machine()) as cluster,
-        Client(cluster.seeds) as client,
-    ):
+    async with connected(make_machine()) as (cluster, client):
         async with client.lock('x', ttl=60):
             waiting = asyncio.create_task(client.run_exclusively('x', get_token))
-            await asyncio.sleep(0.5)
+            await client.until_polled(1)
             index = cluster.leader.node.status.last_index
-            await asyncio.sleep(1)
+            await client.until_polled(3)
             assert cluster.leader.node.status.last_index == index
             assert not waiting.done()
-        async with asyncio.timeout(5):
-            await waiting
+        await asyncio.wait_for(waiting, 30)
 
 
 @with_each_machine
@@ -98,44 +118,40 @@ async def test_clients_get_a_lock_in_the_order_in_which_they_asked(
         if name == 'first':
             await work(client, 'first again')
 
-    async with (
-        ServedCluster(1, state_machine=make_machine()) as cluster,
-        Client(cluster.seeds) as a,
-        Client(cluster.seeds) as b,
-    ):
-        status, working = lambda: cluster.leader.node.status, []
-        for client, name in ((a, 'first'), (b, 'second'), (a, 'third')):
-            before = before_pause = status().last_index
+    async with connected(make_machine()) as (cluster, a), PollingClient(cluster.seeds) as b:
+        working = [asyncio.create_task(work(a, 'first'))]
+        await until(lambda: order)
+        for client, name in (b, 'second'), (a, 'third'):
             working.append(asyncio.create_task(work(client, name)))
-            # A client that has asked writes nothing more to the log until it is its turn.
-            while (index := status().last_index) == before or index != before_pause:
-                before_pause = index
-                await asyncio.sleep(0.3)
+            await client.until_polled(1)
         all_have_asked.set()
-        async with asyncio.timeout(30):
-            await asyncio.gather(*working)
+        await asyncio.gather(*working)
     assert order == ['first', 'second', 'third', 'first again']
 
 
+@pytest.mark.more
 @with_each_machine
 async def test_lock_of_a_client_that_dies_is_free_after_its_ttl(
     make_machine: Callable[[], Any],
 ) -> None:
-    async with (
-        ServedCluster(1, state_machine=make_machine()) as cluster,
-        Client(cluster.seeds) as client,
-    ):
+    ttl, has_lock = 3, asyncio.Event()
+
+    async def hold_for_ever(client: Client) -> None:
+        async with client.lock('x', ttl=ttl):
+            has_lock.set()
+            await asyncio.Event().wait()
+
+    async with connected(make_machine()) as (cluster, client):
         dying = await Client(cluster.seeds).__aenter__()
-        holding = asyncio.create_task(hold_for_ever(dying, ttl=1))
-        await asyncio.sleep(1.5)
+        holding = asyncio.create_task(hold_for_ever(dying))
+        await has_lock.wait()
         waiting = asyncio.create_task(client.run_exclusively('x', get_token))
-        await asyncio.sleep(0.5)
+        await asyncio.sleep(ttl * 1.2)
         assert not waiting.done()  # the lock was renewed
         await dying.__aexit__()
-        async with asyncio.timeout(5):
-            await waiting
-            with pytest.raises(LockLost):
-                await holding
+        await waiting
+        with pytest.raises(LockLost):
+            await holding
         with pytest.raises(ClientClosed):
             await dying.run_exclusively('x', get_token)
 
@@ -148,19 +164,15 @@ async def test_client_waits_for_a_lock_on_nodes_of_an_earlier_version(
     machine = make_machine()
     for name in ('lease', '@locks.lease'):
         machine.queries.pop(name, None)
-    async with (
-        ServedCluster(1, state_machine=machine) as cluster,
-        Client(cluster.seeds) as client,
-    ):
+    async with connected(machine) as (cluster, client):
         async with client.lock('x', ttl=3):
             waiting = asyncio.create_task(client.run_exclusively('x', get_token))
-            await asyncio.sleep(0.2)
+            await client.until_polled(1)
             index = cluster.leader.node.status.last_index
             await asyncio.sleep(1.5)
             assert not waiting.done()
             assert cluster.leader.node.status.last_index <= index + 2  # the lock is renewed
-        async with asyncio.timeout(5):
-            await waiting
+        await asyncio.wait_for(waiting, 30)
 
 
 @with_each_machine
@@ -168,10 +180,7 @@ async def test_client_that_repeats_an_attempt_gets_the_lock_at_once(
     make_machine: Callable[[], Any],
 ) -> None:
     """The first command of each kind was applied, but its outcome was unknown."""
-    async with (
-        ServedCluster(1, state_machine=make_machine()) as cluster,
-        Client(cluster.seeds) as client,
-    ):
+    async with connected(make_machine()) as (_, client):
         execute, actions = client.execute, set()
 
         async def execute_badly(action: str, *args: Any, **options: Any) -> Any:
@@ -182,13 +191,8 @@ async def test_client_that_repeats_an_attempt_gets_the_lock_at_once(
             return result
 
         client.execute = execute_badly  # type: ignore[method-assign]
-        async with asyncio.timeout(5), client.lock('x', ttl=60):
+        async with asyncio.timeout(30), client.lock('x', ttl=60):
             pass
-
-
-async def hold_for_ever(client: Client, *, ttl: float) -> None:
-    async with client.lock('x', ttl=ttl):
-        await asyncio.Event().wait()
 
 
 class Foreign:
@@ -212,11 +216,7 @@ class Foreign:
 
 async def test_no_command_is_sent_to_a_state_machine_without_locks() -> None:
     machine = Foreign()
-    async with (
-        ServedCluster(1, state_machine=machine) as cluster,
-        Client(cluster.seeds) as client,
-        asyncio.timeout(5),
-    ):
+    async with connected(machine) as (_, client):
         with pytest.raises(UnknownAction, match='this cluster has no locks'):
             await client.run_exclusively('x', get_token)
         with pytest.raises(InvalidParameters):
@@ -238,9 +238,9 @@ async def test_clients_and_nodes_of_a_cluster_exclude_each_other() -> None:
         return token
 
     await asyncio.gather(*(cluster.__aenter__() for cluster in clusters))
-    async with Client(urls) as client, asyncio.timeout(20):
+    async with Client(urls) as client, asyncio.timeout(60):
         owners = [client, *clusters]
-        tokens = await asyncio.gather(*(each.run_exclusively('x', job, ttl=1) for each in owners))
+        tokens = await asyncio.gather(*(each.run_exclusively('x', job) for each in owners))
     await asyncio.gather(*(cluster.stop() for cluster in clusters))
     assert len(set(tokens)) == 4
 
@@ -260,16 +260,13 @@ async def test_blocking_client_has_the_same_methods() -> None:
 
 async def test_lease_of_a_key_starts_anew_with_each_attempt() -> None:
     """The holder counts its time from the last attempt."""
-    async with (
-        ServedCluster(1, state_machine=KeyValueStore()) as cluster,
-        Client(cluster.seeds) as client,
-    ):
+    async with connected(KeyValueStore()) as (_, client):
         holder, waiting = (KeyValueLease(client, 5, 'x', ttl=60) for _ in range(2))
         assert await holder.acquire()
         assert not await waiting.acquire()
-        await asyncio.sleep(0.5)
+        await asyncio.sleep(2)
         await holder.release()
         await waiting.wait_until_free()
         assert await waiting.acquire()
         (lease,) = (await client.query('leases'))['leases']
-        assert (await client.query('lease', {'id': lease}))['remaining'] > 59.6
+        assert (await client.query('lease', {'id': lease}))['remaining'] > 58

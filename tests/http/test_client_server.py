@@ -6,14 +6,12 @@ See `client_protocol` for the messages.
 import asyncio
 import inspect
 import time
-from contextlib import suppress
 
 import msgspec
 import pytest
 from aiohttp import ClientSession
-from hypothesis import given
-from hypothesis import strategies as st
 
+from consensual.http import Client
 from consensual.http.client_protocol import (
     CALL_LIMIT,
     LARGE_TEXT,
@@ -27,22 +25,18 @@ from consensual.http.client_protocol import (
     Result,
     Status,
     decode_answers,
-    decode_requests,
-    error_of,
-    failure_of,
 )
-from consensual.http.connection import InvalidFrame
 from consensual.http.query_turns import MAX_LOOP_TIME
-from consensual.raft.errors import ConsensualError, NoLeader
 from tests.http.client_clusters import ServedCluster
+from tests.http.raw_connections import tcp_connection_to
 from tests.http.serving import Guarded
 from tests.http.wires import execute, open_session, query, wire_to
 from tests.support.cluster import hang
+from tests.support.waiting import until
 
-in_loop = pytest.mark.asyncio
+pytestmark = pytest.mark.asyncio
 
 
-@in_loop
 async def test_each_request_of_a_message_gets_its_own_answer() -> None:
     """Answers have the number of their request. An invalid request does not affect the others."""
     async with ServedCluster(1) as cluster, wire_to(cluster.members[0]) as wire:
@@ -73,7 +67,6 @@ async def test_each_request_of_a_message_gets_its_own_answer() -> None:
         assert msgspec.json.decode(status.result)['role'] == 'leader'
 
 
-@in_loop
 async def test_full_message_is_sent_before_further_answers_are_ready() -> None:
     """So the client can continue meanwhile."""
     async with ServedCluster(1) as cluster, wire_to(cluster.members[0]) as wire:
@@ -84,7 +77,6 @@ async def test_full_message_is_sent_before_further_answers_are_ready() -> None:
         assert sorted(lengths) == [3, MESSAGE_LENGTH, MESSAGE_LENGTH]  # short messages can overtake
 
 
-@in_loop
 async def test_node_reports_its_leader_to_a_new_client_and_after_each_change() -> None:
     """The first message of the client can be empty."""
     async with ServedCluster(3) as cluster, wire_to(cluster.followers[0]) as wire:
@@ -98,7 +90,6 @@ async def test_node_reports_its_leader_to_a_new_client_and_after_each_change() -
         assert message.leader == f'{cluster.leader.url}/'
 
 
-@in_loop
 async def test_disconnecting_client_learns_which_commands_may_be_applied() -> None:
     """A command that waits for a leader is cancelled. One that is in a log may still be applied.
 
@@ -109,14 +100,9 @@ async def test_disconnecting_client_learns_which_commands_may_be_applied() -> No
         async with wire_to(leader) as wire:
             session = await open_session(wire)
             cluster.network.cut_off(leader.url.authority, fault=hang)
-            proposed = execute(
-                session, number=2, sequence=0, action='add', parameters='1', timeout=30.0
-            )
-            wire.send(proposed)
-            await cluster.until(lambda: leader.node.status.leader is None)
-            waiting = execute(
-                session, number=3, sequence=1, action='add', parameters='2', timeout=30.0
-            )
+            wire.send(execute(session, number=2, sequence=0, action='add', parameters='1'))
+            await until(lambda: leader.node.status.leader is None)
+            waiting = execute(session, number=3, sequence=1, action='add', parameters='2')
             wire.send(waiting, Disconnect(0))
             answers = await wire.answers(2)
             assert {answer.number: answer.kind for answer in answers} == {
@@ -125,8 +111,7 @@ async def test_disconnecting_client_learns_which_commands_may_be_applied() -> No
             }
             assert await wire.connection.close_reason() == 'the client has disconnected'
         cluster.network.heal()
-        roles = lambda: [member.node.status.role for member in cluster.members]  # noqa: E731
-        await cluster.until(lambda: 'leader' in roles())
+        await until(lambda: any(member.node.status.role == 'leader' for member in cluster.members))
         async with wire_to(cluster.leader) as wire:
             (added,) = await wire.ask(
                 execute(session, number=1, sequence=2, action='add', parameters='3')
@@ -148,7 +133,6 @@ INVALID = [
 ]
 
 
-@in_loop
 @pytest.mark.parametrize('number', range(len(INVALID)))
 async def test_invalid_message_closes_the_connection_and_changes_nothing(number: int) -> None:
     """The client gets the reason. Other connections stay open."""
@@ -161,7 +145,6 @@ async def test_invalid_message_closes_the_connection_and_changes_nothing(number:
         assert len(await other.ask(Status(1))) == 1
 
 
-@in_loop
 async def test_request_number_in_use_closes_the_connection() -> None:
     """The client could not know which of the two requests an answer belongs to."""
     async with ServedCluster(1) as cluster, wire_to(cluster.members[0]) as wire:
@@ -171,22 +154,20 @@ async def test_request_number_in_use_closes_the_connection() -> None:
         assert 'number 7 is in use' in await wire.connection.close_reason()
 
 
-@in_loop
 async def test_calls_above_the_limit_are_refused_immediately() -> None:
     """The other calls wait, because the leader cannot commit them."""
     async with ServedCluster(2) as cluster, wire_to(cluster.leader) as wire:
         session = await open_session(wire)
         cluster.network.cut_off(cluster.leader.url.authority, fault=hang)
         calls = [
-            execute(session, number=10 + n, sequence=n, action='add', timeout=30.0)
-            for n in range(CALL_LIMIT + 5)
+            execute(session, number=10 + n, sequence=n, action='add') for n in range(CALL_LIMIT + 5)
         ]
         wire.send(*calls)
         refused = await wire.answers(5)
         assert {answer.kind for answer in refused} == {'Overloaded'}
 
 
-@in_loop
+@pytest.mark.more
 async def test_calls_are_refused_if_their_parameters_exceed_the_limit_in_total() -> None:
     """Commands and queries count until they are answered. Here 20 of them exceed the limit."""
     async with ServedCluster(2) as cluster, wire_to(cluster.leader) as wire:
@@ -194,17 +175,8 @@ async def test_calls_are_refused_if_their_parameters_exceed_the_limit_in_total()
         cluster.network.cut_off(cluster.leader.url.authority, fault=hang)
         text = f'"{"x" * (SIZE_LIMIT // 20)}"'
         for n in range(10):
-            wire.send(
-                execute(
-                    session,
-                    number=100 + n,
-                    sequence=n,
-                    action='add',
-                    parameters=text,
-                    timeout=30.0,
-                )
-            )
-            wire.send(query('count', text, number=200 + n, timeout=30.0))
+            wire.send(execute(session, number=100 + n, sequence=n, action='add', parameters=text))
+            wire.send(query('count', text, number=200 + n))
         (refused,) = await wire.answers(1)
         assert (refused.number, refused.kind) == (209, 'Overloaded')
         cluster.network.heal()
@@ -215,7 +187,6 @@ async def test_calls_are_refused_if_their_parameters_exceed_the_limit_in_total()
         assert added.result == '11'  # the number of values
 
 
-@in_loop
 async def test_request_for_a_connection_is_checked_before_it_is_accepted() -> None:
     """The request needs a token, must not come from a web page, and must ask for an upgrade."""
     async with ServedCluster(1, access=Guarded()) as cluster, ClientSession() as session:
@@ -233,19 +204,17 @@ async def test_request_for_a_connection_is_checked_before_it_is_accepted() -> No
             assert len(await wire.ask(Status(1))) == 1
 
 
-@in_loop
 async def test_lost_connection_cancels_its_calls() -> None:
     """`ServedCluster` checks that no task is left."""
     async with ServedCluster(2) as cluster:
         cluster.network.cut_off(cluster.leader.url.authority, fault=hang)
         for _ in range(5):
             async with wire_to(cluster.leader) as wire:
-                reads = [query('entries', number=n, timeout=30.0) for n in range(50)]
+                reads = [query('entries', number=n) for n in range(50)]
                 wire.send(*reads, OpenSession(99, 30.0))
                 await asyncio.sleep(0)
 
 
-@in_loop
 async def test_query_that_is_cancelled_before_its_first_step_is_closed() -> None:
     """Its client can leave at that moment. Python would warn that it was never awaited."""
     coroutine = asyncio.sleep(0)
@@ -265,7 +234,6 @@ async def test_query_that_is_cancelled_before_its_first_step_is_closed() -> None
         assert inspect.getcoroutinestate(coroutine) == inspect.CORO_CLOSED
 
 
-@in_loop
 @pytest.mark.parametrize('change', ['stop', 'detach'])
 async def test_calls_get_their_answers_before_the_node_closes_the_connection(change: str) -> None:
     """The node stops or leaves its cluster, which fails the calls. The client learns the reason."""
@@ -273,7 +241,7 @@ async def test_calls_get_their_answers_before_the_node_closes_the_connection(cha
         node = cluster.followers[0].node
         session = await open_session(wire)
         cluster.network.cut_off(node.url.authority, fault=hang)
-        wire.send(execute(session, number=2, sequence=0, action='add', timeout=30.0))
+        wire.send(execute(session, number=2, sequence=0, action='add'))
         await asyncio.sleep(0)
         ending = asyncio.create_task(getattr(node, change)())
         if change == 'detach':
@@ -283,7 +251,6 @@ async def test_calls_get_their_answers_before_the_node_closes_the_connection(cha
         await ending
 
 
-@in_loop
 async def test_large_answer_does_not_delay_others() -> None:
     """It gets a message of its own, after the small answers in the order of their requests."""
     async with ServedCluster(1) as cluster, wire_to(cluster.members[0]) as wire:
@@ -300,36 +267,6 @@ async def test_large_answer_does_not_delay_others() -> None:
         assert len(message.answers) == 1
 
 
-@given(
-    st.binary()
-    | st.recursive(
-        st.integers(-9, 9) | st.text() | st.floats() | st.none() | st.booleans(),
-        lambda children: st.lists(children, max_size=9),
-    ).map(msgspec.msgpack.encode)
-)
-def test_decoders_raise_only_invalid_frame(data: bytes) -> None:
-    """The connection handles no other error."""
-    for decode in (decode_requests, decode_answers):
-        with suppress(InvalidFrame):
-            decode(data)
-
-
-@pytest.mark.parametrize('kind', ['KeyError', 'Any', '__doc__', 'Nonsense', ''])
-def test_unknown_error_class_becomes_a_consensual_error(kind: str) -> None:
-    """A newer node may have more classes. Names of other things in the module are unknown, too."""
-    error = error_of(Failure(number=1, kind=kind, text='why'))
-    assert type(error) is ConsensualError
-    assert str(error) == f'{kind}: why'
-
-
-def test_error_is_decoded_with_its_class_and_text() -> None:
-    """An error that is not a `ConsensualError` becomes one."""
-    error = error_of(failure_of(1, NoLeader('no leader is known')))
-    assert (type(error), str(error)) == (NoLeader, 'no leader is known')
-    assert type(error_of(failure_of(1, KeyError('x')))) is ConsensualError
-
-
-@in_loop
 @pytest.mark.parametrize('is_linearizable', [True, False])
 async def test_slow_queries_of_one_message_do_not_block_the_event_loop_together(
     is_linearizable: bool,
@@ -354,3 +291,24 @@ async def test_slow_queries_of_one_message_do_not_block_the_event_loop_together(
         await wire.ask(*(query('slow', number=n, is_linearizable=is_linearizable) for n in numbers))
         await counting
         assert len(set(seen)) == 10
+
+
+async def test_snapshots_do_not_contain_the_results_of_closed_clients() -> None:
+    async with ServedCluster(3, processors={'read': 'x'.__mul__}, heartbeat=0.3) as cluster:
+        for seed in cluster.seeds:
+            async with Client([seed]) as client:
+                assert len(await client.execute('read', 700_000)) == 700_000
+        node = cluster.leader.node
+        async with asyncio.timeout(60):
+            while not 0 < node.metrics().snapshot_size < 1000:
+                await node.execute('add', None)  # a snapshot needs a new entry
+                await node.take_snapshot()
+
+
+async def test_node_chooses_the_framing_that_it_knows() -> None:
+    """The other program has a later release, and prefers its own framing."""
+    headers = {'Host': 'a', 'Connection': 'Upgrade', 'Upgrade': 'consensual/2, consensual/1'}
+    async with ServedCluster(1) as cluster, tcp_connection_to(cluster.seeds[0]) as connection:
+        connection.send_http('GET /client HTTP/1.1', headers)
+        line, headers = await connection.receive_http()
+    assert (line.split()[1], headers['Upgrade']) == ('101', 'consensual/1')

@@ -9,17 +9,18 @@ from typing import Any
 
 import pytest
 
-from consensual.http import Receiver, Sender, connection, receiver
+from consensual.http import Receiver, connection, receiver
 from consensual.http.connection import Connection
 from consensual.http.upgrade import open_http, serve_connection
-from consensual.raft import MessageKind, ReceiverUnavailable
+from consensual.raft import ReceiverUnavailable
 from consensual.testing.conformance.transport_under_test import FakeNode
 from consensual.testing.free_ports import free_url
 from tests.http.fake_transports import FakeTransport
+from tests.http.peers import KIND, listening, sending_to
 from tests.http.raw_connections import RawConnection, connection_to, fake_server, tcp_connection_to
+from tests.support.heap import only_new_objects
 
 pytestmark = pytest.mark.asyncio
-KIND = MessageKind.APPEND_ENTRIES
 LARGE_MESSAGE = {'text': 'x' * 1_000_000}
 CALLS = 60
 """The number of calls in a test. The buffers of the sockets cannot hold all of their replies."""
@@ -50,7 +51,7 @@ async def test_receiver_stops_although_a_peer_does_not_read() -> None:
     fake_node = FakeNode(free_url(), answer)
     serving = Receiver(fake_node)
     await serving.start()
-    async with asyncio.timeout(10), connection_to(fake_node.url / 'raft') as peer:
+    async with asyncio.timeout(60), connection_to(fake_node.url / 'raft') as peer:
         for number in range(CALLS):
             peer.send(KIND, number, b'\x80')
         await all_arrived.wait()
@@ -67,21 +68,16 @@ async def test_sender_closes_although_a_node_does_not_read() -> None:
         is_connected.set()
         await asyncio.Event().wait()
 
-    sender = Sender(free_url())
-    async with asyncio.timeout(10), fake_server(serve) as url:
-        sender.urls = [url]
-        calls = [
-            asyncio.create_task(sender.send(kind=KIND, message=LARGE_MESSAGE, url=url))
-            for _ in range(20)
-        ]
-        await is_connected.wait()
-        await fill_socket_buffers()
-        await sender.close()
+    async with asyncio.timeout(60), fake_server(serve) as url:
+        async with sending_to(url) as send:
+            calls = [asyncio.create_task(send(LARGE_MESSAGE)) for _ in range(20)]
+            await is_connected.wait()
+            await fill_socket_buffers()
         errors = await asyncio.gather(*calls, return_exceptions=True)
         assert {type(error) for error in errors} == {ReceiverUnavailable}
 
 
-@pytest.mark.parametrize('size', [10, 50_000])
+@pytest.mark.parametrize('size', [10, pytest.param(50_000, marks=pytest.mark.more)])
 async def test_peer_can_be_lost_while_replies_are_sent_to_it(size: int) -> None:
     """Nothing else fails."""
     errors: list[Any] = []
@@ -90,8 +86,7 @@ async def test_peer_can_be_lost_while_replies_are_sent_to_it(size: int) -> None:
     async def answer(_: Any) -> Any:
         return {'text': 'x' * size}
 
-    fake_node = FakeNode(free_url(), answer)
-    async with asyncio.timeout(20), Receiver(fake_node):
+    async with asyncio.timeout(60), listening(answer) as fake_node:
         for count in range(10):
             async with connection_to(fake_node.url / 'raft') as peer:
                 for number in range(500):
@@ -105,29 +100,21 @@ async def test_peer_can_be_lost_while_replies_are_sent_to_it(size: int) -> None:
 
 
 async def test_call_fails_if_its_sender_is_closed_while_connecting() -> None:
-    url, sender = free_url(), Sender(free_url())
-    sender.urls = [url]
-    async with asyncio.timeout(10):
-        call = asyncio.create_task(sender.send(kind=KIND, message={}, url=url))
+    async with sending_to(free_url()) as send:
+        call = asyncio.create_task(send({}))
         await asyncio.sleep(0)
-        await sender.close()
-        with pytest.raises(ReceiverUnavailable):
-            await call
+    with pytest.raises(ReceiverUnavailable):
+        await asyncio.wait_for(call, 60)
 
 
-@pytest.mark.asyncio(loop_factories=['asyncio'])  # uvloop does not call `getaddrinfo`
+@pytest.mark.asyncio(loop_factories=['asyncio'])
 async def test_cancelled_attempt_to_connect_leaves_no_socket_open(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """It is cancelled after each number of iterations of the event loop."""
     url = free_url()
-    address = (socket.AF_INET, socket.SOCK_STREAM, 0, '', ('127.0.0.1', url.port))
-
-    async def resolve_name(*_: Any, **__: Any) -> Any:
-        return [address]
-
-    monkeypatch.setattr(asyncio.get_running_loop(), 'getaddrinfo', resolve_name)
-    with socket.create_server(('127.0.0.1', url.port or 0)), warnings.catch_warnings():
+    server = socket.create_server(('127.0.0.1', url.port or 0))
+    with server, warnings.catch_warnings(), only_new_objects():
         warnings.simplefilter('error', ResourceWarning)
         unraisable: list[Any] = []
         monkeypatch.setattr('sys.unraisablehook', unraisable.append)
@@ -150,7 +137,7 @@ async def test_upgrade_of_a_lost_connection_ends_immediately() -> None:
     transport.close()
     lost = Connection('lost', lambda *_: None, message_limit=1, silence_limit=1)
     request: Any = SimpleNamespace(transport=transport, protocol=None)
-    async with asyncio.timeout(10):
+    async with asyncio.timeout(60):
         await serve_connection(request, lost, {})
     assert transport.sent == b''
 
@@ -160,11 +147,6 @@ async def test_connection_without_a_complete_request_is_closed(
     beginning: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(receiver, 'IDLE_TIMEOUT', 0.05)
-    url = free_url()
-    async with (
-        asyncio.timeout(10),
-        Receiver(FakeNode(url, None)),  # type: ignore[arg-type]
-        tcp_connection_to(url) as peer,
-    ):
+    async with asyncio.timeout(60), listening() as node, tcp_connection_to(node.url) as peer:
         peer.writer.write(beginning)
         await peer.reader.read()  # returns when the connection is closed

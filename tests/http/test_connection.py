@@ -19,7 +19,7 @@ from tests.http.raw_connections import CLOSE, HEAD, PART, PING, PONG, Message, f
 
 pytestmark = [
     pytest.mark.asyncio(loop_factories=['asyncio']),  # uvloop has no virtual time
-    pytest.mark.looptime(end=900, idle_timeout=2),
+    pytest.mark.looptime(end=900, idle_timeout=2, noop_cycles=0),
 ]
 SILENCE_LIMIT = 6.0
 LARGE = b'x' * 10 * FRAME_SIZE
@@ -238,17 +238,12 @@ async def test_large_message_arrives_although_a_slow_network_buffers_it() -> Non
     assert arrived == [7]
 
 
-async def test_ping_is_answered() -> None:
+async def test_pings_are_answered_but_cannot_fill_the_memory() -> None:
     connection, transport = connected()
     connection.data_received(frames_of(PING))
     assert messages_in(transport.sent) == [(PONG, 0, b'')]
-
-
-async def test_pings_of_an_end_that_does_not_read_cannot_fill_the_memory() -> None:
-    connection, transport = connected()
     transport.is_blocked = True
-    for _ in range(100):
-        connection.data_received(frames_of(PING) * 1000)
+    connection.data_received(frames_of(PING) * FRAME_SIZE)
     assert connection.unsent < 2 * FRAME_SIZE
 
 

@@ -1,25 +1,24 @@
 """A node and a client that cannot connect say why, and what to do."""
 
-import asyncio
 import logging
 import ssl
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from datetime import UTC, datetime
 from socket import EAI_NONAME, gaierror, socket
-from typing import Any
+from typing import Any, Optional
 
 import pytest
 import trustme
 from yarl import URL
 
-from consensual.http import Client, Receiver, Sender
+from consensual.http import Client
 from consensual.http.connection_errors import explain
-from consensual.raft import MessageKind, ReceiverUnavailable
-from consensual.raft.errors import NoLeader
-from consensual.testing.conformance.transport_under_test import FakeNode, echo
-from consensual.testing.free_ports import free_url
+from consensual.raft import ReceiverUnavailable
+from tests.http.client_clusters import error_of_calls
+from tests.http.peers import listening, reply_of, sending_to
 from tests.http.raw_connections import RawConnection, fake_server
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
 
@@ -42,33 +41,19 @@ def server_context(
     return context
 
 
-def client_context() -> ssl.SSLContext:
-    """Return the settings of a client with a certificate of `OTHER`."""
-    context = ssl.create_default_context()
+def client_context(authority: trustme.CA = OTHER, **dates: Any) -> ssl.SSLContext:
+    """Return the settings of a client with a certificate of that authority."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     OURS.configure_trust(context)
-    OTHER.issue_cert('127.0.0.1').configure_cert(context)
+    authority.issue_cert('127.0.0.1', **dates).configure_cert(context)
     return context
 
 
 @asynccontextmanager
-async def serving(context: ssl.SSLContext) -> AsyncIterator[URL]:
-    node = FakeNode(free_url('https'), echo)
-    async with Receiver(node, ssl=context):
-        yield node.url
-
-
-@asynccontextmanager
-async def serving_plainly(scheme: str) -> AsyncIterator[URL]:
-    """Serve a node without TLS, and yield its URL with another scheme."""
-    node = FakeNode(free_url(), echo)
-    async with Receiver(node):
+async def serving(context: Optional[ssl.SSLContext], scheme: str = 'https') -> AsyncIterator[URL]:
+    """Serve a node with these TLS settings; yield its URL with that scheme."""
+    async with listening(**{'ssl': context} if context else {}) as node:
         yield node.url.with_scheme(scheme)
-
-
-@asynccontextmanager
-async def serving_http_with_tls() -> AsyncIterator[URL]:
-    async with serving(server_context()) as url:
-        yield url.with_scheme('http')
 
 
 @asynccontextmanager
@@ -97,8 +82,8 @@ SITUATIONS: Any = [
     (lambda: serving(server_context(not_before=THEN, not_after=THEN)), 'has expired: renew it'),
     (lambda: serving(server_context(not_before=LATER, not_after=LATER)), 'check the clocks'),
     (lambda: serving(server_context(is_mutual=True)), r'mutual TLS\), .* needs one .*--tls-cert'),
-    (lambda: serving_plainly('https'), 'does not use TLS .* begins with http://'),
-    (serving_http_with_tls, 'without a response: .* begins with https://'),
+    (lambda: serving(None), 'does not use TLS .* begins with http://'),
+    (lambda: serving(server_context(), 'http'), 'without a response: .* begins with https://'),
     (closed_port, 'connection refused: check that the node runs'),
     (lambda: another_program(b'SSH-2.0\r\n\r\n'), 'another program answers there, not a node'),
     (lambda: another_program(b'HTTP/1.1 404 Not Found\r\n\r\n'), '404.*is not from a node'),
@@ -111,33 +96,32 @@ async def test_log_and_errors_name_the_reason(
 ) -> None:
     """The node logs it once, however often it tries. A client has it in the error of its call."""
     async with situation() as url:
-        sender = Sender(free_url(), ssl=client_context() if url.scheme == 'https' else None)
-        sender.urls = [url]
-        async with sender:
+        context = client_context() if url.scheme == 'https' else None
+        async with sending_to(url, ssl=context) as send:
             for _ in range(3):
                 with pytest.raises(ReceiverUnavailable, match=reason):
-                    await sender.send(kind=MessageKind.INQUIRE, message={}, url=url)
-        texts = [
-            it.getMessage() for it in caplog.records if 'cannot connect to' in it.msg % it.args
-        ]
-        assert len(texts) == 1
-        context = client_context() if url.scheme == 'https' else None
-        async with Client([url], ssl=context, timeout=0.3) as client:
-            with pytest.raises(NoLeader, match=reason):
-                await client.query('get')
+                    await send({})
+        assert sum('cannot connect to' in text for text in caplog.messages) == 1
+        async with Client([url], ssl=context) as client:
+            await error_of_calls(client, reason)
 
 
-async def test_node_logs_why_it_refuses_a_certificate(caplog: pytest.LogCaptureFixture) -> None:
+@pytest.mark.parametrize(
+    ('options', 'reason'),
+    [
+        ({}, 'is not trusted'),
+        ({'authority': OURS, 'not_before': THEN, 'not_after': THEN}, 'has expired'),
+    ],
+)
+async def test_node_refuses_a_certificate_and_logs_why(
+    options: dict[str, Any], reason: str, caplog: pytest.LogCaptureFixture
+) -> None:
     """With mutual TLS, the other end does not get the reason."""
-    async with serving(server_context(is_mutual=True)) as url:
-        sender = Sender(free_url(), ssl=client_context())
-        sender.urls = [url]
-        async with sender:
-            with pytest.raises(ReceiverUnavailable):
-                await sender.send(kind=MessageKind.INQUIRE, message={}, url=url)
-        async with asyncio.timeout(10):
-            while 'refusing a connection of 127.0.0.1: its cert' not in caplog.text:  # noqa: ASYNC110 - no event
-                await asyncio.sleep(0.01)
+    async with listening(ssl=server_context(is_mutual=True)) as node:
+        with pytest.raises(ReceiverUnavailable):
+            await reply_of(node.url, ssl=client_context(**options))
+        await until(lambda: f'connection of 127.0.0.1: its certificate {reason}' in caplog.text)
+        assert node.arrived == []
 
 
 async def test_text_of_another_program_cannot_forge_a_line_of_the_log(
@@ -145,10 +129,9 @@ async def test_text_of_another_program_cannot_forge_a_line_of_the_log(
 ) -> None:
     body = rb'{"error": "a\nb\u001b[31m"}'
     answer = b'HTTP/1.1 400 Bad Request\r\nContent-Length: %d\r\n\r\n%s' % (len(body), body)
-    async with another_program(answer) as url, Sender(free_url()) as sender:
-        sender.urls = [url]
+    async with another_program(answer) as url:
         with pytest.raises(ReceiverUnavailable, match=r'400: a b \[31m'):
-            await sender.send(kind=MessageKind.INQUIRE, message={}, url=url)
+            await reply_of(url)
     assert all(record.getMessage().isprintable() for record in caplog.records)
     assert caplog.records[0].levelno == logging.WARNING
 

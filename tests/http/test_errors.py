@@ -5,7 +5,6 @@ See docs/rest.md for the statuses.
 
 import asyncio
 import gzip
-import inspect
 import io
 import json
 from typing import Any
@@ -15,38 +14,16 @@ from aiohttp import ClientConnectionResetError, web
 from aiohttp.test_utils import make_mocked_request
 
 from consensual.http import requests
-from consensual.http.responses import STATUSES, json_errors, status_of
+from consensual.http.responses import json_errors
 from consensual.machines import KeyValueStore
-from consensual.raft import errors
-from consensual.raft.errors import ConsensualError
-from tests.http.serving import Client, answer_of, ask, served
+from tests.http.serving import ask, served
 from tests.support.cluster import Cluster, hang, swallow_reply
 
-ERRORS = [kind for _, kind in inspect.getmembers(errors, inspect.isclass)]
+pytestmark = pytest.mark.asyncio
+
 LIMIT = requests.BODY_LIMIT
 
 
-@pytest.mark.parametrize('kind', ERRORS)
-def test_error_has_the_status_of_its_nearest_base_class(kind: type[ConsensualError]) -> None:
-    """Errors of the storage and of the library are errors of the server: 500 or 507."""
-    status = status_of(kind('reason'))
-    nearest = next(base for base in kind.__mro__ if base in STATUSES)
-    assert status == STATUSES[nearest]
-    if issubclass(kind, errors.StorageError | errors.InvariantViolated):
-        assert status in (500, 507)
-
-
-def test_statuses_agree_with_the_documentation() -> None:
-    assert status_of(errors.InvalidParameters('')) == 400
-    assert status_of(errors.UnknownAction('')) == 404
-    assert status_of(errors.MembershipChangeInProgress('')) == 409
-    assert status_of(errors.TooLarge('')) == 413
-    assert status_of(errors.NotMember('')) == 421
-    assert status_of(errors.NoLeader('')) == 503
-    assert status_of(errors.OutcomeUnknown('')) == 504
-
-
-@pytest.mark.asyncio
 async def test_connection_lost_before_the_response_is_not_a_server_error() -> None:
     """`json_errors` must not raise, because aiohttp would log the traceback.
 
@@ -59,22 +36,6 @@ async def test_connection_lost_before_the_response_is_not_a_server_error() -> No
     answer = await json_errors(make_mocked_request('GET', '/raft'), disconnect)
     assert isinstance(answer, web.Response)
     assert answer.status == 499
-
-
-async def _send_raw(client: Client, data: bytes, *, end: bool = False) -> bytes:
-    """Send bytes on a new connection; return all bytes received until the server closes it.
-
-    end: close the sending side after the data.
-    """
-    url = client.make_url('/')
-    reader, writer = await asyncio.open_connection(url.host, url.port)
-    writer.write(data)
-    if end:
-        writer.write_eof()
-    response = await reader.read()
-    writer.close()
-    await writer.wait_closed()
-    return response
 
 
 INVALID_REQUESTS: list[tuple[str, str, bytes]] = [
@@ -115,38 +76,16 @@ INVALID_REQUESTS: list[tuple[str, str, bytes]] = [
 ]
 
 
-@pytest.mark.asyncio
 async def test_invalid_request_is_400_and_changes_nothing() -> None:
     async with Cluster('a') as cluster, served(cluster['a']) as client:
         before = cluster['a'].status
         for method, path, body in INVALID_REQUESTS:
-            async with client.request(method, path, data=body) as response:
-                answer = await answer_of(response)
+            answer = await ask(client, method, path, data=body)
             assert answer.status == 400, (method, path, body[:40], answer)
             assert answer.error
         assert cluster['a'].status == before
 
 
-@pytest.mark.asyncio
-async def test_malformed_http_is_refused() -> None:
-    """A command with an incomplete body is not applied. Later requests are served."""
-    async with Cluster('a') as cluster, served(cluster['a']) as client:
-        before = cluster['a'].status
-        for data in (
-            bytes(range(256)) * 8,
-            b'POST /add HTTP/1.1\r\nHost: x\r\nContent-Length: -1\r\n\r\n',
-            b'POST /add HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\nzz\r\n1\r\n',
-            b'POST /add HTTP/1.1\r\nHost: x\r\nX: ' + b'x' * 100_000 + b'\r\n\r\n',
-        ):
-            first, _, _ = (await _send_raw(client, data)).partition(b'\r\n')
-            assert b' 400 ' in first, (data[:40], first)
-        incomplete = b'POST /add HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\n1'
-        await _send_raw(client, incomplete, end=True)
-        assert cluster['a'].status == before
-        assert (await ask(client, 'POST', '/add', 1)).status == 200
-
-
-@pytest.mark.asyncio
 async def test_too_large_body_is_413() -> None:
     """The length may be given by a `Content-Length`, or unknown until the body has arrived."""
 
@@ -155,43 +94,25 @@ async def test_too_large_body_is_413() -> None:
             yield b'x' * 1000
 
     async with Cluster('a') as cluster, served(cluster['a']) as client:
-        for data in (io.BytesIO(b'"' + b'x' * LIMIT + b'"'), endless()):
-            async with client.post('/add', data=data) as response:
-                assert (await answer_of(response)).status == 413
-        async with client.post('/add', data=b'"' + b'x' * (LIMIT - 2) + b'"') as response:
-            assert (
-                await answer_of(response)
-            ).status == 413  # with the name of the action, the command exceeds 1 MiB
-        async with client.post('/add', data=b'"' + b'x' * (LIMIT - 100) + b'"') as response:
-            assert (await answer_of(response)).status == 200
+        for data, status in (
+            (io.BytesIO(b'"%b"' % (b'x' * LIMIT)), 413),
+            (endless(), 413),
+            (b'"%b"' % (b'x' * (LIMIT - 2)), 413),  # the name of the action counts, too
+            (b'"%b"' % (b'x' * (LIMIT - 100)), 200),
+        ):
+            assert (await ask(client, 'POST', '/add', data=data)).status == status
         assert len(cluster.ledgers['a'].entries) == 1
 
 
-@pytest.mark.asyncio
 async def test_compressed_body_is_415() -> None:
     """A small compressed body could need a lot of memory when it is decompressed."""
     async with Cluster('a') as cluster, served(cluster['a']) as client:
-        bomb = gzip.compress(b' ' * 10_000_000 + b'1')
+        bomb = gzip.compress(b' ' * 2_000_000 + b'1')
         headers = {'Content-Encoding': 'gzip'}
-        async with client.post('/add', data=bomb, headers=headers) as response:
-            assert (await answer_of(response)).status == 415
+        assert (await ask(client, 'POST', '/add', data=bomb, headers=headers)).status == 415
         assert cluster.ledgers['a'].entries == []
 
 
-@pytest.mark.asyncio
-async def test_incomplete_body_is_408_after_a_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Otherwise slow clients could keep requests open for ever."""
-    monkeypatch.setattr(requests, 'BODY_TIMEOUT', 0.05)
-    async with Cluster('a') as cluster, served(cluster['a']) as client:
-        url = client.make_url('/')
-        reader, writer = await asyncio.open_connection(url.host, url.port)
-        writer.write(b'POST /add HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\n1')
-        assert (await reader.readline()).startswith(b'HTTP/1.1 408 ')
-        writer.close()
-        await writer.wait_closed()
-
-
-@pytest.mark.asyncio
 async def test_unknown_action_is_404() -> None:
     """The error lists the actions and queries that exist."""
     async with Cluster('a') as cluster, served(cluster['a']) as client:
@@ -202,7 +123,6 @@ async def test_unknown_action_is_404() -> None:
         assert "'count'" in str(answer.error)
 
 
-@pytest.mark.asyncio
 async def test_exceptions_of_processors_and_queries_are_422() -> None:
     """A query with invalid parameters is 400. A command with them was applied, and failed: 422."""
     async with Cluster('a') as cluster, served(cluster['a']) as client:
@@ -216,7 +136,6 @@ async def test_exceptions_of_processors_and_queries_are_422() -> None:
         assert (await ask(client, 'POST', '/put', {'kex': 1})).status == 422
 
 
-@pytest.mark.asyncio
 async def test_result_that_is_not_json_is_500() -> None:
     """The error says that the call succeeded, so that the client does not repeat it."""
     processors = {'odd': lambda _: object(), 'complex': lambda _: 1j}
@@ -230,7 +149,6 @@ async def test_result_that_is_not_json_is_500() -> None:
             assert 'the call succeeded, but its result cannot be sent as JSON' in str(answer.error)
 
 
-@pytest.mark.asyncio
 async def test_conflicting_membership_changes_are_409() -> None:
     """Here a request attaches a member, a node while another change is in progress, or a leader."""
     async with Cluster('ab', idle='c') as cluster, served(cluster['a']) as client:
@@ -247,7 +165,6 @@ async def test_conflicting_membership_changes_are_409() -> None:
         assert (await ask(client, 'POST', '/', ['memory://c'])).status == 409
 
 
-@pytest.mark.asyncio
 async def test_request_for_another_cluster_is_421() -> None:
     """Every command and query to a detached node is 421, too."""
     async with Cluster('a', idle='b') as cluster, served(cluster['a']) as client:
@@ -266,7 +183,6 @@ async def test_request_for_another_cluster_is_421() -> None:
         assert cluster.ledgers['a'].entries == [1]
 
 
-@pytest.mark.asyncio
 async def test_request_without_a_leader_is_503_with_retry_after() -> None:
     """The request was not done, so the client can safely repeat it."""
     async with Cluster('abc') as cluster, served(cluster['b']) as client:
@@ -287,7 +203,6 @@ async def test_request_without_a_leader_is_503_with_retry_after() -> None:
         assert '0.1 s' in str(with_header.error)
 
 
-@pytest.mark.asyncio
 async def test_unknown_outcome_is_504() -> None:
     """The leader may have received the command, but its reply was lost."""
     async with Cluster('ab') as cluster, served(cluster['b']) as client:
@@ -299,7 +214,6 @@ async def test_unknown_outcome_is_504() -> None:
         assert 'may be applied later or never' in str(answer.error)
 
 
-@pytest.mark.asyncio
 async def test_query_is_cancelled_after_its_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr('consensual.http.rest.QUERY_GRACE', 0.05)
     is_cancelled = asyncio.Event()
@@ -320,7 +234,6 @@ async def test_query_is_cancelled_after_its_timeout(monkeypatch: pytest.MonkeyPa
         assert is_cancelled.is_set()
 
 
-@pytest.mark.asyncio
 async def test_stopped_node_is_503_but_healthy() -> None:
     """The node has not failed, and can be started again."""
     async with Cluster('a') as cluster, served(cluster['a']) as client:

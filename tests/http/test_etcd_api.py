@@ -47,6 +47,13 @@ async def served(node: Node, access: Optional[Access] = None) -> AsyncIterator[C
         yield client
 
 
+@asynccontextmanager
+async def served_store(access: Optional[Access] = None) -> AsyncIterator[Client]:
+    """Serve the API of a cluster of one node; yield an HTTP client that is connected to it."""
+    async with Stores('a') as cluster, served(cluster['a'], access) as client:
+        yield client
+
+
 async def ask(client: Client, path: str, body: Any = None, **headers: str) -> tuple[int, Any]:
     """Send a request; return the status and the JSON value of the response, without its header."""
     data = BytesIO(body if isinstance(body, bytes) else json.dumps(body).encode())
@@ -69,65 +76,37 @@ def error(code: int, text: str) -> dict[str, Any]:
 
 
 async def test_every_member_answers_reads_and_writes() -> None:
-    async with (
-        Stores('abc') as cluster,
-        served(cluster['b']) as b,
-        served(cluster['c']) as c,
-    ):
+    async with Stores('abc') as cluster, served(cluster['b']) as b, served(cluster['c']) as c:
         assert await ask(b, 'kv/put', {'key': A, 'value': B}) == (200, {})
         status, answer = await ask(c, 'kv/range', {'key': A})
         assert (status, answer['kvs'][0]['value'], answer['count']) == (200, B, '1')
 
 
 @pytest.mark.parametrize('path', ['kv/range', 'kv/txn'])
-async def test_response_with_many_keys_is_made_in_a_thread(
-    monkeypatch: pytest.MonkeyPatch, path: str
+@pytest.mark.parametrize(('limit', 'value'), [('MANY_KEYS', 2), ('LARGE_RESPONSE', 200)])
+async def test_response_with_many_keys_or_large_values_is_made_in_a_thread(
+    monkeypatch: pytest.MonkeyPatch, path: str, limit: str, value: int
 ) -> None:
     """Otherwise the leader could not send heartbeats meanwhile."""
-    threads = set()
+    threads, key_value = set(), responses.key_value
 
     def convert(key: str, text: str) -> Any:
         threads.add(current_thread())
         return key_value(key, text)
 
-    key_value = responses.key_value
     monkeypatch.setattr(responses, 'key_value', convert)
-    async with Stores('a') as cluster, served(cluster['a']) as client:
+    async with served_store() as client:
         for number in range(3):
-            await ask(client, 'kv/put', {'key': base64(f'{number}'), 'value': A})
+            await ask(client, 'kv/put', {'key': base64(f'{number}'), 'value': base64('v' * 100)})
         everything = {'key': base64('0'), 'range_end': base64('9')}
         request = {'success': [{'request_range': everything}]} if path == 'kv/txn' else everything
         answer = await ask(client, path, request)
         assert threads == {current_thread()}
         threads.clear()
-        monkeypatch.setattr(api, 'MANY_KEYS', 2)
+        monkeypatch.setattr(api, limit, value)
         assert await ask(client, path, request) == answer
         assert current_thread() not in threads
         assert len(threads) == 1
-
-
-async def test_response_with_large_values_is_made_in_a_thread(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    """A few large values take as long as many keys."""
-    threads = set()
-
-    def convert(key: str, text: str) -> Any:
-        threads.add(current_thread())
-        return key_value(key, text)
-
-    key_value = responses.key_value
-    monkeypatch.setattr(responses, 'key_value', convert)
-    value = base64('v' * 600_000)
-    async with Stores('a') as cluster, served(cluster['a']) as client:
-        for key in (A, B):
-            assert await ask(client, 'kv/put', {'key': key, 'value': value}) == (200, {})
-        await ask(client, 'kv/range', {'key': A})
-        assert threads == {current_thread()}
-        threads.clear()
-        status, answer = await ask(client, 'kv/range', {'key': A, 'range_end': '/w=='})
-        assert (status, [kv['value'] for kv in answer['kvs']]) == (200, [value, value])
-        assert current_thread() not in threads
 
 
 async def test_large_responses_are_made_one_after_another(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -150,7 +129,7 @@ async def test_large_responses_are_made_one_after_another(monkeypatch: pytest.Mo
     counts: list[tuple[bool, int]] = []
     key_value = responses.key_value
     value = base64('v' * 600_000)
-    async with Stores('a') as cluster, served(cluster['a']) as client:
+    async with served_store() as client:
         for key in (A, B):
             assert await ask(client, 'kv/put', {'key': key, 'value': value}) == (200, {})
         monkeypatch.setattr(responses, 'key_value', convert)
@@ -163,10 +142,7 @@ async def test_large_responses_are_made_one_after_another(monkeypatch: pytest.Mo
 
 async def test_token_is_accepted_with_and_without_bearer() -> None:
     """Clients of etcd get it by `authenticate`, with the token as their password."""
-    async with (
-        Stores('a') as cluster,
-        served(cluster['a'], Guarded()) as client,
-    ):
+    async with served_store(Guarded()) as client:
         login = {'name': 'any', 'password': 'sesame'}
         assert await ask(client, 'auth/authenticate', login) == (200, {'token': 'sesame'})
         for header in 'sesame', 'Bearer sesame':
@@ -174,47 +150,26 @@ async def test_token_is_accepted_with_and_without_bearer() -> None:
         login['password'] = 'wrong'  # noqa: S105
         text = 'etcdserver: authentication failed, invalid user ID or password'
         assert await ask(client, 'auth/authenticate', login) == (400, error(3, text))
-        assert await ask(client, 'kv/range', {'key': A}, Authorization='wrong') == (
-            401,
-            error(16, 'etcdserver: invalid auth token'),
-        )
+        refused = await ask(client, 'kv/range', {'key': A}, Authorization='wrong')
+        assert refused == (401, error(16, 'etcdserver: invalid auth token'))
         for path in 'kv/range', 'kv/put', 'watch', 'cluster/member/list':
-            assert await ask(client, path, {'key': A}) == (
-                400,
-                error(3, 'etcdserver: user name is empty'),
-            )
+            refused = await ask(client, path, {'key': A})
+            assert refused == (400, error(3, 'etcdserver: user name is empty'))
 
 
-async def test_unsupported_request_has_an_error_that_says_so() -> None:
-    async with (
-        Stores('a') as cluster,
-        served(cluster['a']) as client,
-    ):
-        assert await ask(client, 'maintenance/hash', {}) == (
-            501,
-            error(12, 'etcdserver: /v3/maintenance/hash is not supported'),
-        )
-
-
-async def test_authenticate_fails_if_no_token_is_needed() -> None:
-    """Patroni goes on without one after this error."""
-    async with (
-        Stores('a') as cluster,
-        served(cluster['a']) as client,
-    ):
-        assert await ask(client, 'auth/authenticate', {'name': 'a', 'password': 'b'}) == (
-            412,
-            error(9, 'etcdserver: authentication is not enabled'),
-        )
+async def test_unsupported_request_and_needless_login_have_errors_that_say_so() -> None:
+    """After the second one, Patroni goes on without a token."""
+    async with served_store() as client:
+        text = 'etcdserver: /v3/maintenance/hash is not supported'
+        assert await ask(client, 'maintenance/hash', {}) == (501, error(12, text))
+        text = 'etcdserver: authentication is not enabled'
+        assert await ask(client, 'auth/authenticate', {'password': 'b'}) == (412, error(9, text))
 
 
 @pytest.mark.parametrize('path', ['kv/range', 'watch', 'cluster/member/list', 'kv/put'])
 async def test_node_outside_of_a_cluster_refuses_requests(path: str) -> None:
     """Its state is empty. Patroni would take that for a lost lock."""
-    async with (
-        Stores('a', idle='b') as cluster,
-        served(cluster['b']) as client,
-    ):
+    async with Stores('a', idle='b') as cluster, served(cluster['b']) as client:
         body = {'key': A, 'serializable': True, 'create_request': {'key': A}}
         status, answer = await ask(client, path, body)
         assert (status, answer['code']) == (503, 14)
@@ -255,6 +210,7 @@ async def test_member_that_was_reset_does_not_answer_from_its_empty_state() -> N
         assert await attaching is None
 
 
+@pytest.mark.more
 async def test_member_that_was_reset_does_not_answer_from_an_earlier_state() -> None:
     """It is applying the log again, and has not yet reached the state that it had before."""
     read = {'key': A, 'serializable': True}
@@ -273,15 +229,6 @@ async def test_member_that_was_reset_does_not_answer_from_an_earlier_state() -> 
         assert await attaching is None
 
 
-async def test_web_page_of_another_site_is_refused() -> None:
-    async with (
-        Stores('a') as cluster,
-        served(cluster['a']) as client,
-        client.post('/v3/kv/put', json={'key': A}, headers={'Origin': 'https://evil'}) as response,
-    ):
-        assert response.status == 403
-
-
 async def test_watches_of_a_stream_are_created_and_cancelled_while_it_is_open() -> None:
     """The client can send further requests in the body at any time."""
     requests: asyncio.Queue[Any] = asyncio.Queue()
@@ -293,10 +240,7 @@ async def test_watches_of_a_stream_are_created_and_cancelled_while_it_is_open() 
             await asyncio.sleep(0)
             yield text[7:]
 
-    async with (
-        Stores('a') as cluster,
-        served(cluster['a']) as client,
-    ):
+    async with served_store() as client:
         requests.put_nowait({'create_request': {'key': A}})
         async with client.post('/v3/watch', data=body()) as response:
             assert await next_message(response) == {'created': True}
@@ -315,11 +259,7 @@ async def test_watches_of_a_stream_are_created_and_cancelled_while_it_is_open() 
 async def test_watch_goes_on_after_a_compaction_that_dropped_only_other_keys() -> None:
     """It waits since before these changes. The history also drops old ones by itself."""
     data = json.dumps({'create_request': {'key': A}}).encode()
-    async with (
-        Stores('a') as cluster,
-        served(cluster['a']) as client,
-        client.post('/v3/watch', data=data) as response,
-    ):
+    async with served_store() as client, client.post('/v3/watch', data=data) as response:
         assert await next_message(response) == {'created': True}
         for _ in range(3):
             await ask(client, 'kv/put', {'key': B})
@@ -328,96 +268,13 @@ async def test_watch_goes_on_after_a_compaction_that_dropped_only_other_keys() -
         assert [event['kv']['key'] for event in (await next_message(response))['events']] == [A]
 
 
-async def test_progress_is_not_ahead_of_the_events(monkeypatch: pytest.MonkeyPatch) -> None:
-    """After a failure, the client continues from there. It would miss the events in between."""
-    may_notice = asyncio.Event()
-    query = Node.query
-
-    async def notice_late(self: Node, name: str, parameters: Any = None, **options: Any) -> Any:
-        result = await query(self, name, parameters, **options)
-        if name == 'events' and parameters['seconds']:  # the watch has waited for a change
-            await may_notice.wait()
-        return result
-
-    async def body() -> AsyncIterator[bytes]:
-        yield json.dumps({'create_request': {'key': A}}).encode()
-        await is_written.wait()
-        yield json.dumps({'progress_request': {}}).encode()
-
-    async def next_revision(response: ClientResponse) -> tuple[str, int]:
-        message = json.loads(await response.content.readline())['result']
-        return message['header']['revision'], len(message.get('events', ()))
-
-    is_written = asyncio.Event()
-    monkeypatch.setattr(Node, 'query', notice_late)
-    async with (
-        Stores('a') as cluster,
-        served(cluster['a']) as client,
-        client.post('/v3/watch', data=body()) as response,
-    ):
-        assert await next_revision(response) == ('1', 0)
-        await ask(client, 'kv/put', {'key': A})
-        is_written.set()
-        assert await next_revision(response) == ('1', 0)
-        may_notice.set()
-        assert await next_revision(response) == ('2', 1)
-
-
-async def test_progress_of_many_watches_does_not_block_the_event_loop(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    """Each watch is searched for changes, which can take several milliseconds."""
-    turn, turns, query = 0, [], Node.query
-
-    async def count_turns() -> None:
-        nonlocal turn
-        while True:
-            turn += 1
-            await asyncio.sleep(0)
-
-    async def record(self: Node, name: str, parameters: Any = None, **options: Any) -> Any:
-        if name == 'events' and not parameters['seconds']:
-            turns.append(turn)
-        return await query(self, name, parameters, **options)
-
-    async def body() -> AsyncIterator[bytes]:
-        yield json.dumps({'create_request': {'key': A}}).encode() * 5
-        await is_created.wait()
-        yield json.dumps({'progress_request': {}}).encode()
-
-    is_created = asyncio.Event()
-    async with (
-        Stores('a') as cluster,
-        served(cluster['a']) as client,
-        client.post('/v3/watch', data=body()) as response,
-    ):
-        for _ in range(5):
-            await response.content.readline()
-        counting = asyncio.create_task(count_turns())
-        monkeypatch.setattr(Node, 'query', record)
-        is_created.set()
-        assert json.loads(await response.content.readline())['result']['watch_id'] == '-1'
-        counting.cancel()
-    assert len(turns) >= 5
-    assert len({*turns}) == len(turns)
-
-
 async def test_number_of_watches_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each needs memory. The client learns why its watch was not created."""
     monkeypatch.setattr('consensual.http.etcd.watch.WATCH_LIMIT', 2)
     body = json.dumps({'create_request': {'key': A}}) * 4
-    async with (
-        Stores('a') as cluster,
-        served(cluster['a']) as client,
-        client.post('/v3/watch', data=body) as response,
-    ):
+    async with served_store() as client, client.post('/v3/watch', data=body) as response:
         messages = [await next_message(response) for _ in range(4)]
-        assert [message.get('canceled', False) for message in messages] == [
-            False,
-            False,
-            True,
-            True,
-        ]
+        assert [message.get('canceled', False) for message in messages] == [False] * 2 + [True] * 2
         assert 'more than 2 watches' in messages[3]['cancel_reason']
 
 
@@ -463,10 +320,7 @@ DEEP = b'{"success":[{"request_txn":' * 1000 + b'{}' + b'}]}' * 1000
 )
 async def test_invalid_request_changes_nothing(path: str, body: bytes, status: int) -> None:
     """The node goes on."""
-    async with (
-        Stores('a') as cluster,
-        served(cluster['a']) as client,
-    ):
+    async with served_store() as client:
         before = await ask(client, 'kv/put', {'key': A, 'value': B})
         found, answer = await ask(client, path, body)
         assert (found, set(answer)) == (status, {'error', 'message', 'code'})

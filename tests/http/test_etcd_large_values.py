@@ -17,7 +17,7 @@ from consensual.raft import node as node_module
 from consensual.raft.errors import TooLarge
 from consensual.storage import SQLiteStorage
 from consensual.testing.free_ports import free_url
-from tests.http.test_etcd_api import A, Stores, ask, error, served
+from tests.http.test_etcd_api import A, Stores, ask, error, served, served_store
 
 pytestmark = pytest.mark.asyncio
 
@@ -39,10 +39,12 @@ def put(value: str, **fields: Any) -> dict[str, Any]:
     return {'key': A, 'value': base64(value), **fields}
 
 
-@pytest.mark.parametrize('kind', VALUES)
+@pytest.mark.parametrize(
+    'kind', ['zeros', *(pytest.param(it, marks=pytest.mark.more) for it in [*VALUES][1:])]
+)
 async def test_largest_request_is_accepted_and_a_larger_one_is_refused(kind: str) -> None:
     value = VALUES[kind]
-    async with Stores('a') as cluster, served(cluster['a']) as client:
+    async with served_store() as client:
         assert await ask(client, 'kv/put', put(value)) == (200, {})
         assert await ask(client, 'kv/put', put(value + 'x')) == TOO_LARGE
         assert await ask(client, 'kv/put', put(value * 2)) == TOO_LARGE
@@ -56,7 +58,7 @@ async def test_all_keys_and_values_of_a_transaction_count_for_the_limit() -> Non
         compare = {'key': A, 'target': 'VALUE', 'value': base64('\0' * 500_000)}
         return {'compare': [compare], 'success': [nested]}
 
-    async with Stores('a') as cluster, served(cluster['a']) as client:
+    async with served_store() as client:
         assert await ask(client, 'kv/txn', request(LIMIT - 500_002)) == (200, {})
         assert await ask(client, 'kv/txn', request(LIMIT - 500_001)) == TOO_LARGE
 
@@ -74,7 +76,7 @@ async def test_command_is_at_most_as_long_as_its_value_in_base64(
         sizes.append(len(parameters))
         return await execute(node, action, parameters)
 
-    async with Stores('a') as cluster, served(cluster['a']) as client:
+    async with served_store() as client:
         monkeypatch.setattr(Node, 'execute', measure)
         assert await ask(client, 'kv/put', put(VALUES[kind][:30_000])) == (200, {})
     (size,) = sizes
@@ -109,6 +111,7 @@ async def running(nodes: list[Node]) -> AsyncIterator[None]:
         yield
 
 
+@pytest.mark.more
 async def test_largest_value_reaches_other_nodes_watchers_files_and_snapshots(
     tmp_path: Path,
 ) -> None:

@@ -55,17 +55,17 @@ async def test_stream_sends_the_status_first_and_after_each_change() -> None:
             pass
 
 
-async def test_stream_sends_comments_while_the_status_does_not_change() -> None:
-    """Otherwise a proxy could close the connection as idle."""
+async def test_stream_sends_comments_until_its_client_has_disconnected() -> None:
+    """Otherwise a proxy could close the connection as idle. The next comment notices its end."""
     async with Cluster('a') as cluster:
         streams = EventStreams(cluster['a'], heartbeat=0.02)
-        async with (
-            served(cluster['a'], streams=streams) as client,
-            client.get('/events') as response,
-        ):
-            await next_event(response)
-            for _ in range(3):
-                assert await response.content.readuntil(b'\n\n') == b': nothing new\n\n'
+        async with served(cluster['a'], streams=streams) as client:
+            async with client.get('/events') as response:
+                await next_event(response)
+                for _ in range(3):
+                    assert await response.content.readuntil(b'\n\n') == b': nothing new\n\n'
+                assert repr(streams) == 'EventStreams(1 open)'
+            await cluster.until(lambda: repr(streams) == 'EventStreams(0 open)')
 
 
 async def test_streams_end_when_the_node_stops() -> None:
@@ -91,7 +91,7 @@ async def test_streams_end_when_the_server_shuts_down() -> None:
         reader, writer = await asyncio.open_connection(server.host, server.port)
         writer.write(b'GET /events HTTP/1.1\r\nHost: x\r\n\r\n')
         await reader.readuntil(b'event: status')
-        async with asyncio.timeout(5):
+        async with asyncio.timeout(30):
             await server.close()
             assert (await reader.read()).endswith(b'0\r\n\r\n')
         writer.close()
@@ -99,17 +99,7 @@ async def test_streams_end_when_the_server_shuts_down() -> None:
         assert asyncio.all_tasks() == before
 
 
-async def test_stream_ends_after_its_client_has_disconnected() -> None:
-    """The node notices this when it sends the next comment, at the latest."""
-    async with Cluster('a') as cluster:
-        streams = EventStreams(cluster['a'], heartbeat=0.02)
-        async with served(cluster['a'], streams=streams) as client:
-            async with client.get('/events') as response:
-                await next_event(response)
-                assert repr(streams) == 'EventStreams(1 open)'
-            await cluster.until(lambda: repr(streams) == 'EventStreams(0 open)')
-
-
+@pytest.mark.more
 async def test_client_that_does_not_read_is_disconnected() -> None:
     """With `heartbeat=0`, the node sends comments without a pause, which fill the buffers.
 

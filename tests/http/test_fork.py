@@ -6,9 +6,19 @@ import sys
 
 import pytest
 
+pytestmark = pytest.mark.skipif(not hasattr(os, 'fork'), reason='this system has no fork()')
+
+
+def output_of(program: str) -> str:
+    """Run a Python program, which must succeed. Later versions of Python warn of `fork()`."""
+    command = [sys.executable, '-W', 'ignore', '-c', program]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+    assert (done.returncode, done.stderr) == (0, '')
+    return done.stdout
+
+
 PROGRAM = """
-import os, resource, signal, socket, warnings
-warnings.simplefilter('ignore')  # later versions of Python warn of fork()
+import os, resource, signal, socket
 from consensual.http.fork import close_in_children
 
 def fork():
@@ -51,20 +61,13 @@ for child in children:
 """
 
 
-@pytest.mark.skipif(not hasattr(os, 'fork'), reason='this system has no fork()')
 def test_forked_process_closes_its_copies_of_sockets_and_leaves_those_of_its_parent_open() -> None:
     """The numbers of the copies stay in use, so that no new file of the child gets them."""
-    done = subprocess.run(
-        [sys.executable, '-c', PROGRAM], capture_output=True, text=True, timeout=60, check=False
-    )
-    used = '[True, True]\n'
-    assert (done.returncode, done.stderr) == (0, '')
-    assert sorted(done.stdout.splitlines()) == sorted(f"{used}{used}b'open'\nb''".splitlines())
+    assert sorted(output_of(PROGRAM).splitlines()) == [*['[True, True]'] * 2, "b''", "b'open'"]
 
 
 CLIENT_PROGRAM = """
-import asyncio, multiprocessing, warnings
-warnings.simplefilter('ignore')
+import asyncio, multiprocessing
 from consensual.http import Client
 
 def close():
@@ -82,14 +85,29 @@ asyncio.run(main())
 """
 
 
-@pytest.mark.skipif(not hasattr(os, 'fork'), reason='this system has no fork()')
+@pytest.mark.more
 def test_client_can_be_closed_in_a_forked_process() -> None:
     """It would wait for ever for tasks that only its parent runs."""
-    done = subprocess.run(
-        [sys.executable, '-c', CLIENT_PROGRAM],
-        capture_output=True,
-        text=True,
-        timeout=60,
-        check=False,
-    )
-    assert (done.returncode, done.stdout, done.stderr) == (0, '0\n', '')
+    assert output_of(CLIENT_PROGRAM) == '0\n'
+
+
+BLOCKING_PROGRAM = """
+import os, signal, sys
+from consensual.http.blocking import BlockingClient
+from consensual.http.client import ClientClosed
+
+with BlockingClient(['http://127.0.0.1:1']) as client:
+    if child := os.fork():
+        sys.exit(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
+    signal.alarm(30)
+    try:
+        client.execute('add', 1, timeout=60)
+    except ClientClosed as error:
+        print(error)
+"""
+
+
+@pytest.mark.more
+def test_blocking_client_raises_in_a_forked_process() -> None:
+    """`fork` does not copy the thread of the client, so a call would wait for ever."""
+    assert 'create a new one in this process' in output_of(BLOCKING_PROGRAM)

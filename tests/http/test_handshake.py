@@ -4,9 +4,9 @@ See docs/design.md §4, "Trust", and `handshake` for the protocol and its names.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Mapping
-from contextlib import asynccontextmanager
+from collections.abc import Callable, Mapping
 from email.message import Message
+from operator import methodcaller
 from types import SimpleNamespace
 from typing import Any, Optional
 
@@ -15,7 +15,7 @@ from aiohttp import web
 from multidict import CIMultiDict
 from yarl import URL
 
-from consensual.http import Receiver, Sender
+from consensual.http import Receiver
 from consensual.http.handshake import (
     CHALLENGE_HEADER,
     CHALLENGE_TIMEOUT,
@@ -27,26 +27,15 @@ from consensual.http.handshake import (
     HandshakeServer,
 )
 from consensual.http.upgrade import PROTOCOL, UPGRADE, Response
-from consensual.raft import MessageKind, Node, ReceiverUnavailable
+from consensual.raft import ReceiverUnavailable
 from consensual.testing.conformance.transport_under_test import FakeNode, echo
 from consensual.testing.free_ports import free_url
+from tests.http.peers import listening, reply_of, sending_to
 from tests.http.raw_connections import RawConnection, fake_server, tcp_connection_to
 
 pytestmark = pytest.mark.asyncio
 TOKEN = 'correct horse'  # noqa: S105 - used only in tests
-KIND = MessageKind.APPEND_ENTRIES
 HEADERS = NODE_HEADER, NONCE_HEADER, CHALLENGE_HEADER, PROOF_HEADER
-
-
-@asynccontextmanager
-async def sending_to(url: URL, *, token: Optional[str] = TOKEN) -> AsyncIterator[Sender]:
-    """Yield a sender that may send to that URL."""
-    sender = Sender(free_url(), token=token)
-    sender.urls = [url]
-    try:
-        yield sender
-    finally:
-        await sender.close()
 
 
 # an attacker attached the URL of a server of their own
@@ -69,9 +58,9 @@ async def test_fake_node_receives_neither_the_token_nor_messages() -> None:
         connection.send_http('HTTP/1.1 101 Switching Protocols', headers)
         messages.append(await connection.receive())
 
-    async with fake_server(serve, url), sending_to(url) as sender:
+    async with fake_server(serve, url):
         with pytest.raises(ReceiverUnavailable, match='does not prove'):
-            await sender.send(kind=KIND, message={}, url=url)
+            await reply_of(url, token=TOKEN)
     assert len(requests) == 2
     assert TOKEN not in ''.join(requests)
     assert messages == []
@@ -99,35 +88,27 @@ async def test_fake_node_cannot_relay_the_handshake(*, is_reflected: bool) -> No
             connection.send_http(response.line, headers | {NODE_HEADER: str(fake_url)})
 
     nodes = FakeNode(node_url, echo), FakeNode(sender_url, echo)
-    sender = Sender(sender_url, token=TOKEN)
-    sender.urls = [fake_url]
     async with (
         Receiver(nodes[0], peer_token=TOKEN),
         Receiver(nodes[1], peer_token=TOKEN),
         fake_server(relay, fake_url),
     ):
         with pytest.raises(ReceiverUnavailable):
-            await sender.send(kind=KIND, message={}, url=fake_url)
-        await sender.close()
+            await reply_of(fake_url, own_url=sender_url, token=TOKEN)
     assert statuses == ['401', '403']  # the challenge, and the refusal of the proof
 
 
 async def test_redirect_is_not_followed() -> None:
     """Otherwise the messages for one node would reach another one."""
-    node = FakeNode(free_url(), echo)
 
     async def redirect(connection: RawConnection) -> None:
         await connection.receive_http()
         headers = {'Location': str(node.url / 'raft')}
         connection.send_http('HTTP/1.1 307 Temporary Redirect', headers)
 
-    async with (
-        Receiver(node),
-        fake_server(redirect) as url,
-        sending_to(url, token=None) as sender,
-    ):
+    async with listening() as node, fake_server(redirect) as url:
         with pytest.raises(ReceiverUnavailable, match='307'):
-            await sender.send(kind=KIND, message={}, url=url)
+            await reply_of(url)
     assert node.arrived == []
 
 
@@ -154,11 +135,9 @@ async def test_recorded_handshake_cannot_be_replayed() -> None:
             forward(node_reader, writer, is_recorded=False),
         )
 
-    node = FakeNode(free_url(), echo)
-    async with Receiver(node, port=server_port, peer_token=TOKEN):
+    async with listening(port=server_port, peer_token=TOKEN) as node:
         async with await asyncio.start_server(proxy, '127.0.0.1', node.url.port):
-            async with sending_to(node.url) as sender:
-                assert await sender.send(kind=KIND, message={'a': 1}, url=node.url) == {'a': 1}
+            assert await reply_of(node.url, token=TOKEN) == {'a': 1}
             assert TOKEN.encode() not in recorded
         reader, writer = await asyncio.open_connection('127.0.0.1', server_port)
         accepted, end, _ = recorded[recorded.rindex(b'GET /raft') :].partition(b'\r\n\r\n')
@@ -174,16 +153,19 @@ async def test_recorded_handshake_cannot_be_replayed() -> None:
 class Exchange:
     """A handshake in memory between a `HandshakeClient` and this `HandshakeServer`.
 
+    before_proof: called with the headers of the request with the proof, before it is answered.
     requests: the headers of each request so far.
     """
 
-    def __init__(self, server: HandshakeServer) -> None:
-        self.server = server
+    def __init__(self, server: HandshakeServer, before_proof: Callable[[Any], object] = id) -> None:
+        self.server, self.before_proof = server, before_proof
         self.requests: list[dict[str, str]] = []
 
     def answer(self, headers: dict[str, str]) -> Response:
         """Return the response of the server to a request."""
         self.requests.append(headers)
+        if PROOF_HEADER in headers:
+            self.before_proof(headers)
         request: Any = SimpleNamespace(headers=CIMultiDict(headers))
         try:
             accepted = self.server.accept(request, URL(headers[NODE_HEADER]))
@@ -191,13 +173,13 @@ class Exchange:
             return response_of(error.status, error.headers)
         return response_of(101, accepted)
 
-    async def run(self, client: HandshakeClient, target: str) -> None:
+    async def run(self, target: str = 'http://b') -> None:
         """Connect to that URL as a node does. Raises `HandshakeFailed`."""
 
         async def send(headers: Mapping[str, str]) -> Response:
             return self.answer(dict(headers))
 
-        await client.run(URL(target), send)
+        await HandshakeClient(URL('http://a'), TOKEN).run(URL(target), send)
 
 
 def response_of(status: int, headers: Mapping[str, str]) -> Response:
@@ -220,16 +202,14 @@ def response_of(status: int, headers: Mapping[str, str]) -> Response:
 async def test_handshake_succeeds_with_an_equivalent_url(configured: str, attached: str) -> None:
     """Upper case, the default port and a slash at the end make no difference."""
     server = HandshakeServer(URL(configured), TOKEN)
-    await Exchange(server).run(HandshakeClient(URL('http://a.example'), TOKEN), attached)
+    await Exchange(server).run(attached)
 
 
 async def test_handshake_with_another_url_than_that_of_the_node_fails() -> None:
     """The error contains the URL that the node has."""
     exchange = Exchange(HandshakeServer(URL('http://node.example:8000'), TOKEN))
     with pytest.raises(HandshakeFailed, match=r'http://node\.example:8000'):
-        await exchange.run(
-            HandshakeClient(URL('http://a.example'), TOKEN), 'http://node.example:8001'
-        )
+        await exchange.run('http://node.example:8001')
     assert len(exchange.requests) == 1
 
 
@@ -238,70 +218,63 @@ async def test_proof_is_accepted_once_in_time_and_by_the_same_process() -> None:
     now = 0.0
     server = HandshakeServer(URL('http://b'), TOKEN, clock=lambda: now)
     exchange = Exchange(server)
-    await exchange.run(HandshakeClient(URL('http://a'), TOKEN), 'http://b')
+    await exchange.run()
     assert exchange.answer(exchange.requests[-1]).status == 401
     now += 2 * CHALLENGE_TIMEOUT
     assert exchange.answer(exchange.requests[-1]).status == 401
 
-    class Late(Exchange):
-        def answer(self, headers: dict[str, str]) -> Response:
-            nonlocal now
-            now += CHALLENGE_TIMEOUT if self.requests else 0.0
-            return super().answer(headers)
+    def wait(_: object) -> None:
+        nonlocal now
+        now += CHALLENGE_TIMEOUT
 
-    with pytest.raises(HandshakeFailed, match='401'):
-        await Late(server).run(HandshakeClient(URL('http://a'), TOKEN), 'http://b')
+    def restart(_: object) -> None:
+        exchange.server = HandshakeServer(URL('http://b'), TOKEN)
 
-    class Restarted(Exchange):
-        def answer(self, headers: dict[str, str]) -> Response:
-            self.server = HandshakeServer(URL('http://b'), TOKEN)
-            return super().answer(headers)
-
-    with pytest.raises(HandshakeFailed, match='401'):
-        await Restarted(server).run(HandshakeClient(URL('http://a'), TOKEN), 'http://b')
+    for event in wait, restart:
+        exchange.before_proof = event
+        with pytest.raises(HandshakeFailed, match='401'):
+            await exchange.run()
 
 
 @pytest.mark.parametrize('name', HEADERS)
-@pytest.mark.parametrize('value', [None, '', 'x', 'http://c', '\udcff', 'x' * 5000])
-async def test_request_with_one_changed_header_is_refused(name: str, value: Optional[str]) -> None:
-    """The proof depends on every header."""
-    server = HandshakeServer(URL('http://b'), TOKEN)
-
-    class Changed(Exchange):
-        def answer(self, headers: dict[str, str]) -> Response:
-            if PROOF_HEADER in headers and name != NODE_HEADER:
-                headers.pop(name)
-                headers |= {} if value is None else {name: value}
-            elif PROOF_HEADER in headers:
-                headers |= {name: 'http://c'}  # `Exchange` needs a URL in this header
-            return super().answer(headers)
-
-    with pytest.raises(HandshakeFailed):
-        await Changed(server).run(HandshakeClient(URL('http://a'), TOKEN), 'http://b')
+async def test_request_with_one_changed_header_is_refused(name: str) -> None:
+    """The proof depends on every header. `Exchange` needs a URL in that of the node."""
+    values = ['http://c', *([] if name == NODE_HEADER else ['', 'x', '\udcff', 'x' * 5000])]
+    changes = [methodcaller('update', {name: value}) for value in values]
+    for change in changes + ([] if name == NODE_HEADER else [methodcaller('pop', name)]):
+        with pytest.raises(HandshakeFailed):
+            await Exchange(HandshakeServer(URL('http://b'), TOKEN), change).run()
 
 
 # wrong tokens
 
 
-@pytest.mark.parametrize(('own', 'other'), [(TOKEN, None), (None, TOKEN), (TOKEN, 'wrong')])
-async def test_both_nodes_log_that_their_tokens_differ(
+@pytest.mark.parametrize(
+    ('own', 'other'), [(TOKEN, None), (None, TOKEN), ('of clients', TOKEN), (TOKEN.title(), TOKEN)]
+)
+async def test_peer_with_another_token_is_refused_and_both_nodes_log_that(
     own: Optional[str], other: Optional[str], caplog: pytest.LogCaptureFixture
 ) -> None:
-    """The warning names the options to check, and both nodes. It is logged only once."""
-    node, client_url = FakeNode(free_url(), echo), free_url()
-    client = Sender(client_url, token=own)
-    client.urls = [node.url]
-    async with Receiver(node, peer_token=other), client:
+    """The warning names the options to check, and both nodes. It is logged only once.
+
+    The client token is not valid for peers. No text contains a token.
+    """
+    client_url = free_url()
+    async with (
+        listening(peer_token=other, client_token='of clients') as node,  # noqa: S106
+        sending_to(node.url, client_url, token=own) as send,
+    ):
         for _ in range(3):
-            with pytest.raises(ReceiverUnavailable, match='--peer-token-file'):
-                await client.send(kind=KIND, message={}, url=node.url)
-    lines = [record.getMessage() for record in caplog.records]
-    assert len(lines) == 2
-    for line in lines:
+            with pytest.raises(ReceiverUnavailable, match='--peer-token-file') as refused:
+                await send({})
+    assert node.arrived == []
+    assert ('differ' in str(refused.value)) is bool(own and other)
+    assert TOKEN not in str(refused.value) + caplog.text
+    assert len(caplog.messages) == 2
+    for line in caplog.messages:
         assert '--peer-token-file, Cluster(token=)' in line
         assert str(node.url) in line
         assert str(client_url) in line
-        assert TOKEN not in line
 
 
 async def test_warnings_about_refused_nodes_are_limited(caplog: pytest.LogCaptureFixture) -> None:
@@ -310,20 +283,6 @@ async def test_warnings_about_refused_nodes_are_limited(caplog: pytest.LogCaptur
     for number in range(100):
         assert exchange.answer({NODE_HEADER: f'http://{number}.example'}).status == 401
     assert len(caplog.records) < 20
-
-
-async def test_node_without_the_peer_token_cannot_be_attached() -> None:
-    """As a member, the node could receive the log, but could not send commands to the leader."""
-
-    def node_at(url: URL, token: Optional[str]) -> tuple[Receiver, Node]:
-        node = Node.from_url(url, sender=Sender(url, token=token), processors={})
-        return Receiver(node, peer_token=token), node
-
-    (first, a), (second, b) = node_at(free_url(), TOKEN), node_at(free_url(), None)
-    async with first, second, a, b:
-        assert await a.solo() is None
-        assert await a.attach_nodes([b.url]) is not None
-        assert b.status.role == 'detached'
 
 
 # other versions
@@ -335,10 +294,9 @@ async def test_node_with_another_version_is_refused_with_a_text_that_names_both(
 ) -> None:
     """The sender raises the text of the other node, and logs it."""
     monkeypatch.setitem(UPGRADE, 'Upgrade', 'consensual/99')
-    node = FakeNode(free_url(), echo)
-    async with Receiver(node, peer_token=token), sending_to(node.url, token=token) as sender:
+    async with listening(peer_token=token) as node:
         with pytest.raises(ReceiverUnavailable) as caught:
-            await sender.send(kind=KIND, message={}, url=node.url)
+            await reply_of(node.url, token=token)
     assert node.arrived == []
     for text in (str(caught.value), caplog.text):
         assert f'this node uses {PROTOCOL}, and the other program consensual/99' in text

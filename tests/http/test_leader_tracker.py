@@ -14,10 +14,11 @@ from yarl import URL
 
 from consensual.http.client_connection import Unreachable
 from consensual.http.leader_tracker import IDLE_DELAYS, PATIENCE, LeaderTracker
+from tests.support.waiting import until
 
 pytestmark = [
     pytest.mark.asyncio(loop_factories=['asyncio']),  # uvloop has no virtual time
-    pytest.mark.looptime(end=900, idle_timeout=2),
+    pytest.mark.looptime(end=900, idle_timeout=2, noop_cycles=0),
 ]
 
 A, B = URL('http://127.0.0.1:1'), URL('http://127.0.0.1:2')
@@ -95,9 +96,7 @@ class _Unshuffled(Random):
 
 
 async def until_connected(tracker: LeaderTracker, url: URL) -> None:
-    async with asyncio.timeout(60):
-        while (connection := tracker.connection) is None or connection.url != url:  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
+    await until(lambda: tracker.connection is not None and tracker.connection.url == url)
 
 
 async def test_attempt_goes_on_until_a_busy_node_answers() -> None:

@@ -11,6 +11,8 @@ from consensual.storage import SQLiteStorage
 from tests.http.serving import Client, ask, served
 from tests.support.cluster import Cluster
 
+pytestmark = pytest.mark.asyncio
+
 Samples = dict[tuple[str, str], float]
 
 
@@ -27,14 +29,13 @@ async def samples_of(client: Client) -> Samples:
     }
 
 
-@pytest.mark.asyncio
 async def test_metrics_of_a_leader() -> None:
     """The metrics show its role, its log, its peers, and how long commits and writes take."""
     async with Cluster('abc') as cluster, served(cluster['a']) as client:
         for value in range(10):
             await ask(client, 'POST', '/add', value)
         await cluster.until_equal()
-        await cluster.until(lambda: all(p.lag == 0 for p in cluster['a'].metrics().peers))
+        await cluster.until(lambda: not any(p.lag for p in cluster['a'].metrics().peers))
         samples, status = await samples_of(client), cluster['a'].status
         assert samples['consensual_role', 'leader'] == 1
         assert samples['consensual_role', 'follower'] == 0
@@ -54,7 +55,6 @@ async def test_metrics_of_a_leader() -> None:
             assert samples['consensual_peer_in_flight_messages', peer] == 0
 
 
-@pytest.mark.asyncio
 async def test_lag_of_a_peer_is_the_number_of_entries_that_it_lacks() -> None:
     async with Cluster('abc') as cluster, served(cluster['a']) as client:
         cluster.network.cut_off('c')
@@ -63,7 +63,6 @@ async def test_lag_of_a_peer_is_the_number_of_entries_that_it_lacks() -> None:
         assert (await samples_of(client))['consensual_peer_lag_entries', 'c'] >= 5
 
 
-@pytest.mark.asyncio
 async def test_node_counts_the_elections_in_which_it_was_a_candidate() -> None:
     async with Cluster('abc') as cluster, served(cluster['b']) as client:
         assert (await samples_of(client))['consensual_elections_total', ''] == 0
@@ -89,7 +88,6 @@ async def test_writes_and_snapshots_are_measured(tmp_path: object) -> None:
         assert samples['consensual_snapshot_index', ''] == cluster['a'].status.snapshot_index
 
 
-@pytest.mark.asyncio
 async def test_members_with_another_state_are_counted() -> None:
     """The count is 0 again after a later comparison, which another member may have made."""
     async with Cluster('abc') as cluster, served(cluster['a']) as client:
@@ -101,7 +99,6 @@ async def test_members_with_another_state_are_counted() -> None:
         assert (await samples_of(client))['consensual_differing_members', ''] == 0
 
 
-@pytest.mark.asyncio
 async def test_each_application_of_a_node_has_its_own_counters() -> None:
     """`served` runs a web application with the routes of the node.
 
@@ -115,7 +112,6 @@ async def test_each_application_of_a_node_has_its_own_counters() -> None:
         assert (await samples_of(first))['consensual_commands_total', ''] == 2
 
 
-@pytest.mark.asyncio
 async def test_metrics_without_prometheus_client_are_501(monkeypatch: pytest.MonkeyPatch) -> None:
     """The error names the package to install. All other routes work."""
     monkeypatch.setitem(sys.modules, 'prometheus_client', None)
@@ -127,7 +123,7 @@ async def test_metrics_without_prometheus_client_are_501(monkeypatch: pytest.Mon
         assert (await ask(client, 'POST', '/add', 1)).status == 200
 
 
-def test_histogram_buckets_are_cumulative_and_include_their_bound() -> None:
+async def test_histogram_buckets_are_cumulative_and_include_their_bound() -> None:
     """This is how Prometheus defines them."""
     histogram = Histogram()
     histogram.add(BOUNDS[0])

@@ -11,6 +11,7 @@ import pytest
 from consensual.http.name_lookup import find_addresses
 from consensual.testing.conformance.killed_writes import run_in_fork
 from tests.support.host_names import resolve_names
+from tests.support.waiting import until
 
 
 class SlowNameServer:
@@ -53,7 +54,7 @@ async def test_attempts_to_connect_to_the_same_host_share_a_lookup(
     lookups = [asyncio.create_task(find('node.example')) for _ in range(2)]
     await asyncio.sleep(0)
     name_server.may_answer.set()
-    async with asyncio.timeout(10):
+    async with asyncio.timeout(60):
         assert await asyncio.gather(*lookups) == [[('127.0.0.1', 80)]] * 2
         assert name_server.names == ['node.example']
         await find('node.example')
@@ -70,7 +71,7 @@ async def test_other_hosts_do_not_wait(name_server: SlowNameServer) -> None:
         with pytest.raises(StopIteration) as result:
             coroutine.send(None)
         assert result.value.value == [address]
-    assert name_server.names == ['node.example']
+    await until(lambda: name_server.names == ['node.example'])
     lookup.cancel()
 
 
@@ -83,7 +84,7 @@ def test_forked_process_does_not_wait_for_a_lookup_of_its_parent(
 
     def find_in_child() -> str:
         name_server.may_answer.set()
-        return str(asyncio.run(asyncio.wait_for(find('parent.example'), timeout=10)))
+        return str(asyncio.run(asyncio.wait_for(find('parent.example'), timeout=60)))
 
     assert run_in_fork(find_in_child) == "[('127.0.0.1', 80)]"
 

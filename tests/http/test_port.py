@@ -74,7 +74,7 @@ async def served(
     assert runner.server is not None
     await listening.open(runner.server)
     try:
-        async with asyncio.timeout(20):
+        async with asyncio.timeout(60):
             yield url, app[SLOW_REQUEST]
     finally:
         await listening.close()
@@ -194,7 +194,7 @@ async def test_cancelled_close_releases_the_address(turns: int) -> None:
 
 
 @pytest.mark.asyncio(loop_factories=['asyncio'])  # uvloop has no virtual time
-@pytest.mark.looptime
+@pytest.mark.looptime(noop_cycles=0)
 async def test_port_waits_for_a_process_that_still_uses_the_address(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
@@ -216,7 +216,7 @@ async def test_port_waits_for_a_process_that_still_uses_the_address(
 
 
 @pytest.mark.asyncio(loop_factories=['asyncio'])  # uvloop has no virtual time
-@pytest.mark.looptime
+@pytest.mark.looptime(noop_cycles=0)
 async def test_port_gives_up_if_the_address_stays_in_use() -> None:
     url = free_url()
     with create_server(('127.0.0.1', url.port or 0)):

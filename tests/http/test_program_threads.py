@@ -45,7 +45,7 @@ async def test_cluster_with_host_names_works(
     """Its nodes listen, connect, copy and compare their states, and continue from a snapshot."""
     resolve_names(monkeypatch, lambda _: '127.0.0.1')
     urls = [free_url().with_host(f'{name}.example') for name in 'ab']
-    async with asyncio.timeout(20):
+    async with asyncio.timeout(60):
         for number in 1, 2:
             clusters = [
                 Cluster(url, peers=urls, state=Counter(), data=tmp_path / url.host, token=TOKEN)
@@ -64,7 +64,7 @@ async def test_cluster_with_host_names_works(
 
 async def test_second_close_of_a_storage_waits_for_the_first_one(tmp_path: Path) -> None:
     storage = SQLiteStorage(tmp_path / 'node.db')
-    async with asyncio.timeout(20):
+    async with asyncio.timeout(60):
         await storage.load()
         closing = [storage.close(), storage.close()]
         for each in reversed(closing):

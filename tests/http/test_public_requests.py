@@ -35,7 +35,7 @@ async def served_node(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[URL]:
     url = free_url()
     sender = communication.Sender([url], {})
     node = Node.from_url(url, sender=sender, state_machine=KeyValueStore())
-    async with asyncio.timeout(20), Receiver(node, client_token=TOKEN), node:
+    async with asyncio.timeout(60), Receiver(node, client_token=TOKEN), node:
         yield url
 
 
@@ -45,29 +45,19 @@ async def send(connection: RawConnection, line: str, **headers: Any) -> str:
     return (await connection.receive_http()).line.split()[1]
 
 
-@pytest.mark.parametrize(
-    ('method', 'path', 'status'),
-    [
-        ('GET', 'health', 200),
-        ('GET', '', 200),
-        ('GET', 'page/main.js', 200),
-        ('GET', 'version', 200),
-        ('POST', 'v3/auth/authenticate', 400),  # without a password
-    ],
-)
 async def test_public_request_is_answered_although_all_places_of_clients_are_taken(
-    monkeypatch: pytest.MonkeyPatch, method: str, path: str, status: int
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """A supervisor would otherwise restart a healthy node."""
     async with served_node(monkeypatch) as url, AsyncExitStack() as connections:
-        for _ in range(CLIENT_LIMIT):
-            client = await connections.enter_async_context(tcp_connection_to(url))
-            assert await send(client, 'GET /status', **AUTHORISED) == '200'
-        async with ClientSession() as session:
-            async with session.get(url / 'status', headers=AUTHORISED) as response:
-                assert response.status == 503
-            async with session.request(method, url / path) as response:
-                assert response.status == status
+        for line, headers, status in (
+            *[('GET /status', AUTHORISED, '200')] * CLIENT_LIMIT,
+            ('GET /status', AUTHORISED, '503'),
+            *((f'GET /{path}', {}, '200') for path in ('health', '', 'page/main.js', 'version')),
+            ('POST /v3/auth/authenticate', {}, '400'),  # without a password
+        ):
+            connection = await connections.enter_async_context(tcp_connection_to(url))
+            assert await send(connection, line, **headers) == status, line
 
 
 @pytest.mark.parametrize('line', ['GET /health', 'GET /version', 'GET /page/main.js'])

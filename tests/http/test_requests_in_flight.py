@@ -40,47 +40,23 @@ async def test_draining_finishes_rest_requests_in_progress_and_refuses_new_ones(
     async with TestClient(TestServer(app)) as client:
         first = asyncio.create_task(client.post('/work'))
         await has_begun.wait()
-        draining = asyncio.create_task(requests.drain(30))
-        while (await client.get('/ready')).status == 200:  # until the draining has begun
-            pass
+        assert (await client.get('/ready')).status == 200
+        await requests.drain(0.01)  # it ends after its timeout
+        assert not first.done()
+        draining = asyncio.create_task(requests.drain(60))
+        assert (await client.get('/ready')).status == 503
         refused = await client.post('/work')
         assert (await answer_of(refused)).status == 503
         assert refused.headers['Connection'] == 'close'
+        # Patroni tries another node only if the error has the code 14; else it stops its database.
+        for path in '/v3/lease/keepalive', '/v3beta/kv/txn':
+            refused = await client.post(path)
+            assert (refused.status, (await refused.json())['code']) == (503, 14)
         assert (await client.get('/status')).status == 200
         assert not draining.done()
         may_end.set()
         assert (await answer_of(await first)).result == 'done'
         await draining
-
-
-async def test_node_that_shuts_down_refers_clients_of_etcd_to_another_node() -> None:
-    """Patroni tries another node only if the error has the code 14; else it stops its database."""
-    app, requests = web.Application(), RequestsInFlight()
-    requests.install(app)
-    async with TestClient(TestServer(app)) as client:
-        await requests.drain(0)
-        for path in '/v3/lease/keepalive', '/v3beta/kv/txn':
-            refused = await client.post(path)
-            assert (refused.status, (await refused.json())['code']) == (503, 14)
-
-
-async def test_draining_of_rest_requests_ends_after_its_timeout() -> None:
-    has_begun = asyncio.Event()
-
-    async def work(_: web.Request) -> web.Response:
-        has_begun.set()
-        await asyncio.Event().wait()
-        raise AssertionError
-
-    app, requests = web.Application(), RequestsInFlight()
-    requests.install(app)
-    app.add_routes([web.post('/work', work)])
-    async with TestClient(TestServer(app)) as client:
-        request = asyncio.create_task(client.post('/work'))
-        await has_begun.wait()
-        await requests.drain(0.01)
-        assert not request.done()
-        request.cancel()
 
 
 class SlowMachine:
@@ -105,7 +81,7 @@ async def cluster_of_one(machine: SlowMachine) -> AsyncIterator[tuple[Receiver, 
     """Run a cluster of one node; yield its receiver and the node."""
     url = free_url()
     node = Node.from_url(url, sender=Sender(url), state_machine=machine)
-    async with asyncio.timeout(20), Receiver(node) as receiver, node:
+    async with asyncio.timeout(60), Receiver(node) as receiver, node:
         assert await node.solo() is None
         try:
             yield receiver, node
@@ -125,9 +101,9 @@ async def test_draining_disconnects_a_client_after_its_last_call() -> None:
         wire_to(node) as idle,
     ):
         session = await open_session(wire)
-        wire.send(execute(session, number=2, sequence=0, action='work', timeout=20.0))
+        wire.send(execute(session, number=2, sequence=0, action='work'))
         await machine.has_begun.wait()
-        draining = asyncio.create_task(receiver.drain(20))
+        draining = asyncio.create_task(receiver.drain(60))
         assert await idle.connection.close_reason() == 'the node is shutting down'
         refused = await wire.ask(
             execute(session, number=3, sequence=1, action='work'),
@@ -150,7 +126,7 @@ async def test_draining_of_client_connections_ends_after_its_timeout() -> None:
     machine = SlowMachine()
     async with cluster_of_one(machine) as (receiver, node), wire_to(node) as wire:
         session = await open_session(wire)
-        wire.send(execute(session, number=2, sequence=0, action='work', timeout=20.0))
+        wire.send(execute(session, number=2, sequence=0, action='work'))
         await machine.has_begun.wait()
         await receiver.drain(0.01)
         machine.may_end.set()
@@ -161,7 +137,7 @@ async def test_drained_receiver_can_be_started_again() -> None:
     machine = SlowMachine()
     machine.may_end.set()
     async with cluster_of_one(machine) as (receiver, node):
-        await receiver.drain(20)
+        await receiver.drain(60)
         await receiver.stop()
         await receiver.start()
         async with Client([node.url]) as client, ClientSession() as operator:

@@ -16,16 +16,10 @@ from consensual.http.rest import Rest
 from consensual.machines import KeyValueStore
 from consensual.raft import MessageKind
 from consensual.storage import MemoryStorage
-from tests.http.serving import Guarded, Open, answer_of, ask, served
+from tests.http.serving import Open, answer_of, ask, served
 from tests.node.snapshotting_cluster import SnapshottingCluster
 from tests.node.test_restoring import make_restarted_node
-from tests.support.cluster import (
-    ELECTION_TIMEOUT,
-    HEARTBEAT,
-    Cluster,
-    Undescribed,
-    lose_reply,
-)
+from tests.support.cluster import ELECTION_TIMEOUT, Cluster, Undescribed, join, lose_reply
 from tests.support.ledger import LedgerWithoutSnapshots
 from tests.support.storages import Gate
 
@@ -193,7 +187,7 @@ async def test_uncommitted_entries_of_a_new_leader_count_as_lag() -> None:
         async with served(leader) as client:
             assert (await ask(client, 'GET', '/ready')).result == 'ready'
             # The limit for a ready node is 1000 entries.
-            calls = [asyncio.create_task(leader.execute('add', n)) for n in range(1100)]
+            calls = [asyncio.create_task(leader.execute('add', n, timeout=60)) for n in range(1100)]
             await cluster.until(lambda: leader.status.last_count > 1100)
             assert leader.status.commit_index < 100
             refused = await ask(client, 'GET', '/ready')
@@ -216,8 +210,8 @@ async def test_node_with_many_committed_entries_to_apply_is_not_ready() -> None:
         Cluster('a', state_machine=None, processors=processors) as cluster,
         served(cluster['a']) as client,
     ):
-        calls = [asyncio.create_task(cluster['a'].execute('wait'))]
-        calls += [asyncio.create_task(cluster['a'].execute('add')) for _ in range(1100)]
+        calls = [asyncio.create_task(cluster['a'].execute('wait', timeout=60))]
+        calls += [asyncio.create_task(cluster['a'].execute('add', timeout=60)) for _ in range(1100)]
         await cluster.until(lambda: cluster['a'].status.commit_count > 1100)
         refused = await ask(client, 'GET', '/ready')
         assert refused.status == 503
@@ -271,12 +265,9 @@ async def test_command_during_which_the_leader_fails_is_504() -> None:
     So the command may be committed although the write failed. A 503 would mean: it was not done.
     """
     gate = Gate()
-    async with Cluster(names='') as cluster:
+    async with Cluster(names='', idle='bc') as cluster:
         cluster.make('a', storage=MemoryStorage(durable_after=gate))
-        cluster.make('b')
-        cluster.make('c')
-        assert await cluster['a'].solo() is None
-        assert await cluster['a'].attach_nodes([cluster['b'].url, cluster['c'].url]) is None
+        await join(cluster, 'abc')
         assert await cluster['a'].execute('add', 1) == 1
         async with served(cluster['a']) as client:
             gate.error = OSError(28, 'No space left on device')
@@ -293,32 +284,6 @@ async def test_unknown_routes_and_methods_get_a_json_response() -> None:
         refused = await ask(client, 'PUT', '/')
         assert refused.status == 405
         assert 'POST' in refused.headers['Allow']
-
-
-async def test_all_routes_except_health_need_a_token() -> None:
-    async with Cluster('a') as cluster, served(cluster['a'], access=Guarded()) as client:
-        assert (await ask(client, 'GET', '/health')).status == 200
-        for method, path in (
-            ('GET', '/status'),
-            ('GET', '/ready'),
-            ('GET', '/metrics'),
-            ('GET', '/events'),
-            ('POST', '/'),
-            ('DELETE', '/'),
-            ('POST', '/leadership'),
-            ('POST', '/snapshot'),
-            ('POST', '/verification'),
-            ('POST', '/add'),
-            ('POST', '/unknown'),
-        ):
-            missing = await ask(client, method, path)
-            assert missing.status == 401
-            assert missing.headers['WWW-Authenticate'] == 'Bearer'
-            wrong = await ask(client, method, path, headers={'Authorization': 'Bearer x'})
-            assert wrong.status == 403
-        assert cluster.ledgers['a'].entries == []
-        right = await ask(client, 'POST', '/add', 7, headers={'Authorization': 'Bearer sesame'})
-        assert right.result == 1
 
 
 async def test_requests_from_web_pages_of_other_sites_are_refused() -> None:
@@ -351,21 +316,3 @@ async def test_routes_can_be_installed_under_a_path_of_an_application() -> None:
                 assert await response.text() == 'hello'
             async with client.get('/none') as response:
                 assert (response.status, response.content_type) == (404, 'text/plain')
-
-
-async def test_call_is_cancelled_when_its_client_disconnects() -> None:
-    """Aiohttp does this only with the option `handler_cancellation`, which `Receiver` also sets."""
-    async with Cluster('ab') as cluster:
-        cluster.network.cut_off('b')
-        app = web.Application()
-        Rest(cluster['b'], Open()).install(app)
-        runner = web.AppRunner(app, handler_cancellation=True)
-        await runner.setup()
-        await web.TCPSite(runner, '127.0.0.1', 0).start()
-        before = asyncio.all_tasks()
-        _, writer = await asyncio.open_connection(*runner.addresses[0])
-        writer.write(b'POST /add?timeout=60 HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\n1')
-        await cluster.until(lambda: asyncio.all_tasks() - before)
-        writer.transport.abort()
-        await cluster.until(lambda: not asyncio.all_tasks() - before, seconds=HEARTBEAT * 50)
-        await runner.cleanup()

@@ -1,12 +1,14 @@
 """docs/rest.md lists every metric, every route, and the status of every error."""
 
+import inspect
 import re
 from pathlib import Path
 
 import pytest
 
-from consensual.http.responses import STATUSES
+from consensual.http.responses import STATUSES, status_of
 from consensual.http.rest import Rest
+from consensual.raft import errors
 from tests.http.serving import Open, served
 from tests.support.cluster import Cluster
 
@@ -39,3 +41,12 @@ async def test_page_lists_each_metric_and_each_route() -> None:
             for method, path in rows
         }
         assert documented == routes
+
+
+def test_other_errors_have_the_status_of_their_nearest_base_class() -> None:
+    """Errors of the storage and of the library are errors of the server: 500 or 507."""
+    for _, kind in inspect.getmembers(errors, inspect.isclass):
+        status = status_of(kind('reason'))
+        assert status == next(STATUSES[base] for base in kind.__mro__ if base in STATUSES)
+        if issubclass(kind, errors.StorageError | errors.InvariantViolated):
+            assert status in (500, 507)

@@ -28,6 +28,10 @@ pytestmark = pytest.mark.asyncio
 
 AUTHORITY = trustme.CA()
 
+with_and_without_tls = pytest.mark.parametrize(
+    'has_tls', [False, pytest.param(True, marks=pytest.mark.more)], ids=['plain', 'TLS']
+)
+
 RIGHT = 'Authorization: Bearer sesame'
 
 
@@ -79,7 +83,7 @@ class Server:
         self.node = Node.from_url(self.url, sender=Sender(self.url), state_machine=store)
         self.context: Optional[ssl.SSLContext] = None
         if has_tls:
-            self.context = ssl.create_default_context()
+            self.context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
             AUTHORITY.configure_trust(self.context)
             options['ssl'] = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
             AUTHORITY.issue_cert('127.0.0.1').configure_cert(options['ssl'])
@@ -246,6 +250,10 @@ CASES = {
     ),
     'chunks': Case([chunked('a', length=''), 200, chunked('b', length=''), 200], 'ab'),
     'chunks and a length': Case([chunked('a'), 400], **REFUSED),
+    'an invalid chunk': Case(
+        [chunked('a', length='').replace(b'\n0\r', b'\nzz\r'), 400], **REFUSED
+    ),
+    'a header that is too long': Case([put('a', f'X: {"x" * 9000}'), 400], **REFUSED),
     'a line without CR': Case([A.replace(b'1\r\nAuth', b'1\nAuth'), 400], **REFUSED),
     'expect': Case([put('a', 'Expect: 100-continue')[:-LENGTH], 100, BODY, 200] * 2, 'a'),
     'an unknown expectation': Case([put('a', 'Expect: more'), 417]),
@@ -271,7 +279,7 @@ CASES = {
 
 
 @pytest.mark.parametrize('name', CASES)
-@pytest.mark.parametrize('has_tls', [False, True], ids=['plain', 'TLS'])
+@with_and_without_tls
 async def test_requests_have_the_same_outcome_in_both_ways(
     serve: Serve, is_short: bool, name: str, has_tls: bool
 ) -> None:
@@ -360,6 +368,7 @@ async def test_cluster_is_checked_in_each_request(serve: Serve) -> None:
 
 
 async def test_slow_body_times_out(serve: Serve, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise slow clients could keep requests open for ever."""
     monkeypatch.setattr(short_way, 'WAIT_TIME', 0.05)
     monkeypatch.setattr(requests, 'BODY_TIMEOUT', 0.01)
     async with serve() as server, server.connect(rest_put('a')) as connection:
@@ -369,7 +378,7 @@ async def test_slow_body_times_out(serve: Serve, monkeypatch: pytest.MonkeyPatch
 
 async def test_idle_connection_is_closed(serve: Serve, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(short_way, 'WAIT_TIME', 0.01)
-    monkeypatch.setattr(receiver, 'IDLE_TIMEOUT', 0.5)
+    monkeypatch.setattr(receiver, 'IDLE_TIMEOUT', 2.0)
     async with serve() as server, server.connect(A) as connection:
         assert await is_closed(connection)
 
@@ -448,7 +457,7 @@ async def test_large_answer_is_counted_until_it_is_read(
         assert sizes == [len(body)] * 2
 
 
-@pytest.mark.parametrize('has_tls', [False, True], ids=['plain', 'TLS'])
+@with_and_without_tls
 async def test_answers_do_not_pile_up_for_a_client_that_does_not_read(
     serve: Serve, monkeypatch: pytest.MonkeyPatch, has_tls: bool
 ) -> None:

@@ -4,14 +4,14 @@ import asyncio
 import gc
 import ssl
 from asyncio.sslproto import SSLProtocol
-from functools import partial
 
 import pytest
 import trustme
 
 from consensual.http.port import Port
 from consensual.testing.free_ports import free_url
-from tests.processes.cluster import wait_until
+from tests.support.heap import only_new_objects
+from tests.support.waiting import until
 
 CONNECTIONS = 10
 
@@ -25,22 +25,17 @@ async def test_memory_of_silent_tls_handshakes_is_free_without_the_garbage_colle
     await port.open(asyncio.Protocol)
     gc.disable()
     try:
-        before = count_handshakes()
-        opened = [await asyncio.open_connection(url.host, url.port) for _ in range(CONNECTIONS)]
-        async with asyncio.timeout(10):
-            await wait_until(partial(has_handshakes, before + CONNECTIONS))
+        with only_new_objects():
+            opened = [await asyncio.open_connection(url.host, url.port) for _ in range(CONNECTIONS)]
+            await until(lambda: count_handshakes() == CONNECTIONS)
             for reader, writer in opened:
                 writer.write_eof()
-                await reader.read()  # until the port closes the connection
+                await asyncio.wait_for(reader.read(), 60)  # until the port closes the connection
                 writer.close()
-            await wait_until(partial(has_handshakes, before))
+            await until(lambda: count_handshakes() == 0)
     finally:
         gc.enable()
         await port.close()
-
-
-async def has_handshakes(count: int) -> bool:
-    return count_handshakes() == count
 
 
 def count_handshakes() -> int:

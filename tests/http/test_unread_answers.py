@@ -9,7 +9,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial
 from types import SimpleNamespace
-from typing import Any
 
 import pytest
 from aiohttp import ClientSession, web
@@ -22,13 +21,12 @@ from consensual.http.etcd.responses import base64
 from consensual.http.rest import Rest
 from consensual.http.unread_answers import STALL_TIMEOUT, UnreadAnswers
 from consensual.machines import KeyValueStore
-from consensual.raft import Node
 from consensual.raft.errors import Overloaded
 from tests.http.raw_connections import tcp_connection_to
 from tests.http.serving import Open
 from tests.http.wires import query, wire_to
-from tests.processes.cluster import wait_until
 from tests.support.cluster import Cluster
+from tests.support.waiting import until
 
 MB = 1 << 20
 LIMIT = 16 * MB
@@ -115,18 +113,11 @@ class Machine(KeyValueStore):
         self.queries = {**self.queries, 'text': lambda _: 'x' * SIZE}
 
 
-class Machines(Cluster):
-    """A cluster whose nodes have a `Machine` each."""
-
-    def make(self, name: str, **options: Any) -> Node:
-        return super().make(name, state_machine=Machine(), **options)
-
-
 @asynccontextmanager
 async def served_node() -> AsyncIterator[URL]:
     """Serve a node with `SIZE` bytes in its store; yield its URL."""
     unread, app = UnreadAnswers(LIMIT), web.Application()
-    async with asyncio.timeout(60), Machines('a') as cluster:
+    async with asyncio.timeout(60), Cluster('a', state_machine=Machine()) as cluster:
         node = cluster['a']
         ClientServer(node, Open(), unread=unread).install(app)
         EtcdApi(node, Open(), unread=unread).install(app)
@@ -185,6 +176,7 @@ async def silent_client(url: URL) -> AsyncIterator[None]:
         yield
 
 
+@pytest.mark.more
 @pytest.mark.asyncio
 @pytest.mark.parametrize(
     ('connect', 'ask'),
@@ -203,7 +195,7 @@ async def test_unread_answers_of_one_route_leave_no_room_for_those_of_another(
     async with served_node() as url:
         assert await ask(url)
         async with connect(url), connect(url):
-            await wait_until(partial(is_refused, ask, url))
+            await until(partial(is_refused, ask, url))
             async with ClientSession() as session, session.get(url / 'status') as response:
                 assert response.status == 200
-        await wait_until(partial(ask, url))
+        await until(partial(ask, url))

@@ -57,35 +57,27 @@ def make_node(url: URL, sender: raft.Sender) -> raft.Node:
     return raft.Node.from_url(url, sender=sender, state_machine=KeyValueStore(), snapshot_every=5)
 
 
-async def attach_after_snapshot(leader: raft.Node, follower: raft.Node) -> None:
-    """Attach a node to a cluster whose log does not have the first commands any more (§7)."""
-    assert await leader.solo() is None
-    for number in range(20):
-        assert await leader.enqueue('put', {'key': 'a', 'value': number}) is None
-    await leader.take_snapshot()  # the automatic one may still be in progress
-    assert await leader.attach_nodes([follower.url]) is None
-    assert (await follower.query('get', {'key': 'a'}))['value'] == 19
-
-
 @pytest.mark.asyncio
-async def test_snapshot_is_sent_through_a_wrapped_sender() -> None:
-    """The message with the snapshot is the only one that contains bytes."""
+@pytest.mark.parametrize('wrapped', ['sender', 'node'])
+async def test_snapshot_passes_a_wrapped_sender_and_a_wrapped_node(wrapped: str) -> None:
+    """Its message is the only one with bytes. For the node they are text, as JSON needs it."""
     a, b = free_url(), free_url()
     async with http.Sender(a) as inner, http.Sender(b) as other:
         sender = CountingSender(inner)
-        leader, follower = make_node(a, sender), make_node(b, other)
-        async with http.Receiver(leader), http.Receiver(follower):
-            await attach_after_snapshot(leader, follower)
-    assert sender.counts[MessageKind.INSTALL_SNAPSHOT] > 0
-
-
-@pytest.mark.asyncio
-async def test_snapshot_is_received_by_a_wrapped_node() -> None:
-    """Its bytes are text in the message, as JSON needs it."""
-    a, b = free_url(), free_url()
-    async with http.Sender(a) as sender, http.Sender(b) as other:
-        leader, follower = make_node(a, sender), make_node(b, other)
+        leader = make_node(a, sender if wrapped == 'sender' else inner)
+        follower = make_node(b, other)
         endpoint = RecordingEndpoint(follower)
-        async with http.Receiver(leader), http.Receiver(endpoint):
-            await attach_after_snapshot(leader, follower)
-    assert MessageKind.INSTALL_SNAPSHOT in endpoint.texts
+        async with (
+            http.Receiver(leader),
+            http.Receiver(endpoint if wrapped == 'node' else follower),
+            leader,
+            follower,
+        ):
+            assert await leader.solo() is None
+            for number in range(20):
+                assert await leader.enqueue('put', {'key': 'a', 'value': number}) is None
+            await leader.take_snapshot()  # so the log lacks the first commands (§7)
+            assert await leader.attach_nodes([follower.url]) is None
+            assert (await follower.query('get', {'key': 'a'}))['value'] == 19
+    kind = MessageKind.INSTALL_SNAPSHOT
+    assert sender.counts[kind] > 0 if wrapped == 'sender' else kind in endpoint.texts

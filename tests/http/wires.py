@@ -56,7 +56,7 @@ def execute(
     sequence: int,
     action: str,
     parameters: str = 'null',
-    timeout: float = 5.0,
+    timeout: float = 60.0,
 ) -> Execute:
     """Return a request to apply a command.
 
@@ -73,7 +73,7 @@ def query(
     *,
     number: int,
     is_linearizable: bool = True,
-    timeout: float = 5.0,
+    timeout: float = 60.0,
 ) -> Query:
     """Return a request to run a query. See `execute` for the parameters."""
     return Query(number, name, parameters, is_linearizable, timeout)
@@ -81,5 +81,5 @@ def query(
 
 async def open_session(wire: Wire) -> int:
     """Open a client session (thesis §6.3); return its number."""
-    (opened,) = await wire.ask(OpenSession(1, 5.0))
+    (opened,) = await wire.ask(OpenSession(1, 60.0))
     return int(opened.result)

@@ -130,6 +130,13 @@ class SequentialStore:
             self.ends = {**self.ends, key: self.time + ttl}
         return {'version': self.revision}
 
+    def cas(self, key: str, value: Any, **condition: Any) -> Any:
+        """Write a key if it has the `expected` value, or that `version`."""
+        present = self.get(key) or {'value': None, 'version': None}
+        if condition not in ({'expected': present['value']}, {'version': present['version']}):
+            return {'succeeded': False, 'version': present['version']}
+        return {'succeeded': True, **self.put(key, value)}
+
     def delete(self, key: str) -> Any:
         """Delete a key."""
         is_there = key in self.records

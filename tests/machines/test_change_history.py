@@ -5,9 +5,10 @@ from random import Random
 import pytest
 
 from consensual.machines.history import Change, ChangeHistory
+from tests.support.marks import seeds
 
 
-@pytest.mark.parametrize('seed', range(5))
+@pytest.mark.parametrize('seed', seeds(quick=2, total=5))
 def test_changes_of_a_range_are_those_of_all_keys_in_that_range(seed: int) -> None:
     """After each revision, while changes are added and dropped, and after a snapshot."""
     random = Random(seed)
@@ -15,7 +16,7 @@ def test_changes_of_a_range_are_those_of_all_keys_in_that_range(seed: int) -> No
     names = [f'{number:03}' for number in range(random.choice([3, 300]))]
     for revision in range(1, 1500):
         for _ in range(random.choice([1, 1, 3])):
-            key, before = random.choice(names), None
+            key = random.choice(names)
             before = records.pop(key, None)
             if before is None or random.random() < 0.7:
                 records[key] = f'{revision} {key}'

@@ -15,6 +15,7 @@ from msgspec import Raw
 from consensual.machines import KeyValueStore
 from consensual.machines.table import Table
 from tests.machines.driven import DrivenMachine
+from tests.support.marks import seeds
 
 KEYS = 'a', 'b', 'é', 'key with spaces'
 VALUES = 'red', 1.5, None, {'é': [1, 2]}, 'a "quoted" text, and a comma'
@@ -59,7 +60,7 @@ def apply_all(store: DrivenMachine, commands: list[tuple[float, str, Any]]) -> l
     return results
 
 
-@pytest.mark.parametrize('seed', range(30))
+@pytest.mark.parametrize('seed', seeds(quick=10, total=30))
 def test_old_snapshot_and_old_log_lead_to_the_same_state(seed: int) -> None:
     """Also if the snapshot is older than the last commands of the earlier version."""
     random = Random(seed)

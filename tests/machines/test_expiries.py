@@ -3,6 +3,7 @@
 import tracemalloc
 from itertools import pairwise, product
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -17,7 +18,7 @@ CHANGES = st.lists(
 )
 
 
-@settings(max_examples=300, derandomize=True, deadline=None)
+@settings(max_examples=3 * settings().max_examples)
 @given(st.dictionaries(KEYS, INSTANTS), CHANGES, st.integers(1, 3), INSTANTS)
 def test_expiry_times_behave_like_a_dict(
     initial: dict[str, float], changes: list[tuple[str, str, float]], limit: int, end: float
@@ -59,6 +60,7 @@ def test_pop_expired_returns_as_many_keys_as_there_are_up_to_the_limit() -> None
     assert expiries.pop_expired(4.0, 1) == []
 
 
+@pytest.mark.more
 def test_memory_that_a_change_needs_does_not_depend_on_the_number_of_keys() -> None:
     """So no command orders all keys again, however many of them were renewed or deleted."""
     keys = [f'{number}' for number in range(20_000)]

@@ -10,7 +10,7 @@ from consensual.raft import Context, StateMachine
 from tests.machines.driven import DrivenMachine
 from tests.support.ids import readable
 
-VALUES: list[Any] = [None, True, 0, -1.5, 'text', '', [], {}, [1, [None]], {'a': {'b': [False]}}]
+VALUES = [None, True, 0, -1.5, 'text', '', [], {}, [1, [None]], {'z': {'b': [False]}, 'a': 2}]
 
 
 @pytest.fixture(name='store')
@@ -42,9 +42,10 @@ def test_put_returns_the_version_and_get_returns_value_and_version(store: Driven
 
 @pytest.mark.parametrize('value', VALUES, ids=readable)
 def test_value_can_be_any_json_value(store: DrivenMachine, value: Any) -> None:
-    """The test compares texts, because 1 and True are equal in Python."""
+    """Null differs from a missing key. Texts show the order of fields, and 1 differs from True."""
+    assert store.get(key='a') is None
     store.put(key='a', value=value)
-    assert repr(store.get(key='a')['value']) == repr(value)
+    assert repr(store.get(key='a')) == repr({'value': value, 'version': 1})
 
 
 def test_value_can_be_written_differently_in_json(store: DrivenMachine) -> None:
@@ -53,18 +54,6 @@ def test_value_can_be_written_differently_in_json(store: DrivenMachine) -> None:
     store.machine.processors['put'](msgspec.Raw(text), context=Context(index=1, term=1, time=0))
     assert store.get(key='a') == {'value': {'a': [100, 'é']}, 'version': 1}
     assert store.cas(key='a', expected={'a': [100, 'é']}, value=1)['succeeded']
-
-
-def test_get_of_a_missing_key_returns_none(store: DrivenMachine) -> None:
-    """A stored null is returned with its version."""
-    assert store.get(key='a') is None
-    store.put(key='a', value=None)
-    assert store.get(key='a') == {'value': None, 'version': 1}
-
-
-def test_order_of_fields_in_a_value_is_kept(store: DrivenMachine) -> None:
-    store.put(key='a', value={'z': 1, 'a': 2})
-    assert [*store.get(key='a')['value']] == ['z', 'a']
 
 
 def test_delete_returns_whether_the_key_existed(store: DrivenMachine) -> None:
@@ -79,29 +68,19 @@ def test_delete_returns_whether_the_key_existed(store: DrivenMachine) -> None:
 
 
 def test_cas_by_version_succeeds_only_for_the_present_version(store: DrivenMachine) -> None:
-    """It returns the new version on success, and the present one on failure."""
-    store.put(key='a', value=1)
-    store.put(key='a', value=2)
-    assert store.cas(key='a', value=3, version=1) == {'succeeded': False, 'version': 2}
-    assert store.get(key='a') == {'value': 2, 'version': 2}
-    assert store.cas(key='a', value=3, version=2) == {'succeeded': True, 'version': 4}
-    assert store.get(key='a') == {'value': 3, 'version': 4}
+    """It returns the new version on success, and the present one on failure.
 
-
-def test_cas_by_version_fails_for_a_deleted_key(store: DrivenMachine) -> None:
-    """It fails even with the version that the key had."""
-    store.put(key='a', value=1)
-    store.delete(key='a')
-    assert store.cas(key='a', value=2, version=1) == {'succeeded': False, 'version': None}
-    assert store.get(key='a') is None
-
-
-def test_cas_by_version_detects_a_value_that_was_changed_and_restored(store: DrivenMachine) -> None:
-    """A comparison of values cannot detect this (the ABA problem)."""
+    So it detects a value that was changed and restored (the ABA problem), and a deletion.
+    """
     for value in 'x', 'y', 'x':
         store.put(key='a', value=value)
-    assert store.cas(key='a', value='z', version=1)['succeeded'] is False
-    assert store.cas(key='a', value='z', expected='x')['succeeded'] is True
+    assert store.cas(key='a', value='z', version=1) == {'succeeded': False, 'version': 3}
+    assert store.get(key='a') == {'value': 'x', 'version': 3}
+    assert store.cas(key='a', value='z', version=3) == {'succeeded': True, 'version': 5}
+    assert store.get(key='a') == {'value': 'z', 'version': 5}
+    store.delete(key='a')
+    assert store.cas(key='a', value='x', version=5) == {'succeeded': False, 'version': None}
+    assert store.get(key='a') is None
 
 
 def test_cas_that_expects_null_succeeds_only_for_a_missing_key(store: DrivenMachine) -> None:
@@ -111,20 +90,14 @@ def test_cas_that_expects_null_succeeds_only_for_a_missing_key(store: DrivenMach
     assert store.get(key='a') == {'value': None, 'version': 1}
 
 
-@pytest.mark.parametrize('value', [it for it in VALUES if it is not None], ids=readable)
-def test_cas_by_value_succeeds_for_an_equal_value(store: DrivenMachine, value: Any) -> None:
-    store.put(key='a', value=value)
-    assert store.cas(key='a', value='new', expected=value) == {'succeeded': True, 'version': 2}
-
-
 @pytest.mark.parametrize(
     ('present', 'expected'),
-    [(1, 1.0), ({'a': 1, 'b': [2]}, {'b': [2.0], 'a': 1})],
+    [*((it, it) for it in VALUES[1:]), (1, 1.0), ({'a': 1, 'b': [2]}, {'b': [2.0], 'a': 1})],
 )
-def test_cas_compares_values_as_json(store: DrivenMachine, present: Any, expected: Any) -> None:
+def test_cas_succeeds_for_an_equal_value(store: DrivenMachine, present: Any, expected: Any) -> None:
     """RFC 6902 §4.6: 1 and 1.0 are equal, and the order of fields does not matter."""
     store.put(key='a', value=present)
-    assert store.cas(key='a', value=0, expected=expected)['succeeded'] is True
+    assert store.cas(key='a', value='new', expected=expected) == {'succeeded': True, 'version': 2}
 
 
 @pytest.mark.parametrize(

@@ -10,6 +10,7 @@ import pytest
 from consensual.machines import KeyValueStore
 from consensual.raft.errors import InvalidParameters
 from tests.machines.driven import DrivenMachine
+from tests.support.marks import seeds
 
 
 def apply_random_commands(store: DrivenMachine, random: Random, commands: int = 200) -> list[Any]:
@@ -34,9 +35,9 @@ def content_of(store: DrivenMachine) -> Any:
     return store.range(prefix='', limit=10_000), store.machine.snapshot()
 
 
-@pytest.mark.parametrize('seed', range(20))
+@pytest.mark.parametrize('seed', seeds(quick=3, total=20))
 def test_restored_store_continues_like_the_original(seed: int) -> None:
-    """The same commands have the same results, and lead to the same state."""
+    """The same commands have the same results and lead to the same state, also if keys expire."""
     random = Random(seed)
     first = DrivenMachine(KeyValueStore())
     apply_random_commands(first, random)
@@ -80,18 +81,6 @@ def test_restore_replaces_all_keys_and_the_time() -> None:
     store.range(prefix='')  # creates an index of the keys, which must be replaced, too
     store.machine.restore(KeyValueStore().snapshot())
     assert content_of(store) == content_of(DrivenMachine(KeyValueStore()))
-
-
-def test_key_expires_at_its_original_time_after_a_restore() -> None:
-    """The snapshot contains the expiry times."""
-    first = DrivenMachine(KeyValueStore())
-    for number in range(200):
-        first.put(key=f'{number}', value=number, ttl=number + 1)
-    second = first.copy(KeyValueStore())
-    second.wait(150)
-    assert second.delete(key='149') == {'deleted': False}
-    assert second.delete(key='150') == {'deleted': True}
-    assert len(second.range(prefix='')['items']) == 49
 
 
 @pytest.mark.parametrize(

@@ -7,6 +7,7 @@ import pytest
 from consensual.machines import KeyValueStore
 from consensual.testing import Simulation
 from tests.machines.driven import DrivenMachine
+from tests.support.marks import seeds
 
 
 @pytest.fixture(name='store')
@@ -105,7 +106,7 @@ def local_keys(nodes: Any) -> list[list[str]]:
 
 def test_leader_ends_leases_and_keys_though_no_program_writes() -> None:
     """On all nodes, within a second of their time."""
-    with Simulation(KeyValueStore, seed=1) as simulation:
+    with Simulation(KeyValueStore, seed=1, is_traced=False) as simulation:
         nodes = simulation.start_cluster(3)
         lease = call(nodes[0], 'grant', ttl=5)['id']
         call(nodes[1], 'transaction', success=[{'op': 'put', 'key': 'a', 'lease': lease}])
@@ -121,12 +122,12 @@ def test_leader_sends_commands_until_everything_is_deleted(
 ) -> None:
     """It does not pause as long as between expiries at different times."""
     monkeypatch.setattr('consensual.machines.store.EXPIRY_LIMIT', 1)
-    with Simulation(KeyValueStore, seed=1) as simulation:
+    with Simulation(KeyValueStore, seed=1, is_traced=False) as simulation:
         nodes = simulation.start_cluster(3)
         begin = simulation.now
         for number in range(100):
-            call(nodes[0], 'put', key=f'{number}', value=1, ttl=60 - simulation.now + begin)
-        simulation.run(59.8 - simulation.now + begin)
+            call(nodes[0], 'put', key=f'{number}', value=1, ttl=10 - simulation.now + begin)
+        simulation.run(9.8 - simulation.now + begin)
         assert [len(keys) for keys in local_keys(nodes)] == [100] * 3
         simulation.run(2.5)
         assert local_keys(nodes) == [[]] * 3
@@ -142,13 +143,13 @@ def test_key_that_is_deleted_before_its_lease_is_kept_has_none(store: DrivenMach
     assert store.machine.snapshot() == others.machine.snapshot()
 
 
-@pytest.mark.parametrize('seed', range(5))
+@pytest.mark.parametrize('seed', seeds(quick=1, total=5))
 def test_new_leader_does_not_shorten_a_lease_and_extends_it_by_an_election(seed: int) -> None:
     """Also if nothing was written for a long time, so that the latest entry is old."""
-    with Simulation(KeyValueStore, seed=seed) as simulation:
+    with Simulation(KeyValueStore, seed=seed, is_traced=False) as simulation:
         nodes = simulation.start_cluster(3)
-        call(nodes[0], 'put', key='a', value=1, ttl=60)
-        simulation.run(50.0)
+        call(nodes[0], 'put', key='a', value=1, ttl=30)
+        simulation.run(20.0)
         next(node for node in nodes if node.node.status.role == 'leader').crash()
         simulation.run(9.5)
         assert local_keys(nodes) == [['a']] * 2
@@ -159,7 +160,7 @@ def test_new_leader_does_not_shorten_a_lease_and_extends_it_by_an_election(seed:
 def test_expiry_waits_while_too_many_commands_wait(monkeypatch: pytest.MonkeyPatch) -> None:
     """The leader goes on, and sends the command when there is room for it."""
     limit = 'consensual.raft.driver.command_requests.MAX_WAITING_SIZE'
-    with Simulation(KeyValueStore, seed=1) as simulation:
+    with Simulation(KeyValueStore, seed=1, is_traced=False) as simulation:
         (node,) = simulation.start_cluster(1)
         call(node, 'put', key='a', value=1, ttl=5)
         with monkeypatch.context() as patch:

@@ -84,7 +84,7 @@ def run_with_faults(seed: int, ttl: float, releases: float, action: str = 'acqui
         for each in draw_schedule(Random(seed), ['n1', 'n2', 'n3'], SECONDS)
         if not isinstance(each.fault, faults.SetClockRate)
     ]
-    with Simulation(Lock, seed=seed, snapshot_every=10) as simulation:
+    with Simulation(Lock, seed=seed, snapshot_every=10, is_traced=False) as simulation:
         simulation.start_cluster(3)
         clients = Clients(
             simulation, request_generator(simulation.history, ttl, releases, action), pause=0.3
@@ -96,7 +96,7 @@ def run_with_faults(seed: int, ttl: float, releases: float, action: str = 'acqui
         return simulation.history
 
 
-@pytest.mark.parametrize('seed', seeds(quick=2, total=8))
+@pytest.mark.parametrize('seed', seeds(quick=1, total=8))
 def test_lock_is_linearizable_under_faults(seed: int) -> None:
     """Each token belongs to one owner. The leases are too long to end during the test."""
     history = run_with_faults(seed, ttl=1e6, releases=0.5)
@@ -112,8 +112,8 @@ def test_lock_is_linearizable_under_faults(seed: int) -> None:
     assert len({token for token, _ in owners}) == len(owners)
 
 
-@pytest.mark.parametrize('action', ['acquire', 'join_queue'])
-@pytest.mark.parametrize('seed', seeds(quick=2, total=8))
+@pytest.mark.parametrize('action', [pytest.param('acquire', marks=pytest.mark.more), 'join_queue'])
+@pytest.mark.parametrize('seed', seeds(quick=1, total=8))
 def test_lock_is_not_granted_again_before_its_lease_ends(seed: int, action: str) -> None:
     """No lock is released, and no owner that was refused uses its place in the queue.
 

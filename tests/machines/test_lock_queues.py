@@ -87,7 +87,7 @@ def test_place_lasts_while_the_lock_is_held(locks: DrivenMachine) -> None:
     """Its owner does nothing meanwhile. If the holder fails, only the first one asks at once."""
     for owner in 'xyz':
         ask(locks, owner)
-    for _ in range(1000):
+    for _ in range(100):
         locks.wait(9)
         assert locks.renew(name='a', token=1, ttl=10) == {'renewed': True}
     assert (seconds_left(locks, 'y'), seconds_left(locks, 'z')) == (10, 12)

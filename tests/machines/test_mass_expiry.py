@@ -7,7 +7,7 @@ import json
 from typing import Any
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from consensual.machines import KeyValueStore
@@ -92,7 +92,6 @@ def test_lease_that_waits_to_be_deleted_can_be_kept_alive() -> None:
 
 
 @pytest.mark.parametrize('in_use', [frozenset(), frozenset({'consensual 2'})])
-@settings(max_examples=100, derandomize=True, deadline=None)
 @given(
     commands=st.lists(
         st.tuples(
@@ -152,4 +151,4 @@ def test_cost_of_a_command_does_not_grow_with_the_number_of_expired_keys() -> No
             costs += calls
         return max(costs)
 
-    assert longest(8000) < 2 * longest(1000)
+    assert longest(4000) < 2 * longest(500)

@@ -52,7 +52,9 @@ def checksum(store: DrivenMachine, seed: int) -> int:
     return result
 
 
-@pytest.mark.parametrize('seed', CHECKSUMS)
+@pytest.mark.parametrize(
+    'seed', [1, *(pytest.param(it, marks=pytest.mark.more) for it in (2, 3, 4))]
+)
 def test_log_of_release_1_leads_to_the_same_state(seed: int) -> None:
     assert checksum(DrivenMachine(KeyValueStore()), seed) == CHECKSUMS[seed]
 

@@ -130,6 +130,7 @@ def test_failed_transaction_changes_nothing(store: DrivenMachine) -> None:
     assert store.machine.snapshot() == before
 
 
+@pytest.mark.more
 def test_keys_count_for_the_size_of_the_history(store: DrivenMachine) -> None:
     """After a deletion, only the history needs the memory of a long key."""
     for number in range(40):
@@ -191,6 +192,7 @@ def test_base64_put_does_the_same_as_a_transaction_with_one_put(store: DrivenMac
         assert store.machine.snapshot() == other.machine.snapshot()
 
 
+@pytest.mark.more
 def test_json_value_that_is_larger_than_a_usual_command_is_decoded(store: DrivenMachine) -> None:
     store.transaction(success=[put('a', '[' + '[],' * 500_000 + '1]')])
     assert store.get(key='a')['value'][-2:] == [[], 1]

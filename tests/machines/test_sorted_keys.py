@@ -7,11 +7,12 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from consensual.machines.sorted_keys import SPLIT, SortedKeys
+from tests.support.marks import seeds
 
 KEYS = st.text(alphabet='ab\0é', max_size=3)
 
 
-@settings(max_examples=200, derandomize=True, deadline=None)
+@settings(max_examples=2 * settings().max_examples)
 @given(st.sets(KEYS), st.lists(KEYS), KEYS, KEYS)
 def test_sorted_keys_behave_like_a_sorted_set(
     initial: set[str], changes: list[str], low: str, high: str
@@ -30,7 +31,7 @@ def test_sorted_keys_behave_like_a_sorted_set(
     assert [*keys.between(low, high)] == sorted(key for key in model if low <= key < high)
 
 
-@pytest.mark.parametrize('seed', range(4))
+@pytest.mark.parametrize('seed', seeds(quick=2, total=4))
 def test_blocks_are_split_and_removed(seed: int) -> None:
     """A block is split when it is too large, and removed when it is empty."""
     random = Random(seed)

@@ -1,4 +1,4 @@
-"""Transactions, leases and watches of `KeyValueStore` are correct under faults.
+"""Writes, transactions, leases and watches of `KeyValueStore` are correct under faults.
 
 Random clients call a simulated cluster while its nodes crash, are cut off, join and leave. See
 `sequential_store` for how the history is checked.
@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from consensual.machines.history import Change, ChangeHistory
-from consensual.machines.store import Store, parse_record
+from consensual.machines.store import EXPIRY_LIMIT, Store, parse_record
 from consensual.machines.transactions import Compare
 from consensual.testing import (
     Call,
@@ -72,12 +72,21 @@ def request_generator(history: History) -> Callable[[Random], ClientRequest]:
                 'failure': [EVERYTHING, *random.choice([[], [delete], [draw_put(keys[0])]])],
             }
 
+        def draw_cas() -> Any:
+            conditions: list[dict[str, Any]] = [{'expected': None}]
+            if key in records:
+                record = parse_record(records[key])
+                conditions += [{'expected': json.loads(record.value)}]
+                conditions += [{'version': int(record.mod_revision)}]
+            return {'key': key, 'value': value, **random.choice(conditions)}
+
         ttl = random.uniform(0.1, LONGEST_TTL)
         past = {**EVERYTHING, 'revision': max(0, revision - random.randrange(5))}
         requests: list[tuple[int, str, Callable[[], Any]]] = [
             (2, 'put', lambda: {'key': key, 'value': value}),
             (1, 'put', lambda: {'key': key, 'value': value, 'ttl': ttl}),
             (1, 'delete', lambda: {'key': key}),
+            (3, 'cas', draw_cas),
             (6, 'transaction', draw_transaction),
             (3, 'grant', lambda: {'id': lease, 'ttl': ttl}),
             (3, 'keep_alive', lambda: {'id': lease}),
@@ -224,18 +233,16 @@ def find_early_command(log: LogOfCommands, operations: list[Operation]) -> str:
     return ''
 
 
-@pytest.mark.parametrize('seed', seeds(quick=4, total=30))
-def test_transactions_leases_and_watches_are_correct_under_faults(seed: int) -> None:
-    """Calls are linearizable, watchers miss nothing, and everything expires in time."""
-    assert run_with_faults(seed) == {}
-
-
-@pytest.mark.parametrize('seed', seeds(quick=4, total=30))
-def test_keys_and_leases_that_wait_to_be_deleted_exist(
-    monkeypatch: pytest.MonkeyPatch, seed: int
+@pytest.mark.parametrize('expiry_limit', [EXPIRY_LIMIT, 1])
+@pytest.mark.parametrize('seed', seeds(quick=1, total=30))
+def test_transactions_leases_and_watches_are_correct_under_faults(
+    monkeypatch: pytest.MonkeyPatch, seed: int, expiry_limit: int
 ) -> None:
-    """Each command deletes one that has expired. All calls still agree with one order."""
-    monkeypatch.setattr('consensual.machines.store.EXPIRY_LIMIT', 1)
+    """Calls are linearizable, watchers miss nothing, and everything expires in time.
+
+    If each command deletes only one key or lease that has expired, the others exist for all calls.
+    """
+    monkeypatch.setattr('consensual.machines.store.EXPIRY_LIMIT', expiry_limit)
     assert run_with_faults(seed) == {}
 
 
@@ -302,6 +309,7 @@ def compact_too_much(compact: Any) -> Any:
     return lambda history, revision: compact(history, revision + 1)
 
 
+@pytest.mark.more
 @pytest.mark.parametrize(
     ('rule', 'owner', 'name', 'break_method'),
     [
@@ -320,6 +328,7 @@ def test_check_finds_a_broken_method(
     assert is_found(rule)
 
 
+@pytest.mark.more
 @pytest.mark.parametrize(
     ('rule', 'options'),
     [

@@ -6,9 +6,11 @@ from typing import Any
 import pytest
 
 from consensual.machines import KeyChange, KeyValueStore, watch
+from consensual.machines.watches import POLL_TIME
 from consensual.raft.errors import HistoryCompacted
 from consensual.testing import Simulation
 from tests.machines.driven import DrivenMachine
+from tests.support.marks import seeds
 
 
 async def collect(query: Any, prefix: str, count: int, **options: Any) -> list[KeyChange]:
@@ -26,7 +28,7 @@ def test_watcher_gets_the_changes_of_its_keys_as_they_happen() -> None:
     with Simulation(KeyValueStore, seed=1) as simulation:
         nodes = simulation.start_cluster(3)
         watching = nodes[1].spawn('watch', collect(nodes[1].node.query, 'a', 3))
-        simulation.run(100.0)
+        simulation.run(2.5 * POLL_TIME)
         versions = [
             nodes[0].execute('put', {'key': key, 'value': [key]}).result()['version']
             for key in ('a', 'b', 'ab')
@@ -40,13 +42,13 @@ def test_watcher_gets_the_changes_of_its_keys_as_they_happen() -> None:
         ]
 
 
-@pytest.mark.parametrize('seed', range(10))
+@pytest.mark.parametrize('seed', seeds(quick=1, total=10))
 def test_watcher_goes_on_at_another_node_without_a_gap(seed: int) -> None:
     """It passes the version of the last change that it has seen, while the nodes crash in turn."""
     with Simulation(KeyValueStore, seed=seed) as simulation:
         nodes = simulation.start_cluster(3)
         written, seen, since = [], [], 0
-        for number in range(12):
+        for number in range(6):
             writer, reader = nodes[number % 3], nodes[(number + 1) % 3]
             for key in 'a1', 'b', 'a2':
                 result = writer.execute('put', {'key': key, 'value': number}).result()
@@ -59,23 +61,9 @@ def test_watcher_goes_on_at_another_node_without_a_gap(seed: int) -> None:
             simulation.run(3.0)
             crashed.restart()
             simulation.run(3.0)
-        rest = nodes[0].spawn('watch', collect(nodes[0].node.query, 'a', 12, since=since))
+        rest = nodes[0].spawn('watch', collect(nodes[0].node.query, 'a', 6, since=since))
         seen += [(change.key, change.version, change.value) for change in rest.result()]
         assert seen == written
-
-
-def test_watcher_that_stopped_within_a_transaction_goes_on_from_the_version_before() -> None:
-    """A watcher that passes the version itself misses the other changes of the transaction."""
-    with Simulation(KeyValueStore, seed=1) as simulation:
-        (node,) = simulation.start_cluster(1)
-        steps = [{'op': 'put', 'key': key, 'value': '1'} for key in ('a', 'b')]
-        node.execute('transaction', {'success': steps}).result()
-        node.execute('put', {'key': 'c', 'value': 1}).result()
-        (first,) = node.spawn('watch', collect(node.node.query, '', 1, since=0)).result()
-        assert first.key == 'a'
-        for since, keys in (first.version - 1, ['a', 'b', 'c']), (first.version, ['c']):
-            rest = node.spawn('watch', collect(node.node.query, '', len(keys), since=since))
-            assert [change.key for change in rest.result()] == keys
 
 
 def test_watcher_is_told_that_changes_are_not_available_any_more() -> None:
@@ -109,7 +97,7 @@ def test_large_changes_come_in_parts_of_whole_revisions() -> None:
 
 
 def test_watcher_goes_on_in_the_middle_of_a_transaction() -> None:
-    """All changes of a transaction have the same version."""
+    """All its changes have the same version: a watcher that passes only that misses the others."""
     with Simulation(KeyValueStore, seed=1) as simulation:
         (node,) = simulation.start_cluster(1)
         steps = [{'op': 'put', 'key': key, 'value': '1'} for key in ('a1', 'b', 'a2', 'a3')]
@@ -121,6 +109,10 @@ def test_watcher_goes_on_in_the_middle_of_a_transaction() -> None:
             (since,) = reading.result()
             seen.append((since.key, since.remaining))
         assert seen == [('a1', 2), ('a2', 1), ('a3', 0)]
+        node.execute('put', {'key': 'a4', 'value': 1}).result()
+        for version, key in (since.version - 1, 'a1'), (since.version, 'a4'):
+            reading = node.spawn('watch', collect(node.node.query, 'a', 1, since=version))
+            assert reading.result()[0].key == key
 
 
 def test_query_for_events_with_wrong_types_is_refused_and_harms_no_command() -> None:

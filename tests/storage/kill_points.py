@@ -6,13 +6,15 @@ pages. Typical states in between are computed from the copies.
 
 import sqlite3
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any, Optional
 
 import pytest
 from msgspec import Struct
 
+from consensual.raft import Stored
+from consensual.storage.sqlite_writer import Database
 from tests.storage.sqlite_files import FRAME, wal_of
 
 PAGE = 4096
@@ -97,14 +99,6 @@ def _logs_between(before: bytes, after: bytes) -> Iterator[bytes]:
     yield from _between(restarted, after, (start + 24, start + PAGE // 2, start + FRAME))
 
 
-class Unsynced(sqlite3.Connection):
-    """Connection that never syncs, which would take long. The tests check only the contents."""
-
-    def execute(self, sql: str, *parameters: Any) -> sqlite3.Cursor:
-        """Run a statement, but never switch syncs on."""
-        return super().execute(sql.replace('synchronous = FULL', 'synchronous = OFF'), *parameters)
-
-
 @contextmanager
 def recorded(path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Recorder]:
     """Record the states of the files at this path while the block uses them."""
@@ -120,3 +114,9 @@ def recorded(path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Recorder]:
         patch.setattr(sqlite3, 'connect', connect_traced)
         yield recorder
     recorder.copy()
+
+
+def load(path: Path) -> Optional[Stored]:
+    """Return the data of a file, without an event loop."""
+    with closing(Database(path)) as database:
+        return database.load()

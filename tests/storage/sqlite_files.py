@@ -4,7 +4,7 @@ import sqlite3
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, closing
 from pathlib import Path
-from typing import Optional
+from typing import Any, Optional
 from zlib import crc32
 
 from consensual.raft import Entry, HardState, Stored, Write
@@ -12,6 +12,7 @@ from consensual.raft.core.configuration import Configuration, Member
 from consensual.raft.core.effects import Snapshot
 from consensual.raft.core.log import Command, NoOp, OpenSession, Reconfiguration
 from consensual.storage import SQLiteStorage
+from consensual.storage.sqlite_reader import wal_of
 from consensual.storage.sqlite_schema import meta_row
 
 ALICE = Member('alice:1', 'http://alice:1', 'incarnation of alice')
@@ -93,6 +94,18 @@ async def load(path: Path) -> Optional[Stored]:
         return stored
 
 
+def count_commands(stored: Optional[Stored]) -> int:
+    """Return the number of entries. They must be the commands from 1 on; see `command`."""
+    entries = [] if stored is None else [*stored.entries]
+    assert entries == [command(1 + number) for number in range(len(entries))]
+    return len(entries)
+
+
+async def commands_in(path: Path) -> int:
+    """Return the number of entries in a storage; see `count_commands`."""
+    return count_commands(await load(path))
+
+
 async def make(path: Path) -> Path:
     """Write `STORED` to a storage, and return its path.
 
@@ -123,6 +136,12 @@ def make_format_1(path: Path, *, wal: str = 'included 6099364148ee233f') -> Path
     return path
 
 
+def execute(path: Path, sql: str, *parameters: Any) -> int:
+    """Change the file as another program could. Return the number of changed rows."""
+    with closing(sqlite3.connect(path, isolation_level=None)) as connection:
+        return connection.execute(sql, *parameters).rowcount
+
+
 def copy_of(path: Path, name: str) -> Path:
     """Copy the file and its write-ahead log as they are now, as `kill -9` would leave them."""
 
@@ -136,11 +155,6 @@ def copy_of(path: Path, name: str) -> Path:
     for file, content in files.items():
         (copy if file == path else wal_of(copy)).write_bytes(content)
     return copy
-
-
-def wal_of(path: Path) -> Path:
-    """Return the path of the write-ahead log of a file."""
-    return path.with_name(f'{path.name}-wal')
 
 
 def written_in(log: bytes) -> int:

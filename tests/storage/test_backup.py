@@ -112,6 +112,7 @@ def test_backup_that_is_still_in_the_write_ahead_log_is_not_complete(
     assert [*tmp_path.iterdir()] == []
 
 
+@pytest.mark.more
 def test_damaged_byte_is_noticed_wherever_it_is(tmp_path: Path) -> None:
     """SQLite leaves some bytes of a file unused. Damage there changes nothing that is restored."""
     path = tmp_path / 'backup.db'

@@ -17,12 +17,7 @@ from msgspec.structs import replace
 
 from consensual.raft import Write
 from consensual.raft.core.log import Command
-from consensual.raft.errors import (
-    InvalidParameters,
-    StorageFailed,
-    StorageFull,
-    StorageLocked,
-)
+from consensual.raft.errors import InvalidParameters, StorageFailed, StorageFull, StorageLocked
 from consensual.storage import SQLiteStorage
 from consensual.storage.sqlite_writer import Database
 from tests.storage.sqlite_files import (
@@ -31,13 +26,16 @@ from tests.storage.sqlite_files import (
     append,
     close,
     command,
+    commands_in,
     copy_of,
+    count_commands,
     files_beside,
     load,
     loaded,
     make,
     wal_of,
 )
+from tests.support.heap import only_new_objects
 
 pytestmark = pytest.mark.asyncio
 
@@ -113,6 +111,7 @@ async def main(path):
 """
 
 
+@pytest.mark.more
 async def test_file_is_locked_for_other_processes(tmp_path: Path) -> None:
     """Two nodes that use the same file could vote twice in a term."""
     path = tmp_path / 'node.db'
@@ -145,9 +144,7 @@ async def test_lock_is_released_when_its_process_is_killed(tmp_path: Path) -> No
             await load(path)
         other.kill()
         other.wait()
-        stored = await load(path)
-    assert stored is not None
-    assert [*stored.entries] == [command(number) for number in (1, 2, 3)]
+        assert await commands_in(path) == 3
     assert files_beside(path) == ['node.db']
 
 
@@ -186,9 +183,7 @@ async def test_close_waits_for_pending_writes(tmp_path: Path) -> None:
     assert threads_of(path) == []
     assert files_beside(path) == ['node.db']
     await asyncio.gather(*writes)
-    stored = await load(copy_of(path, 'copy.db'))
-    assert stored is not None
-    assert [*stored.entries] == [command(number) for number in range(1, 101)]
+    assert await commands_in(copy_of(path, 'copy.db')) == 100
     assert storage.close() is None
 
 
@@ -210,9 +205,7 @@ async def test_load_waits_for_an_unfinished_close(tmp_path: Path) -> None:
     await storage.load()
     writes = [storage.write(append(number)) for number in range(1, 101)]
     closing = storage.close()
-    stored = await storage.load()
-    assert stored is not None
-    assert len(stored.entries) == 100
+    assert count_commands(await storage.load()) == 100
     assert closing is not None
     await asyncio.gather(closing, *writes)
     await close(storage)
@@ -244,22 +237,21 @@ async def test_cancelled_write_is_carried_out(tmp_path: Path) -> None:
         cancelled = asyncio.ensure_future(storage.write(append(1)))
         cancelled.cancel()
         await storage.write(append(2))
-    stored = await load(tmp_path / 'node.db')
-    assert stored is not None
-    assert [*stored.entries] == [command(1), command(2)]
+    assert await commands_in(tmp_path / 'node.db') == 2
 
 
 async def test_garbage_collected_storage_unlocks_its_file(tmp_path: Path) -> None:
     """It was not closed, so its thread closes the file."""
     path = tmp_path / 'node.db'
-    storage = SQLiteStorage(path)
-    await storage.load()
-    await storage.write(append(1))
-    (thread,) = threads_of(path)
-    del storage
-    gc.collect()
+    with only_new_objects():
+        storage = SQLiteStorage(path)
+        await storage.load()
+        await storage.write(append(1))
+        (thread,) = threads_of(path)
+        del storage
+        gc.collect()
     thread.join(60)
-    assert await load(path) is not None
+    assert await commands_in(path) == 1
 
 
 CLOSE_THE_LOOP = """
@@ -296,9 +288,7 @@ async def main(path):
     with program(text, path) as other:
         assert other.communicate(timeout=60) == ('', '')
         assert other.returncode == 0
-    stored = await load(path)
-    assert stored is not None
-    assert [*stored.entries] == [command(1)]
+    assert await commands_in(path) == 1
 
 
 # crashes
@@ -316,6 +306,7 @@ async def main(path):
 """
 
 
+@pytest.mark.more
 @pytest.mark.skipif(sys.platform == 'win32', reason='there is no SIGKILL')
 async def test_completed_writes_survive_sigkill(tmp_path: Path) -> None:
     """The same file is used again after each of several kills."""
@@ -330,12 +321,9 @@ async def test_completed_writes_survive_sigkill(tmp_path: Path) -> None:
             reported = [int(line), *map(int, writer.stdout.read().split())]
         before, last = last, reported[-1]
         assert reported == [*range(reported[0], last + 1)], 'the writes were not completed in order'
-        stored = await load(path)
-        assert stored is not None
-        assert len(stored.entries) in range(last, last + 4)  # up to 3 writes were in progress
-        assert [*stored.entries] == [command(1 + each) for each in range(len(stored.entries))]
         assert last > before
-        last = len(stored.entries)
+        last = await commands_in(path)
+        assert last in range(reported[-1], reported[-1] + 4)  # up to 3 writes were in progress
 
 
 async def test_load_after_a_kill_makes_the_loaded_entries_durable(tmp_path: Path) -> None:
@@ -385,7 +373,9 @@ async def main(path):
 
 
 @pytest.mark.skipif(sys.platform == 'win32', reason='there is no limit of size')
-@pytest.mark.parametrize('limit', [50_000, 100_000, 1_000_000])
+@pytest.mark.parametrize(
+    'limit', [50_000, *(pytest.param(it, marks=pytest.mark.more) for it in (100_000, 1_000_000))]
+)
 async def test_full_disk_fails_this_write_and_all_later_ones(tmp_path: Path, limit: int) -> None:
     """Nothing is acknowledged after a failed write. Earlier writes are kept."""
     path = tmp_path / 'node.db'
@@ -401,9 +391,7 @@ async def test_full_disk_fails_this_write_and_all_later_ones(tmp_path: Path, lim
         'also when there is space again'
     )
     assert again == 'None', 'after another load, writes succeed'
-    stored = await load(path)
-    assert stored is not None
-    assert len(stored.entries) == int(number) + 1
+    assert await commands_in(path) == int(number) + 1
 
 
 async def test_sqlite_error_for_a_full_disk_becomes_storage_full(tmp_path: Path) -> None:
@@ -427,8 +415,7 @@ async def test_write_that_would_leave_a_gap_is_refused(tmp_path: Path) -> None:
         with pytest.raises(StorageFailed, match=r'an earlier write failed.*index 4'):
             await storage.write(append(2))
     async with loaded(tmp_path / 'node.db') as (storage, stored):
-        assert stored is not None
-        assert [*stored.entries] == [command(1)]
+        assert count_commands(stored) == 1
         await storage.write(append(2))
 
 
@@ -464,6 +451,7 @@ async def test_file_does_not_grow_while_the_log_is_compacted(tmp_path: Path) -> 
     assert path.stat().st_size < 2_000_000
 
 
+@pytest.mark.more
 async def test_write_ahead_log_stays_bounded_if_the_node_is_killed_often(tmp_path: Path) -> None:
     """Each start reads the whole log, so without a bound each start would take longer."""
     path, sizes = tmp_path / 'start-1.db', []

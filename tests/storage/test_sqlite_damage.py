@@ -19,9 +19,11 @@ from tests.storage.sqlite_files import (
     SNAPSHOT,
     STORED,
     append,
-    close,
     command,
+    commands_in,
     copy_of,
+    count_commands,
+    execute,
     files_beside,
     load,
     loaded,
@@ -65,12 +67,6 @@ CHANGES = {
 """Ways to change a column, in SQL."""
 
 
-def execute(path: Path, sql: str) -> None:
-    """Change the file as another program could."""
-    with closing(sqlite3.connect(path, isolation_level=None)) as connection:
-        assert connection.execute(sql).rowcount, 'the statement changed no row'
-
-
 def flipped(content: bytes, offset: int) -> bytes:
     """Return the content with one bit changed."""
     return content[:offset] + bytes([content[offset] ^ 4]) + content[offset + 1 :]
@@ -96,25 +92,17 @@ async def test_these_tests_change_every_column(tmp_path: Path) -> None:
             assert names - {'id'} == {*columns.split()} | ({'last'} & names)
 
 
-@pytest.mark.parametrize('change', CHANGES)
 @pytest.mark.parametrize(
     ('table', 'column'),
     [(table, column) for table, columns in COLUMNS.items() for column in columns.split()],
 )
-async def test_change_of_any_column_is_found(
-    tmp_path: Path, table: str, column: str, change: str
-) -> None:
+async def test_change_of_any_column_is_found(tmp_path: Path, table: str, column: str) -> None:
     """A damaged record prevents the node from starting, and the error names it."""
-    path = await make(tmp_path / 'node.db')
-    value = CHANGES[change].format(column)
-    execute(path, f'UPDATE {table} SET {column} = {value} WHERE {WHERE[table]}')  # noqa: S608
-    await check_corrupted(path, TABLES[table])
-
-
-async def test_change_of_an_index_is_found(tmp_path: Path) -> None:
-    path = await make(tmp_path / 'node.db')
-    execute(path, 'UPDATE log SET last = last + 100 WHERE last = 8')
-    await check_corrupted(path, 'the row of log entries 8 to 108 fails its checksum')
+    sound = await make(tmp_path / 'node.db')
+    for change in CHANGES.values():
+        path, value = copy_of(sound, 'changed.db'), change.format(column)
+        assert execute(path, f'UPDATE {table} SET {column} = {value} WHERE {WHERE[table]}')  # noqa: S608
+        await check_corrupted(path, TABLES[table])
 
 
 @pytest.mark.parametrize(
@@ -132,13 +120,14 @@ async def test_change_of_an_index_is_found(tmp_path: Path) -> None:
         ('DROP TABLE snapshot', 'the snapshot cannot be read (no such table'),
         ('DROP TABLE log', 'log entry 4 cannot be read (no such table'),
         ('ALTER TABLE node RENAME COLUMN voted_for TO vote', 'the hard state'),
+        ('UPDATE log SET last = 108 WHERE last = 8', 'log entries 8 to 108 fails its checksum'),
+        ('PRAGMA user_version = 0', 'the header'),
     ],
 )
-async def test_missing_record_is_found(tmp_path: Path, sql: str, named: str) -> None:
+async def test_missing_or_misplaced_record_is_found(tmp_path: Path, sql: str, named: str) -> None:
     """For example, the log has a gap, or the vote is missing."""
     path = await make(tmp_path / 'node.db')
-    with closing(sqlite3.connect(path, isolation_level=None)) as connection:
-        connection.execute(sql)
+    execute(path, sql)
     await check_corrupted(path, named)
 
 
@@ -146,11 +135,11 @@ async def test_gap_between_snapshot_and_log_is_found(tmp_path: Path) -> None:
     """All records are valid, but an entry between the snapshot and the log is missing."""
     path = await make(tmp_path / 'node.db')
     older = records.snapshot_row(replace(SNAPSHOT, index=2), range(1, 2))
-    with closing(sqlite3.connect(path, isolation_level=None)) as connection:
-        connection.execute(records.REPLACE_SNAPSHOT, older)
+    execute(path, records.REPLACE_SNAPSHOT, older)
     await check_corrupted(path, 'the snapshot ends with entry 2, but the log begins with 4')
 
 
+@pytest.mark.more
 async def test_flipped_bit_is_found_or_changes_nothing(tmp_path: Path) -> None:
     """For any bit of the file, `load` fails or returns exactly the data that were written."""
     path = await make(tmp_path / 'node.db')
@@ -202,11 +191,7 @@ async def test_damaged_frame_in_the_write_ahead_log_is_found(tmp_path: Path) -> 
             ):
                 await load(killed)
     log.write_bytes(flipped(content, 32 + FRAME * (frames - 1) + 999))
-    stored = await load(killed)
-    assert stored is not None
-    assert [*stored.entries] == [command(number) for number in range(1, 10)], (
-        'only the last entry is lost'
-    )
+    assert await commands_in(killed) == 9, 'only the last entry is lost'
 
 
 async def test_damaged_header_of_the_write_ahead_log_is_restored_from_the_first_frame(
@@ -221,9 +206,7 @@ async def test_damaged_header_of_the_write_ahead_log_is_restored_from_the_first_
     for offset in range(0, 32, 5):
         damaged = flipped(content, offset)
         log.write_bytes(damaged)
-        stored = await load(copy_of(killed, 'copy.db'))
-        assert stored is not None
-        assert [*stored.entries] == [command(number) for number in range(1, 11)]
+        assert await commands_in(copy_of(killed, 'copy.db')) == 10
         log.write_bytes(flipped(damaged, 32 + (2, 9, 18, 999)[offset % 4]))
         before = log.read_bytes()
         for _ in range(2):
@@ -239,18 +222,12 @@ async def test_damaged_frame_in_a_preallocated_write_ahead_log_is_found(tmp_path
     content = log.read_bytes()
     written = len(content.rstrip(b'\0'))
     assert written < len(content) // 2
-    stored = await load(copy_of(killed, 'sound.db'))
-    assert stored is not None
-    assert [*stored.entries] == [command(number) for number in range(1, 201)]
+    assert await commands_in(copy_of(killed, 'sound.db')) == 200
     log.write_bytes(flipped(content, 32 + FRAME * 5 + 999))
     with pytest.raises(StorageCorrupted, match='frame 6 fails its checksum'):
         await load(killed)
     log.write_bytes(flipped(content, written - FRAME // 2))
-    stored = await load(killed)
-    assert stored is not None
-    assert [*stored.entries] == [command(number) for number in range(1, 200)], (
-        'only the last entry is lost'
-    )
+    assert await commands_in(killed) == 199, 'only the last entry is lost'
 
 
 async def test_torn_last_write_is_discarded(tmp_path: Path) -> None:
@@ -269,9 +246,7 @@ async def test_torn_last_write_is_discarded(tmp_path: Path) -> None:
         for tail in (b'', bytes(len(content) - end)):
             killed.write_bytes(whole.read_bytes())
             wal_of(killed).write_bytes(content[:end] + tail)
-            stored = await load(killed)
-            assert stored is not None
-            assert [*stored.entries] == [command(1)]
+            assert await commands_in(killed) == 1
 
 
 async def test_frames_of_an_earlier_torn_write_are_not_reported_as_damage(
@@ -291,17 +266,14 @@ async def test_frames_of_an_earlier_torn_write_are_not_reported_as_damage(
     wal_of(first).write_bytes(flipped(wal_of(first).read_bytes(), 32 + FRAME + 999))
     with closing(Database(first)) as database:
         stored = database.load()
-        assert stored is not None
-        assert [*stored.entries] == [command(1)]
+        assert count_commands(stored) == 1
         before = wal_of(first).read_bytes()
         database.write(append(2))
         second = copy_of(first, 'second.db')
     content = wal_of(second).read_bytes()
     last = max(at for at, byte in enumerate(content) if before[at : at + 1] != bytes([byte]))
     wal_of(second).write_bytes(flipped(content, last))
-    stored = await load(second)
-    assert stored is not None
-    assert [*stored.entries] == [command(1)]
+    assert await commands_in(second) == 1
 
 
 async def test_second_torn_write_at_the_same_place_is_not_reported_as_damage(
@@ -321,47 +293,26 @@ async def test_second_torn_write_at_the_same_place_is_not_reported_as_damage(
     with recorded(killed, monkeypatch) as recorder:
         await load(killed)
     for files in recorder.kill_points():
-        stored = await load(files.write(tmp_path / 'copy.db'))
-        assert stored is not None
-        assert [*stored.entries] == [command(1)]
+        assert await commands_in(files.write(tmp_path / 'copy.db')) == 1
 
 
-async def test_text_file_is_refused_and_left_as_it_is(tmp_path: Path) -> None:
-    path = tmp_path / 'notes.txt'
-    path.write_text('buy milk\n' * 1000)
-    with pytest.raises(StorageCorrupted, match=r'notes\.txt is not an SQLite file'):
-        await load(path)
-    assert path.read_text() == 'buy milk\n' * 1000
-    assert files_beside(path) == ['notes.txt']
-
-
-async def test_file_of_another_program_is_refused_and_left_as_it_is(tmp_path: Path) -> None:
-    path = tmp_path / 'other.db'
-    with closing(sqlite3.connect(path)) as connection:
-        connection.execute('CREATE TABLE log (idx INTEGER PRIMARY KEY)')
-    content = path.read_bytes()
-    with pytest.raises(StorageFailed, match=r'other\.db is an SQLite file of another program'):
-        await load(path)
-    assert path.read_bytes() == content
-    assert files_beside(path) == ['other.db']
-
-
-async def test_newer_format_is_refused_and_left_as_it_is(tmp_path: Path) -> None:
-    """The error says which formats are supported, and what to do."""
-    path = await make(tmp_path / 'node.db')
-    with closing(sqlite3.connect(path)) as connection:
-        connection.execute('PRAGMA user_version = 4')
-    content = path.read_bytes()
-    with pytest.raises(StorageFailed, match=r'node\.db has format 4.*up to 3: use the version'):
-        await load(path)
-    assert path.read_bytes() == content
-
-
-async def test_invalid_format_version_in_the_header_is_found(tmp_path: Path) -> None:
-    path = await make(tmp_path / 'node.db')
-    with closing(sqlite3.connect(path)) as connection:
-        connection.execute('PRAGMA user_version = 0')
-    await check_corrupted(path, 'the header')
+async def test_other_files_and_newer_formats_are_refused_and_left_as_they_are(
+    tmp_path: Path,
+) -> None:
+    """The error says what the file is, or which formats are supported and what to do."""
+    notes, other, newer = tmp_path / 'notes.txt', tmp_path / 'other.db', tmp_path / 'node.db'
+    notes.write_text('buy milk\n' * 1000)
+    execute(other, 'CREATE TABLE log (idx INTEGER PRIMARY KEY)')
+    execute(await make(newer), 'PRAGMA user_version = 4')
+    for path, error, text in (
+        (notes, StorageCorrupted, r'notes\.txt is not an SQLite file'),
+        (other, StorageFailed, r'other\.db is an SQLite file of another program'),
+        (newer, StorageFailed, r'node\.db has format 4.*up to 3: use the version'),
+    ):
+        content = path.read_bytes()
+        with pytest.raises(error, match=text):
+            await load(path)
+        assert (path.read_bytes(), files_beside(path)) == (content, [path.name])
 
 
 async def test_error_says_why_a_path_cannot_be_a_file(tmp_path: Path) -> None:
@@ -384,8 +335,6 @@ async def test_repaired_file_can_be_loaded_after_a_failed_load(tmp_path: Path) -
     path = await make(tmp_path / 'node.db')
     content = path.read_bytes()
     execute(path, "UPDATE log SET entries = x'00' WHERE last = 7")
-    async with loaded(await make(tmp_path / 'other.db')) as (storage, _):
-        await close(storage)
-        await check_corrupted(path, 'log entry 7')
-        path.write_bytes(content)
-        assert await load(path) == STORED
+    await check_corrupted(path, 'log entry 7')
+    path.write_bytes(content)
+    assert await load(path) == STORED

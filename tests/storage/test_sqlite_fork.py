@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.storage.sqlite_files import command, load
+from tests.storage.sqlite_files import commands_in
 from tests.storage.test_sqlite import program
 
 pytestmark = [
@@ -92,9 +92,7 @@ async def test_forked_child_loses_no_write_of_its_parent(
     for refusal in refusals:
         assert refusal.startswith(f'StorageFailed: {path} was opened by process ')
         assert 'open a storage after fork(), not before' in refusal
-    stored = await load(path)
-    assert stored is not None
-    assert [*stored.entries] == [command(number) for number in range(1, 26)]
+    assert await commands_in(path) == 25
 
 
 NODE = """
@@ -127,6 +125,7 @@ sys.exit()
 """
 
 
+@pytest.mark.more
 async def test_node_is_refused_in_a_forked_child(tmp_path: Path) -> None:
     """The child has another event loop, and none of the tasks of the node."""
     with program(NODE, tmp_path / 'node.db') as parent:

@@ -4,7 +4,7 @@ import sqlite3
 from collections.abc import Sequence
 from contextlib import closing
 from pathlib import Path
-from typing import Any, Optional
+from typing import Optional
 
 import pytest
 from msgspec.structs import replace
@@ -14,15 +14,18 @@ from consensual.raft.core.log import Command
 from consensual.raft.errors import StorageCorrupted
 from consensual.storage import MemoryStorage, sqlite_schema
 from consensual.storage.sqlite_writer import Database
-from tests.storage.kill_points import Unsynced, recorded
+from tests.storage.kill_points import load, recorded
 from tests.storage.sqlite_files import (
     ENTRIES,
     HARD_STATE,
     SNAPSHOT,
     STORED,
     command,
+    execute,
     make_format_1,
 )
+
+pytestmark = pytest.mark.usefixtures('unsynced')
 
 LOG = [
     Write(1, HARD_STATE, 1, [command(1)]),
@@ -32,17 +35,6 @@ LOG = [
 """Writes of entries 1 to 9, in rows of 1, 5 and 3 entries."""
 
 NEW = Entry(2, 99.0, Command(1, 99, 1, 'act', 'new'))
-
-
-@pytest.fixture(autouse=True)
-def _never_sync(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Syncs would take long, and these tests check only the contents."""
-    connect = sqlite3.connect
-
-    def connect_unsynced(*arguments: Any, **options: Any) -> sqlite3.Connection:
-        return connect(*arguments, factory=Unsynced, **options)
-
-    monkeypatch.setattr(sqlite3, 'connect', connect_unsynced)
 
 
 def compaction(log_start: int) -> Write:
@@ -57,12 +49,6 @@ def write_all(path: Path, writes: Sequence[Write]) -> Path:
         for write in writes:
             database.write(write)
     return path
-
-
-def load(path: Path) -> Optional[Stored]:
-    """Return the data of a file."""
-    with closing(Database(path)) as database:
-        return database.load()
 
 
 def model_of(writes: Sequence[Write]) -> Optional[Stored]:
@@ -141,8 +127,7 @@ def test_large_write_is_split_into_several_rows(tmp_path: Path) -> None:
 
 def test_damaged_row_is_reported_with_its_entries(tmp_path: Path) -> None:
     path = write_all(tmp_path / 'node.db', LOG)
-    with closing(sqlite3.connect(path, isolation_level=None)) as connection:
-        connection.execute("UPDATE log SET entries = x'00' WHERE last = 6")
+    execute(path, "UPDATE log SET entries = x'00' WHERE last = 6")
     with pytest.raises(StorageCorrupted, match='the row of log entries 2 to 6 fails its checksum'):
         load(path)
 
@@ -209,7 +194,6 @@ def test_file_of_format_1_without_its_write_ahead_log_stays_incomplete(tmp_path:
 
 def test_damage_in_a_file_of_format_1_is_found(tmp_path: Path) -> None:
     path = make_format_1(tmp_path / 'node.db')
-    with closing(sqlite3.connect(path, isolation_level=None)) as connection:
-        connection.execute('UPDATE log SET term = 6 WHERE idx = 7')
+    execute(path, 'UPDATE log SET term = 6 WHERE idx = 7')
     with pytest.raises(StorageCorrupted, match='log entry 7 fails its checksum'):
         load(path)

@@ -5,7 +5,6 @@ The file records whether it needs a log. A log without a complete frame counts a
 
 import sqlite3
 from contextlib import closing
-from functools import partial
 from pathlib import Path
 from typing import Optional
 from zlib import crc32
@@ -13,40 +12,29 @@ from zlib import crc32
 import pytest
 from msgspec.structs import replace
 
-from consensual.raft import Stored
 from consensual.raft.errors import StorageCorrupted, StorageFailed
 from consensual.storage import sqlite_reader, sqlite_writer
 from consensual.storage.sqlite_writer import Database
-from tests.storage.kill_points import Files, Recorder, Unsynced, recorded
-from tests.storage.sqlite_files import SNAPSHOT, append, command, copy_of, files_beside, wal_of
+from tests.storage.kill_points import Files, Recorder, load, recorded
+from tests.storage.sqlite_files import (
+    SNAPSHOT,
+    append,
+    copy_of,
+    count_commands,
+    execute,
+    files_beside,
+    wal_of,
+)
+
+pytestmark = pytest.mark.usefixtures('unsynced')
 
 MISSING = 'the write-ahead log is missing'
 
 
-@pytest.fixture(autouse=True)
-def do_not_sync(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sqlite3, 'connect', partial(sqlite3.connect, factory=Unsynced))
-
-
-def load(path: Path) -> Optional[Stored]:
+def killed_after(path: Path, count: int) -> Path:
+    """Write until there are so many commands; return a copy of the files as a kill leaves them."""
     with closing(Database(path)) as database:
-        return database.load()
-
-
-def entries_in(path: Path) -> int:
-    """Return the number of stored entries, and check that they are those that were written."""
-    stored = load(path)
-    if stored is None:
-        return 0
-    assert [*stored.entries] == [command(1 + each) for each in range(len(stored.entries))]
-    return len(stored.entries)
-
-
-def killed_after(path: Path, writes: int) -> Path:
-    """Write so many commands, and return a copy of the files as a kill would leave them."""
-    with closing(Database(path)) as database:
-        database.load()
-        for number in range(1, writes + 1):
+        for number in range(count_commands(database.load()) + 1, count + 1):
             database.write(append(number))
         return copy_of(path, 'killed.db')
 
@@ -61,19 +49,17 @@ def test_file_is_refused_if_its_write_ahead_log_was_deleted(tmp_path: Path, writ
             load(killed)
 
 
-@pytest.mark.parametrize('size', [0, 16, 32, 4000])
-def test_log_without_a_complete_frame_counts_as_missing(tmp_path: Path, size: int) -> None:
-    """A kill cannot leave such a log: after a checkpoint, SQLite overwrites it in place."""
-    killed = killed_after(tmp_path / 'node.db', 5)
-    wal_of(killed).write_bytes(wal_of(killed).read_bytes()[:size])
-    with pytest.raises(StorageCorrupted, match=MISSING):
-        load(killed)
+@pytest.mark.parametrize('size', [0, 16, 32, 4000, None])
+def test_log_without_a_complete_frame_counts_as_missing(
+    tmp_path: Path, size: Optional[int]
+) -> None:
+    """A kill cannot leave such a log: after a checkpoint, SQLite overwrites it in place.
 
-
-def test_log_of_zeros_counts_as_missing(tmp_path: Path) -> None:
-    """A file system may replace lost blocks by zeros."""
+    size: None for a log of zeros, by which a file system may replace lost blocks.
+    """
     killed = killed_after(tmp_path / 'node.db', 5)
-    wal_of(killed).write_bytes(bytes(wal_of(killed).stat().st_size))
+    content = wal_of(killed).read_bytes()
+    wal_of(killed).write_bytes(bytes(len(content)) if size is None else content[:size])
     with pytest.raises(StorageCorrupted, match=MISSING):
         load(killed)
 
@@ -94,7 +80,7 @@ def test_file_is_accepted_after_another_program_merged_its_log(tmp_path: Path) -
     with closing(sqlite3.connect(killed)) as shell:
         assert shell.execute('SELECT count(*) FROM entry').fetchone() == (50,)
     assert files_beside(killed) == ['killed.db']
-    assert entries_in(killed) == 50
+    assert count_commands(load(killed)) == 50
 
 
 def test_file_of_an_earlier_version_is_accepted_and_upgraded(tmp_path: Path) -> None:
@@ -103,27 +89,14 @@ def test_file_of_an_earlier_version_is_accepted_and_upgraded(tmp_path: Path) -> 
     So a missing log is not noticed at the first load, but at every later one.
     """
     path = tmp_path / 'node.db'
-    with closing(Database(path)) as database:
-        database.load()
-        database.write(append(1))
-    with closing(sqlite3.connect(path, isolation_level=None)) as connection:
-        assert connection.execute("DELETE FROM meta WHERE name = 'wal'").rowcount == 1
-    killed = killed_after_second_entry(path)
-    assert entries_in(killed) == 2
-    killed = killed_after_second_entry(path)
+    killed_after(path, 1)
+    assert execute(path, "DELETE FROM meta WHERE name = 'wal'") == 1
+    killed = killed_after(path, 2)
+    assert count_commands(load(killed)) == 2
+    killed = killed_after(path, 2)
     wal_of(killed).unlink()
     with pytest.raises(StorageCorrupted, match=MISSING):
         load(killed)
-
-
-def killed_after_second_entry(path: Path) -> Path:
-    """Write entry 2 unless it exists; return a copy of the files as a kill would leave them."""
-    with closing(Database(path)) as database:
-        stored = database.load()
-        assert stored is not None
-        if len(stored.entries) == 1:
-            database.write(append(2))
-        return copy_of(path, 'killed.db')
 
 
 def write_in_two_runs(path: Path, recorder: Recorder) -> None:
@@ -146,9 +119,9 @@ def check(files: Files, copy: Path) -> int:
     All acknowledged entries must be loaded. Without the log, the file may be refused instead.
     """
     kept = range(files.acknowledged, files.acknowledged + 2)  # one write may be in progress
-    assert entries_in(files.write(copy)) in kept
+    assert count_commands(load(files.write(copy))) in kept
     try:
-        assert entries_in(replace(files, wal=None).write(copy)) in kept
+        assert count_commands(load(replace(files, wal=None).write(copy))) in kept
     except StorageCorrupted:
         return 1
     return 0
@@ -163,10 +136,12 @@ def provide_kill_points(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list
     return [*recorder.kill_points()]
 
 
+@pytest.mark.parametrize('step', [7, pytest.param(1, marks=pytest.mark.more)])
 def test_kill_at_any_moment_loses_no_acknowledged_entry(
-    tmp_path: Path, kill_points: list[Files]
+    tmp_path: Path, kill_points: list[Files], step: int
 ) -> None:
     """If the log is deleted after the kill, the file is either complete or refused."""
+    kill_points = kill_points[::step]
     refused = sum(check(files, tmp_path / 'copy.db') for files in kill_points)
     assert len(kill_points) > refused > len(kill_points) // 2
 
@@ -200,11 +175,12 @@ def test_copy_that_another_program_merged_is_complete_after_each_write_and_check
         database.load()
         for number in range(1, 10):
             database.write(append(number))
-            assert entries_in(merge(copy_of(tmp_path / 'node.db', 'merged.db'))) == number
+            assert count_commands(load(merge(copy_of(tmp_path / 'node.db', 'merged.db')))) == number
             database.checkpoint_if_due()
-            assert entries_in(merge(copy_of(tmp_path / 'node.db', 'merged.db'))) == number
+            assert count_commands(load(merge(copy_of(tmp_path / 'node.db', 'merged.db')))) == number
 
 
+@pytest.mark.more
 def test_file_merged_by_another_program_after_a_kill_is_complete_or_refused(
     tmp_path: Path, kill_points: list[Files]
 ) -> None:
@@ -216,12 +192,13 @@ def test_file_merged_by_another_program_after_a_kill_is_complete_or_refused(
     for files in kill_points:
         path = merge(files.write(tmp_path / 'merged.db'))
         try:
-            assert entries_in(path) in range(files.acknowledged, files.acknowledged + 2)
+            assert count_commands(load(path)) in range(files.acknowledged, files.acknowledged + 2)
         except StorageCorrupted:
             refused += 1
     assert refused < len(kill_points)
 
 
+@pytest.mark.more
 def test_start_of_an_older_version_after_a_kill_changes_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kill_points: list[Files]
 ) -> None:
@@ -238,7 +215,7 @@ def test_start_of_an_older_version_after_a_kill_changes_nothing(
             patch.setattr(sqlite_reader, 'LATEST_FORMAT', 1)
             with pytest.raises(StorageFailed, match='use the version that wrote the file'):
                 load(path)
-        assert entries_in(path) in range(files.acknowledged, files.acknowledged + 2)
+        assert count_commands(load(path)) in range(files.acknowledged, files.acknowledged + 2)
 
 
 @pytest.mark.parametrize('is_empty', [True, False])
@@ -270,7 +247,7 @@ def test_log_of_another_copy_is_refused_and_kept(
             database.checkpoint_if_due()
             copies.append(copy_of(path, f'{number}.db'))
     for copy in copies:
-        assert entries_in(copy_of(copy, 'copy.db')) == int(copy.stem)
+        assert count_commands(load(copy_of(copy, 'copy.db'))) == int(copy.stem)
     older, newer = copies
     log, file = (older, newer) if is_log_older else (newer, older)
     mixed = tmp_path / 'mixed.db'

@@ -3,9 +3,7 @@
 By then, a checkpoint has copied all frames of the log into the main file, so nothing is lost.
 """
 
-import sqlite3
 from contextlib import closing
-from functools import partial
 from pathlib import Path
 
 import pytest
@@ -13,27 +11,26 @@ from msgspec.structs import replace
 
 from consensual.storage import sqlite_writer
 from consensual.storage.sqlite_writer import Database
-from tests.storage.kill_points import Files, Recorder, Unsynced, recorded
-from tests.storage.sqlite_files import append, command
+from tests.storage.kill_points import Files, Recorder, recorded
+from tests.storage.sqlite_files import append, count_commands
+
+pytestmark = pytest.mark.usefixtures('unsynced')
 
 HEADER = 32
 """Bytes of the header of a write-ahead log."""
 
 
 @pytest.fixture(autouse=True)
-def do_not_sync(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sqlite3, 'connect', partial(sqlite3.connect, factory=Unsynced))
+def _frequent_checkpoints(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sqlite_writer, 'CHECKPOINT_FRAMES', 3)
 
 
 def check(files: Files, copy: Path) -> None:
     """Start with these files, and write one more command. All acknowledged ones must be there."""
     with closing(Database(files.write(copy))) as database:
-        stored = database.load()
-        entries = [] if stored is None else [*stored.entries]
-        database.write(append(len(entries) + 1))
-    assert entries == [command(1 + number) for number in range(len(entries))]
-    assert files.acknowledged <= len(entries) <= files.acknowledged + 1
+        count = count_commands(database.load())
+        database.write(append(count + 1))
+    assert files.acknowledged <= count <= files.acknowledged + 1
 
 
 def torn_headers(recorder: Recorder) -> list[Files]:
@@ -55,8 +52,7 @@ def torn_headers(recorder: Recorder) -> list[Files]:
 def write(path: Path, recorder: Recorder, count: int) -> None:
     """Open the database and write some commands, with checkpoints in between."""
     with closing(Database(path)) as database:
-        stored = database.load()
-        first = 1 if stored is None else len(stored.entries) + 1
+        first = count_commands(database.load()) + 1
         for number in range(first, first + count):
             database.write(append(number))
             recorder.acknowledged = number

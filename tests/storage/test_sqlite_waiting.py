@@ -15,7 +15,7 @@ from tests.storage.sqlite_files import loaded, make
 
 pytestmark = pytest.mark.asyncio
 
-LONG = 30.0
+LONG = 60.0
 """A patience within which any disk is fast."""
 
 

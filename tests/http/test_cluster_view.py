@@ -1,0 +1,165 @@
+"""What the web page shows of a cluster: members, problems, events and plots."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Any
+
+import pytest
+
+from consensual.http.dashboard.cluster_view import IDLE_TIME, INTERVAL, ClusterView
+from consensual.raft import MessageKind
+from tests.support.cluster import Cluster, cut, urls_of
+from tests.support.waiting import until
+
+pytestmark = [
+    pytest.mark.asyncio(loop_factories=['asyncio']),  # uvloop has no virtual time
+    pytest.mark.looptime(noop_cycles=0),
+]
+
+
+class Page(ClusterView):
+    """Reads the view as an open page does."""
+
+    def roles(self) -> dict[str, str]:
+        return {member['name']: member['role'] for member in self.read()['members']}
+
+    def events(self) -> list[str]:
+        return [event['text'] for event in self.read()['events']]
+
+    async def until_problems(self, count: int) -> list[str]:
+        """Wait until there are so many problems, and return them."""
+        await until(lambda: len(self.read()['problems']) == count, 10, pause=0.1)
+        return self.read()['problems']
+
+
+@asynccontextmanager
+async def viewed(names: str = 'abc', **options: Any) -> AsyncIterator[tuple[Cluster, Page]]:
+    """Yield a cluster, and the page of its node b, after all members have reported."""
+    async with Cluster(names, **options) as cluster:
+        await cluster['a'].execute('look')
+        page = Page(cluster['b'])
+        try:
+            await until(lambda: all(it['version'] for it in page.read()['members']))
+            yield cluster, page
+        finally:
+            await page.close()
+
+
+async def test_state_shows_every_member() -> None:
+    async with viewed() as (_, page):
+        state = page.read()
+        assert (state['leader'], state['problems']) == ('a', [])
+        assert page.events() == ['a is the leader of term 1.', 'The cluster has 3 voters.']
+        assert page.roles() == {'a': 'leader', 'b': 'follower', 'c': 'follower'}
+        assert {member['lag'] for member in state['members']} == {0}
+
+
+async def test_new_leader_and_silent_member_are_shown_and_recorded() -> None:
+    async with viewed() as (cluster, page):
+        await cluster['a'].stop()
+        await asyncio.sleep(5)
+        state = page.read()
+        assert state['leader'] in ('b', 'c')
+        assert state['problems'] == ['a does not reply.']
+        assert f'{state["leader"]} is the leader of term {state["term"]}.' in page.events()
+        assert 'a does not reply.' in page.events()
+        assert page.roles()['a'] == 'silent'
+
+
+async def test_member_without_a_majority_says_that_its_page_may_be_out_of_date() -> None:
+    async with viewed() as (cluster, page):
+        cluster.network.cut_off('b')
+        problems = await page.until_problems(4)
+        assert problems[1].startswith('b does not reach a majority of the voters.')
+        cluster.network.heal()
+        await page.until_problems(0)
+        assert 'a replies again.' in page.events()
+        assert page.events()[-1] == 'There are no problems any more.'
+
+
+async def test_page_that_is_opened_again_does_not_show_old_problems() -> None:
+    async with viewed() as (cluster, page):
+        cluster.network.cut_off('b')
+        await page.until_problems(4)
+        await asyncio.sleep(2 * IDLE_TIME)  # the page is closed meanwhile
+        cluster.network.heal()
+        await cluster.until(lambda: cluster['b'].status.leader is not None)
+        assert page.read()['problems'] == []
+
+
+async def test_page_that_is_opened_again_knows_that_a_member_is_still_dead() -> None:
+    """What the other members do is unknown until they were asked again. That is no event."""
+    async with viewed() as (cluster, page):
+        await cluster['c'].stop()
+        assert await page.until_problems(1) == ['c does not reply.']
+        events = page.events()
+        await asyncio.sleep(2 * IDLE_TIME)  # the page is closed meanwhile
+        assert page.roles()['c'] == 'unknown'
+        assert await page.until_problems(1) == ['c does not reply.']
+        assert page.events() == events
+        await cluster['c'].start()
+        await page.until_problems(0)
+        assert page.events() == [*events, 'c replies again.', 'There are no problems any more.']
+
+
+@pytest.mark.needs_virtual_time
+async def test_busy_member_that_misses_one_report_is_not_silent() -> None:
+    async with viewed() as (cluster, page):
+        cluster.network.add(cut, receiver='c', kinds=[MessageKind.GET_REPORT])
+        await asyncio.sleep(INTERVAL)
+        cluster.network.heal()
+        for _ in range(50):
+            assert page.read()['problems'] == []
+            await asyncio.sleep(0.1)
+
+
+async def test_plots_show_the_commands_per_second() -> None:
+    async with viewed() as (cluster, page):
+        for _ in range(40):
+            await cluster['a'].execute('look')
+            await asyncio.sleep(0.125)
+        points = page.read()['points']
+        assert len(points) >= 3
+        _, rate, latency = points[-1]
+        assert 5 < rate < 11
+        assert 0 <= latency < 0.1
+
+
+async def test_reports_are_collected_only_while_a_page_is_open() -> None:
+    """Many open pages do not cause more collections than one."""
+    async with viewed('ab') as (cluster, page):
+        asked = 'b', 'a', MessageKind.GET_REPORT
+        for _ in range(100):
+            page.read()
+            await asyncio.sleep(0.1)
+        assert 8 <= cluster.network.sent[asked] <= 11
+        await asyncio.sleep(2 * IDLE_TIME)
+        before = cluster.network.sent[asked]
+        await asyncio.sleep(IDLE_TIME)
+        assert cluster.network.sent[asked] == before <= 11 + IDLE_TIME
+
+
+async def test_changes_of_the_members_are_events() -> None:
+    async with viewed('ab', idle='c') as (cluster, page):
+        assert await cluster['b'].attach_nodes(urls_of('c')) is None
+        page.read()
+        assert await cluster['b'].detach_nodes(urls_of('a')) is None
+        assert [text for text in page.events() if 'vote' in text][-2:] == [
+            'c votes now.',
+            'a is not a voter any more.',
+        ]
+        assert [*page.roles()] == ['b', 'c']
+
+
+@pytest.mark.parametrize(
+    ('names', 'text'),
+    [('abc', 'The state of a differs.'), ('ab', 'The states of a, b differ, and none has')],
+)
+async def test_differing_state_is_a_problem(names: str, text: str) -> None:
+    """`consensual verify` finds it, on any member."""
+    async with viewed(names) as (cluster, page):
+        cluster.ledgers['a'].entries.append('a wrong entry')
+        await cluster['a'].verify()
+        (problem,) = await page.until_problems(1)
+        assert problem.startswith(text)

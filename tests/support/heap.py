@@ -1,0 +1,18 @@
+"""`only_new_objects`: makes the garbage collector fast for tests that use it."""
+
+import gc
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+
+@contextmanager
+def only_new_objects() -> Iterator[None]:
+    """Let `gc.collect` and `gc.get_objects` ignore the objects that exist before the block.
+
+    Those of pytest and of all other tests would take a second.
+    """
+    gc.freeze()
+    try:
+        yield
+    finally:
+        gc.unfreeze()
