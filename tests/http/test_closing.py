@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from consensual.http import Receiver, connection, receiver
+from consensual.http import Receiver, Sender, connection, receiver
 from consensual.http.connection import Connection
 from consensual.http.upgrade import open_http, serve_connection
 from consensual.raft import ReceiverUnavailable
@@ -99,11 +99,18 @@ async def test_peer_can_be_lost_while_replies_are_sent_to_it(size: int) -> None:
     assert errors == []
 
 
-async def test_call_fails_if_its_sender_is_closed_while_connecting() -> None:
-    async with sending_to(free_url()) as send:
-        call = asyncio.create_task(send({}))
-        await asyncio.sleep(0)
-    with pytest.raises(ReceiverUnavailable):
+@pytest.mark.parametrize('is_removed', [False, True])
+async def test_call_fails_if_its_sender_is_closed_while_connecting(*, is_removed: bool) -> None:
+    """The same happens if its node is removed from the peers of the sender."""
+    url, sender = free_url(), Sender(free_url())
+    sender.urls = [url]
+    call = asyncio.create_task(sender.send(kind=KIND, message={}, url=url))
+    await asyncio.sleep(0)
+    if is_removed:
+        sender.urls = []
+    else:
+        await sender.close()
+    with pytest.raises(ReceiverUnavailable, match='the sender was closed'):
         await asyncio.wait_for(call, 60)
 
 
