@@ -6,6 +6,7 @@ import pytest
 
 from tests.support.core import ATTACH_TIMEOUT, ELECTION_TIMEOUT, HEARTBEAT
 from tests.support.core_snapshots import SnapshotCluster, SnapshotCore
+from tests.support.marks import seeds
 
 
 class RandomFaults:
@@ -107,7 +108,7 @@ class RandomFaults:
         self.heal()
         self.speed_up()
         self.cluster.run(2 * ATTACH_TIMEOUT)
-        (leader,) = [core for core in self.cores if core.role == 'leader']
+        leader = self.cluster.leader
         leader.propose('the end')
         self.cluster.settle()
         self.cluster.run(2 * ELECTION_TIMEOUT)
@@ -117,7 +118,7 @@ class RandomFaults:
             assert core.texts == leader.texts, core
 
 
-@pytest.mark.parametrize('seed', range(16))
+@pytest.mark.parametrize('seed', seeds(quick=2, total=16))
 def test_compaction_at_random_times_does_not_change_what_is_applied(seed):
     """The faults are lost messages, partitions, slow disks and crashes."""
     faults = RandomFaults(seed)
@@ -128,7 +129,7 @@ def test_compaction_at_random_times_does_not_change_what_is_applied(seed):
     assert any(core.restored for core in faults.cores) or faults.count < 100
 
 
-@pytest.mark.parametrize('seed', range(8))
+@pytest.mark.parametrize('seed', seeds(quick=1, total=8))
 def test_members_that_lose_their_data_are_readmitted(seed):
     """The members lose their data one at a time, with enough time between for a readmission."""
     faults = RandomFaults(seed)
@@ -141,7 +142,7 @@ def test_members_that_lose_their_data_are_readmitted(seed):
         faults.cluster.run(8 * ELECTION_TIMEOUT)
         faults.check()
     faults.recover_and_check()
-    leader = next(core for core in faults.cores if core.role == 'leader')
+    leader = faults.cluster.leader
     assert leader.state.configuration.is_stable
     assert {voter.incarnation for voter in leader.state.configuration.voters} == {
         core.state.incarnation for core in faults.cores

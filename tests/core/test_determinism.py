@@ -12,7 +12,7 @@ def run_cluster() -> list[str]:
     """Run a cluster; return its messages and the final state of its nodes as text."""
     cluster = Cluster({'a': [1], 'b': [1, 1], 'c': [1]})  # the terms of the entries in each log
     cluster.run(4 * ELECTION_TIMEOUT)
-    leader = next(core for core in cluster.cores.values() if core.role == 'leader')
+    leader = cluster.leader
     cluster.add('d')
     leader.attach('d')
     cluster.run(2 * ELECTION_TIMEOUT)

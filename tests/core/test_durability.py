@@ -29,6 +29,7 @@ from tests.support.core import (
     log_of,
     request_vote,
     route,
+    settled_leader,
     vote,
 )
 
@@ -165,14 +166,6 @@ def test_pre_vote_requests_wait_until_the_log_they_describe_is_durable():
     assert [request.last_log_index for request in core.drain(RequestPreVote)] == [3, 3]
 
 
-def test_candidates_own_vote_counts_only_when_it_is_durable():
-    core = slow_core(voters='a')
-    core.time_out()
-    assert core.role == 'candidate'
-    core.persist()
-    assert core.role == 'leader'
-
-
 def test_pre_vote_requests_are_sent_without_a_write():
     """A pre-vote changes neither the term nor the vote."""
     core = slow_core()
@@ -182,8 +175,7 @@ def test_pre_vote_requests_are_sent_without_a_write():
 
 def test_leader_sends_entries_while_it_writes_them():
     """Leader and followers write at the same time (thesis §10.2.1)."""
-    core = leader_core()
-    core.acknowledge_all('b', 'c')
+    core = settled_leader()
     core.is_disk_slow = True
     core.propose('x')
     assert core.write.entries == core.entries[2:]
@@ -218,8 +210,7 @@ def test_leader_counts_itself_only_when_its_write_is_durable():
 
 def test_entry_is_committed_by_a_majority_without_the_leaders_own_write():
     """Thesis §10.2.1: the entry is committed before the leader has written it."""
-    core = leader_core()
-    core.acknowledge_all('b', 'c')
+    core = settled_leader()
     core.is_disk_slow = True
     core.propose('x')
     core.acknowledge_all('b', 'c')

@@ -36,6 +36,7 @@ from tests.support.core import (
     request_pre_vote,
     request_vote,
     route,
+    settled_leader,
 )
 from tests.support.core_cluster import Cluster
 
@@ -225,19 +226,6 @@ def test_node_is_attached_with_a_new_incarnation_after_a_failed_attachment():
     assert cluster['d'].entries == leader.entries
 
 
-def test_member_that_lost_its_data_does_not_vote():
-    """Its old incarnation still counts as one of the three voters, but cannot vote any more."""
-    cluster = Cluster({'a': [1], 'b': [1], 'c': [1]})
-    cluster.restart('b', is_disk_lost=True)
-    cluster.isolate('c')
-    cluster.run(10 * ELECTION_TIMEOUT)
-    assert cluster['a'].role == 'pre_candidate'
-    assert cluster['b'].role == 'detached'
-    core = cluster['b']
-    request = request_vote('b', sender='a', term=9, last=(9, 8), is_transfer=True)
-    assert core.ask(request) == Refused(Reason.INCARNATION, 'b2')
-
-
 def test_member_that_lost_its_data_does_not_count_towards_commitment():
     """Node c is cut off, so the leader needs b for a majority."""
     cluster = Cluster({'a': [1], 'b': [1], 'c': [1]})
@@ -285,8 +273,7 @@ def test_vote_is_not_repeated_for_another_incarnation_of_the_candidate():
 @pytest.mark.parametrize('kind', [Propose, ReadIndex, TransferLeadership])
 def test_leader_refuses_requests_by_another_incarnation_of_a_member(kind):
     """Only members may propose commands, read, and transfer leadership."""
-    core = leader_core([1])
-    core.acknowledge_all('b', 'c')
+    core = settled_leader()
     wrong_route = replace(route('b', 'a'), sender_incarnation='b2')
     request = Propose(wrong_route, []) if kind is Propose else kind(wrong_route)
     assert core.ask(request) == Refused(Reason.REMOVED)

@@ -6,15 +6,7 @@ The node's process was stalled, so messages that came in meanwhile may still be 
 import pytest
 
 from consensual.raft.core.events import DeadlineReached
-from consensual.raft.core.messages import (
-    Accepted,
-    AppendEntries,
-    Inquire,
-    InquireReply,
-    Reason,
-    Refused,
-    Route,
-)
+from consensual.raft.core.messages import Accepted, AppendEntries, Inquire, Reason, Refused
 from tests.support.core import (
     ATTACH_TIMEOUT,
     ELECTION_TIMEOUT,
@@ -101,8 +93,7 @@ def test_leader_removes_no_learner_whose_replies_it_has_not_read_yet():
     """A command arrives after the stall, and before the leader notices its deadline."""
     core = settled_leader()
     core.attach('d')
-    back = Route('', 'd', 'd1', 'a', 'a1')
-    core.reply(core.sent(Inquire, 'd'), InquireReply(back, is_empty=True, cluster_id=''))
+    core.answer_inquire('d')
     core.acknowledge_all('b', 'c')
     core.clock.now = core.deadline + ATTACH_TIMEOUT
     core.propose('x')
@@ -118,8 +109,7 @@ def test_learner_that_is_silent_after_a_stall_is_not_promoted():
     core.time_out()
     core.attach('de')
     for id_ in 'de':
-        back = Route('', id_, f'{id_}1', 'a', 'a1')
-        core.reply(core.sent(Inquire, id_), InquireReply(back, is_empty=True, cluster_id=''))
+        core.answer_inquire(id_)
     core.acknowledge_all('d')
     wake_late(core, by=2 * ELECTION_TIMEOUT)
     assert core.state.configuration == configuration('a', learners='de')
@@ -146,6 +136,5 @@ def test_stall_does_not_end_the_time_in_which_a_new_node_has_to_reply():
     core.attach('d')
     wake_late(core, by=4 * ELECTION_TIMEOUT)
     core.acknowledge_all('b', 'c')
-    back = Route('', 'd', 'd1', 'a', 'a1')
-    core.reply(core.sent(Inquire, 'd'), InquireReply(back, is_empty=True, cluster_id=''))
+    core.answer_inquire('d')
     assert [member.id for member in core.state.configuration.learners] == ['d']

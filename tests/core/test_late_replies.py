@@ -129,8 +129,7 @@ def test_second_reply_to_the_same_request_is_ignored():
 @pytest.mark.parametrize('outcome', ['failed', 'refused'])
 def test_late_reply_to_timeout_now_of_an_earlier_term_does_not_end_a_transfer(outcome):
     """The node has lost its leadership and has been elected again in between."""
-    core = leader_core([1])
-    core.acknowledge_all('b', 'c')
+    core = settled_leader()
     core.transfer('b')
     old = core.sent(TimeoutNow, 'b')
     core.ask(append_entries(term=5, prev=(2, 2), sender='c'))

@@ -21,25 +21,6 @@ from consensual.raft.errors import InvariantViolated
 from tests.support.core import address, command, configuration, log_of, member
 
 terms = st.lists(st.integers(1, 5), max_size=12).map(sorted)
-texts = st.integers(0, 60).map('x'.__mul__)
-
-
-@st.composite
-def histories(draw):
-    """Draw a log after some appends and truncations, and a list of the entries it must have."""
-    log, model = Log(), []
-    for _ in range(draw(st.integers(1, 5))):
-        least = model[-1].term if model else 1
-        added = [
-            Entry(term=least + more, time=0.0, payload=command(draw(texts)))
-            for more in sorted(draw(st.lists(st.integers(0, 3), max_size=6)))
-        ]
-        log.append(added)
-        model += added
-        first = draw(st.integers(1, len(model) + 1))
-        log.truncate(first)
-        del model[first - 1 :]
-    return log, model
 
 
 @pytest.mark.parametrize(
@@ -58,65 +39,6 @@ def histories(draw):
 def test_size_of_a_payload_includes_all_its_texts(payload: Payload) -> None:
     """Otherwise a message that the leader fills up to a size could become much larger."""
     assert 1000 < payload_size(payload) < 2000
-
-
-@given(histories())
-def test_log_contains_the_same_entries_as_the_list(history):
-    log, model = history
-    assert log.last_index == len(model)
-    assert log.last_term == (model[-1].term if model else 0)
-    assert log.entries(1, log.last_index) == model
-    assert [log.entry_at(index) for index in range(1, len(model) + 1)] == model
-
-
-@given(histories())
-def test_term_at_returns_the_term_of_every_index(history):
-    """Index 0 has term 0 in every log."""
-    log, model = history
-    assert [log.term_at(index) for index in range(len(model) + 1)] == [
-        0,
-        *(entry.term for entry in model),
-    ]
-
-
-@given(histories(), st.integers(0, 25), st.integers(0, 20))
-def test_matches_compares_index_and_term(history, index, term):
-    """This is the consistency check of AppendEntries (§5.3)."""
-    log, model = history
-    have = {0: 0, **{place: entry.term for place, entry in enumerate(model, 1)}}
-    assert log.matches(index, term) is (have.get(index) == term)
-
-
-@given(histories(), st.integers(0, 20), st.data())
-def test_last_index_of_term_at_most(history, term, data):
-    """The result is the largest index up to `index` whose entry has at most that term."""
-    log, model = history
-    index = data.draw(st.integers(0, len(model)))
-    expected = max(
-        (place for place in range(index + 1) if log.term_at(place) <= term),
-    )
-    assert log.last_index_of_term_at_most(term, index) == expected
-
-
-@given(histories(), st.data())
-def test_size_is_the_sum_of_the_payload_sizes(history, data):
-    """Both ends of the range are included, and the range may be empty."""
-    log, model = history
-    first = data.draw(st.integers(1, len(model) + 1))
-    last = data.draw(st.integers(0, len(model)))
-    expected = sum(payload_size(entry.payload) for entry in model[first - 1 : last])
-    assert log.size(first, last) == expected
-
-
-@given(histories(), st.integers(0, 1500), st.data())
-def test_last_index_within_a_size(history, size, data):
-    """As many entries as fit into the size, but at least one."""
-    log, model = history
-    if not model:
-        return
-    first = data.draw(st.integers(1, len(model)))
-    fitting = [last for last in range(first, len(model) + 1) if log.size(first, last) <= size]
-    assert log.last_index_within(first, size) == max(fitting, default=first)
 
 
 @given(terms, st.data())

@@ -36,35 +36,17 @@ from tests.support.core import (
     route,
     vote,
 )
-from tests.support.core_snapshots import SnapshotCluster, SnapshotCore
-
-TEN = [f'{number}' for number in range(10)]
-"""Ten commands."""
-
-
-def cluster_with_commands(ids: str = 'abc') -> SnapshotCluster:
-    """Return a cluster led by a, with ten commands that all nodes have."""
-    cluster = SnapshotCluster({id_: [1] for id_ in ids})
-    cluster.elect('a').propose(*TEN)
-    cluster.settle()
-    cluster.run(2 * HEARTBEAT)
-    return cluster
-
-
-def restart_with_disk(cluster: SnapshotCluster, id_: str, disk: Stored) -> SnapshotCore:
-    """Restart a node with an older copy of its disk."""
-    core = cluster.cores[id_] = SnapshotCore(id_, disk, clock=cluster.clock)
-    return core
+from tests.support.core_snapshots import (
+    TEN,
+    SnapshotCluster,
+    cluster_with_commands,
+    voter_incarnations,
+)
 
 
 def without_last_entries(disk: Stored, entries: int = 3) -> Stored:
     """Return a copy of the stored data without the last entries."""
     return replace(disk, entries=disk.entries[:-entries])
-
-
-def voter_incarnations(core: SnapshotCore) -> set[str]:
-    """Return the incarnations of the voters."""
-    return {item.incarnation for item in core.state.configuration.voters}
 
 
 @pytest.mark.parametrize(
@@ -154,7 +136,7 @@ def test_late_and_repeated_messages_cause_no_readmission(random):
 def test_node_with_a_cut_off_log_is_readmitted(lost):
     """It gets a new incarnation, and all entries that it had acknowledged."""
     cluster = cluster_with_commands()
-    restart_with_disk(cluster, 'b', without_last_entries(cluster['b'].disk, lost))
+    cluster.start_with('b', without_last_entries(cluster['b'].disk, lost))
     cluster.run(8 * ELECTION_TIMEOUT)
     assert voter_incarnations(cluster['a']) == {'a1', 'c1', cluster['b'].state.incarnation}
     assert cluster['b'].state.incarnation != 'b1'
@@ -169,7 +151,7 @@ def test_node_with_the_disk_of_a_replaced_incarnation_is_readmitted():
     cluster.lose_data('b')
     cluster.run(8 * ELECTION_TIMEOUT)
     assert voter_incarnations(cluster['a']) == {'a1', 'b2', 'c1'}
-    restart_with_disk(cluster, 'b', old)
+    cluster.start_with('b', old)
     cluster.run(16 * ELECTION_TIMEOUT)
     assert voter_incarnations(cluster['a']) == {'a1', 'c1', cluster['b'].state.incarnation}
     assert cluster['b'].texts == cluster['a'].texts
@@ -179,7 +161,7 @@ def test_node_keeps_its_data_until_a_majority_can_readmit_it():
     """If the other nodes are lost for good, the node can still continue alone, by `solo`."""
     cluster = cluster_with_commands()
     cluster.isolate('c')
-    core = restart_with_disk(cluster, 'b', without_last_entries(cluster['b'].disk))
+    core = cluster.start_with('b', without_last_entries(cluster['b'].disk))
     cluster.run(8 * ELECTION_TIMEOUT)
     assert core.state.awaits_readmission
     assert core.texts == []
@@ -206,7 +188,7 @@ def test_node_removed_while_it_was_down_is_not_readmitted():
     cluster.isolate('b')
     cluster['a'].detach('b')
     cluster.run(4 * ELECTION_TIMEOUT)
-    restart_with_disk(cluster, 'b', old)
+    cluster.start_with('b', old)
     cluster.heal()
     cluster.run(16 * ELECTION_TIMEOUT)
     assert cluster.voters('a') == 'ac'
@@ -223,7 +205,7 @@ def test_acknowledged_commands_survive_the_loss_of_one_of_two_copies():
     cluster.isolate('c')
     cluster['a'].propose(*TEN)
     cluster.settle()
-    restart_with_disk(cluster, 'b', without_last_entries(cluster['b'].disk, 5))
+    cluster.start_with('b', without_last_entries(cluster['b'].disk, 5))
     cluster['a'].time_out()  # by the heartbeat, b learns that it lost entries
     cluster.settle()
     cluster.heal()
@@ -234,7 +216,7 @@ def test_acknowledged_commands_survive_the_loss_of_one_of_two_copies():
     assert {request.route.sender for request in votes} == {'a'}, 'b or c started an election'
     cluster.heal()
     cluster.run(20 * ELECTION_TIMEOUT)
-    (leader,) = (core for core in cluster.cores.values() if core.role == 'leader')
+    leader = cluster.leader
     assert leader.texts == [f'"{text}"' for text in TEN * 2]
 
 
@@ -261,7 +243,7 @@ def test_follower_that_lost_its_vote_does_not_elect_a_second_leader():
     a.reply(first, b.ask(first))
     assert (a.role, a.state.commit_index) == ('leader', 4)
 
-    b = restart_with_disk(cluster, 'b', old_copy)
+    b = cluster.start_with('b', old_copy)
     b.ask(first)
     b.step(ConnectionLost('a'))
     c.reply(late, b.ask(late))
@@ -281,7 +263,7 @@ def test_snapshot_does_not_hide_that_a_node_lost_data():
     cluster.heal()
     progress = cluster['a'].leader.peers['b1']
     cluster.run_until(lambda: progress.outgoing is not None)
-    b = restart_with_disk(cluster, 'b', without_last_entries(cluster['b'].disk))
+    b = cluster.start_with('b', without_last_entries(cluster['b'].disk))
     cluster.select_requests = lambda requests: [
         item
         for item in requests
@@ -300,7 +282,7 @@ def test_repeated_inquire_does_not_erase_a_node_that_awaits_readmission():
     cluster['a'].propose('x')
     cluster.run(2 * HEARTBEAT)
     cluster.isolate('c')
-    b = restart_with_disk(cluster, 'b', without_last_entries(cluster['b'].disk, 1))
+    b = cluster.start_with('b', without_last_entries(cluster['b'].disk, 1))
     cluster.run(8 * ELECTION_TIMEOUT)
     assert b.state.awaits_readmission
     before = b.entries
@@ -333,6 +315,6 @@ def test_node_with_an_old_disk_is_readmitted_after_all_others_were_replaced():
     for id_ in 'cab':
         cluster.lose_data(id_)
         cluster.run(12 * ELECTION_TIMEOUT)
-    restart_with_disk(cluster, 'c', disk)
+    cluster.start_with('c', disk)
     cluster.run(10 * ATTACH_TIMEOUT)
     assert sorted(cluster.roles().values()) == ['follower', 'follower', 'leader']

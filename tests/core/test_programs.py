@@ -19,8 +19,6 @@ from consensual.raft.core.messages import (
     ChangeMembership,
     Discover,
     DiscoverReply,
-    Inquire,
-    InquireReply,
     Reason,
     Refused,
 )
@@ -79,13 +77,6 @@ def report(leader: Core, *programs: Program | None, age: float = 0.0, hold: bool
 def in_use(node: Core) -> Program | None:
     """Return the program in use."""
     return node.state.latest_configuration.change.program
-
-
-def answer_inquire(leader: Core, name: str, own: Program) -> None:
-    """Let a new node answer that it is empty, and what it understands."""
-    inquire = leader.sent(Inquire, name)
-    route = replace(inquire.route.reply_route(), sender_incarnation=f'{name}1')
-    leader.reply(inquire, InquireReply(route, is_empty=True, program=own))
 
 
 def request(node: Core, wanted: Program, name: str = 'upgrade 1') -> object:
@@ -277,7 +268,7 @@ def test_node_does_not_store_a_program_that_it_does_not_understand(own):
 def test_new_node_without_the_program_is_not_attached():
     leader = leading(Q, Q)
     leader.attach('d')
-    answer_inquire(leader, 'd', P)
+    leader.answer_inquire('d', program=P)
     refusal = leader.attach('d')
     assert isinstance(refusal, Refused)
     assert refusal.reason == 'ProgramOutdated'
@@ -288,9 +279,9 @@ def test_nothing_comes_into_use_between_the_answer_of_a_new_node_and_its_attachm
     """The new node d has answered with P. If Q came into use now, d would be shut out."""
     leader = leading(Q, P)
     leader.attach('de')
-    answer_inquire(leader, 'd', P)
+    leader.answer_inquire('d', program=P)
     report(leader, Q, Q, Q)
-    answer_inquire(leader, 'e', P)
+    leader.answer_inquire('e', program=P)
     assert leader.state.configuration == configuration('abc', learners='de')
     assert in_use(leader) == P
 

@@ -9,44 +9,29 @@ from consensual.raft.core.configuration import Configuration
 from consensual.raft.core.effects import HardState, Stored
 from consensual.raft.core.events import RequestFailed
 from consensual.raft.core.log import Reconfiguration
-from consensual.raft.core.messages import (
-    Accepted,
-    AppendEntries,
-    Inquire,
-    InquireReply,
-    Reason,
-    Refused,
-    Route,
-)
+from consensual.raft.core.messages import Accepted, AppendEntries, Inquire, Reason, Refused, Route
 from tests.support.core import (
     ATTACH_TIMEOUT,
     ELECTION_TIMEOUT,
-    HEARTBEAT,
     acknowledge,
     configuration,
     leader_core,
     member,
     request_pre_vote,
     request_vote,
+    settled_leader,
 )
-from tests.support.core_snapshots import SnapshotCluster, SnapshotCore, snapshot_of, stored_with
+from tests.support.core_snapshots import (
+    TEN,
+    SnapshotCluster,
+    SnapshotCore,
+    cluster_with_commands,
+    snapshot_of,
+    stored_with,
+    voter_incarnations,
+)
 
-TEN = [f'{number}' for number in range(10)]
 B2 = member('b', life=2)
-
-
-def cluster_with_commands(
-    ids: str = 'abc', *, is_compacted: bool = False, **options
-) -> SnapshotCluster:
-    """Return a cluster led by a, with ten commands that all nodes have."""
-    cluster = SnapshotCluster({id_: [1] for id_ in ids}, **options)
-    cluster.elect('a').propose(*TEN)
-    cluster.settle()
-    cluster.run(2 * HEARTBEAT)
-    if is_compacted:
-        for id_ in ids:
-            cluster[id_].compact()
-    return cluster
 
 
 def changes_in_log(core: SnapshotCore) -> list[Configuration]:
@@ -56,11 +41,6 @@ def changes_in_log(core: SnapshotCore) -> list[Configuration]:
         for entry in core.entries
         if isinstance(entry.payload, Reconfiguration) and entry.payload.request != 'change 1'
     ]
-
-
-def voter_incarnations(core: SnapshotCore) -> set[str]:
-    """Return the incarnations of the voters, in both groups if the configuration is joint."""
-    return {item.incarnation for item in core.state.configuration.all_voters}
 
 
 OLD = member('a'), member('b'), member('c')
@@ -89,15 +69,6 @@ def send_heartbeat(core, others, *, incarnation: str = 'b2') -> None:
     for request in core.drain(AppendEntries, 'b'):
         core.reply(request, Refused(Reason.INCARNATION, incarnation))
     core.acknowledge_all(*others)
-
-
-def answer_inquire(core, *, incarnation: str = 'b2', is_empty: bool = True) -> None:
-    """Let b answer the leader's Inquire."""
-    request = core.sent(Inquire, 'b')
-    back = Route(request.route.cluster_id, 'b', incarnation, 'a', 'a1')
-    core.reply(
-        request, InquireReply(back, is_empty=is_empty, cluster_id='' if is_empty else 'another')
-    )
 
 
 @pytest.mark.parametrize('is_compacted', [False, True])
@@ -131,7 +102,7 @@ def test_leader_that_lost_its_data_is_readmitted_by_the_next_leader():
     cluster = cluster_with_commands()
     cluster.lose_data('a')
     cluster.run(10 * ELECTION_TIMEOUT)
-    leader = next(core for core in cluster.cores.values() if core.role == 'leader')
+    leader = cluster.leader
     assert leader.id in 'bc'
     assert voter_incarnations(leader) == {'a2', 'b1', 'c1'}
     assert cluster['a'].texts == leader.texts
@@ -149,7 +120,7 @@ def test_leader_sends_inquire_before_it_readmits_a_voter():
 def test_lost_incarnation_counts_as_a_voter_until_it_is_replaced():
     """The learner b2 does not count, so a is not a majority of a, b1 and c."""
     core = leader_refused_by_b2()
-    answer_inquire(core)
+    core.answer_inquire('b', life=2)
     assert core.entries[-1].payload.configuration == READMITTED[0]
     for request in core.drain(AppendEntries, 'b'):
         if request.route.receiver_incarnation == 'b2':
@@ -173,8 +144,7 @@ def test_learner_does_not_count_in_place_of_the_lost_voter():
 
 def test_member_that_is_being_detached_is_not_readmitted():
     """The leader learns that b lost its data while the detachment is in progress."""
-    core = leader_core([1])
-    core.acknowledge_all('b', 'c')
+    core = settled_leader()
     assert isinstance(core.detach('b'), Accepted)
     send_heartbeat(core, 'c')
     for _ in range(2):
@@ -251,7 +221,7 @@ def test_unreachable_new_incarnation_is_readmitted_when_it_returns():
 def test_node_with_data_of_another_cluster_is_not_readmitted():
     """Only an empty node can join. The leader logs once that the node must be reset (design §4)."""
     core = leader_refused_by_b2()
-    answer_inquire(core, is_empty=False)
+    core.answer_inquire('b', life=2, is_empty=False, cluster_id='another')
     assert len(core.entries) == 2
     messages = [text for text in core.notices if 'b has data of' in text and 'reset it' in text]
     for _ in range(8):
@@ -263,10 +233,10 @@ def test_node_with_data_of_another_cluster_is_not_readmitted():
 def test_node_with_data_is_readmitted_after_a_reset():
     """The reset gives the node a new incarnation."""
     core = leader_refused_by_b2()
-    answer_inquire(core, is_empty=False)
+    core.answer_inquire('b', life=2, is_empty=False, cluster_id='another')
     for _ in range(2):
         send_heartbeat(core, 'c', incarnation='b3')
-    answer_inquire(core, incarnation='b3')
+    core.answer_inquire('b', life=3)
     assert core.state.configuration.learners == (member('b', life=3),)
 
 
@@ -306,7 +276,7 @@ def test_voter_in_a_cluster_of_two_continues_when_it_finds_its_disk():
     disk = cluster['b'].disk
     cluster.lose_data('b')
     cluster.run(4 * ELECTION_TIMEOUT)
-    cluster.cores['b'] = SnapshotCore('b', disk, clock=cluster.clock)
+    cluster.start_with('b', disk)
     cluster.run(8 * ELECTION_TIMEOUT)
     assert 'leader' in cluster.roles().values()
     assert voter_incarnations(cluster['a']) == voter_incarnations(cluster['b']) == {'a1', 'b1'}
@@ -323,7 +293,7 @@ def test_readmission_waits_until_a_majority_of_the_voters_answers():
     assert changes_in_log(cluster['a']) == []
     cluster.heal()
     cluster.run(10 * ELECTION_TIMEOUT)
-    leader = next(core for core in cluster.cores.values() if core.role == 'leader')
+    leader = cluster.leader
     assert voter_incarnations(leader) == {'a1', 'b2', 'c1', 'd1'}
 
 
@@ -336,7 +306,7 @@ def test_requested_change_does_not_wait_for_a_readmission(attach, detach, is_lea
     """
     core = leader_refused_by_b2('abcde')
     if is_learner:
-        answer_inquire(core)
+        core.answer_inquire('b', life=2)
         core.acknowledge_all('c', 'd', 'e')
     answer = core.attach(attach) if attach else core.detach(detach)
     assert isinstance(answer, Accepted)
@@ -347,7 +317,7 @@ def test_member_that_was_detached_before_it_answers_inquire_is_not_readmitted():
     core.detach('b')
     core.acknowledge_all('c')
     assert core.state.configuration == configuration('ac')
-    answer_inquire(core)
+    core.answer_inquire('b', life=2)
     assert core.state.configuration == configuration('ac')
 
 
@@ -363,8 +333,7 @@ def test_voter_is_readmitted_although_another_change_was_requested_earlier():
 
 def test_member_that_lost_its_data_cannot_be_attached():
     """It is still a member, and the leader readmits it automatically."""
-    core = leader_core([1])
-    core.acknowledge_all('b', 'c')
+    core = settled_leader()
     send_heartbeat(core, 'c')
     assert core.attach('b').reason == 'AlreadyMember'
 
@@ -420,7 +389,7 @@ def test_cluster_continues_when_a_lost_disk_is_found_before_the_joint_change():
     cluster.lose_data('b')
     cluster.run_until(lambda: changes_in_log(cluster['a']) != [])
     cluster.isolate('d')
-    cluster.cores['b'] = SnapshotCore('b', disk, clock=cluster.clock)
+    cluster.start_with('b', disk)
     cluster['a'].transfer('c')
     cluster.run_until(lambda: cluster['c'].role == 'leader')
     cluster['c'].propose('x')
@@ -435,8 +404,8 @@ def test_readmission_continues_from_a_snapshot_that_contains_the_learner():
     snapshot = snapshot_of(TEN, index=12, change=READMITTED[0])
     cluster = SnapshotCluster({})
     for id_ in 'ac':
-        cluster.cores[id_] = SnapshotCore(id_, stored_with(id_, snapshot), clock=cluster.clock)
-    cluster.cores['b'] = SnapshotCore('b', Stored(HardState('b2')), clock=cluster.clock)
+        cluster.start_with(id_, stored_with(id_, snapshot))
+    cluster.start_with('b', Stored(HardState('b2')))
     cluster.elect('c')
     cluster.run(6 * ELECTION_TIMEOUT)
     assert (
@@ -459,7 +428,7 @@ def test_learner_is_not_promoted_after_its_node_found_its_old_disk(ids):
     cluster.isolate(ids[-1])
     cluster.settle()
     assert not cluster['a'].state.configuration.is_joint
-    cluster.cores['b'] = SnapshotCore('b', disk, clock=cluster.clock)
+    cluster.start_with('b', disk)
     cluster.run(20 * ELECTION_TIMEOUT)
     assert 'leader' in cluster.roles().values()
 
@@ -474,12 +443,12 @@ def test_disk_found_during_the_joint_change_needs_both_majorities():
     cluster.lose_data('b')
     cluster.run_until(lambda: cluster['a'].state.configuration.is_joint)
     cluster.isolate('d')
-    cluster.cores['b'] = SnapshotCore('b', disk, clock=cluster.clock)
+    cluster.start_with('b', disk)
     cluster.run(20 * ELECTION_TIMEOUT)
     assert 'leader' not in cluster.roles().values()
     cluster.heal()
     cluster.run(2 * ATTACH_TIMEOUT)
-    (leader,) = (core for core in cluster.cores.values() if core.role == 'leader')
+    leader = cluster.leader
     assert len(leader.state.configuration.voters) == 4
     assert {tuple(core.texts) for core in cluster.cores.values()} == {tuple(leader.texts)}
 

@@ -111,11 +111,7 @@ def test_finding_the_last_common_entry_takes_one_message_per_term(common, leader
     cluster.trace.clear()
     leader.time_out()
     cluster.settle()
-    sent = [
-        request
-        for request in cluster.trace
-        if isinstance(request, AppendEntries) and request.route.receiver == 'b'
-    ]
+    sent = cluster.all_sent(AppendEntries, 'b')
     assert cluster['b'].entries == leader.entries
     assert len(sent) <= 3 + min(len(set(leaders)), len(set(followers)))
 
@@ -124,11 +120,7 @@ def test_thousand_conflicting_entries_are_replaced_in_three_messages():
     """The leader skips all entries of a term at once (§5.3)."""
     cluster = Cluster({'a': [1] + [2] * 1000, 'b': [1] * 1000, 'c': [1]})
     cluster.elect('a')
-    sent = [
-        request
-        for request in cluster.trace
-        if isinstance(request, AppendEntries) and request.route.receiver == 'b'
-    ]
+    sent = cluster.all_sent(AppendEntries, 'b')
     assert cluster['b'].terms == [1] + [2] * 1000 + [3]
     assert len(sent) <= 3
 

@@ -7,11 +7,7 @@ import json
 
 import pytest
 
-from consensual.raft.core.events import (
-    LeaveRequested,
-    ResetRequested,
-    SoloRequested,
-)
+from consensual.raft.core.events import LeaveRequested, ResetRequested, SoloRequested
 from tests.support.core import (
     ELECTION_TIMEOUT,
     SETTINGS,
@@ -21,14 +17,13 @@ from tests.support.core import (
     stored,
 )
 from tests.support.core_snapshots import (
-    SnapshotCluster,
+    TEN,
     SnapshotCore,
+    lagging_cluster,
     pieces_of,
     snapshot_follower,
     snapshot_of,
 )
-
-TEN = [f'{number}' for number in range(10)]
 
 
 def restart_after_crash(core: SnapshotCore) -> SnapshotCore:
@@ -143,16 +138,10 @@ def test_entries_after_a_snapshot_are_accepted_before_it_is_durable():
 @pytest.mark.parametrize('writes', range(8))
 def test_crash_after_any_write_leaves_the_old_state_or_the_snapshot(writes):
     """The follower gets a snapshot and the entries after it, and crashes after the n-th write."""
-    cluster = SnapshotCluster({'a': [1], 'b': [1], 'c': [1]})
-    leader = cluster.elect('a')
-    cluster.isolate('c')
-    cluster.run(2 * ELECTION_TIMEOUT)
-    leader.propose(*TEN)
-    cluster.settle()
-    leader.compact()
+    cluster = lagging_cluster()
+    leader = cluster['a']
     leader.propose('later')
     begun = len(cluster['c'].writes)
-    cluster.heal()
     cluster.run(4 * ELECTION_TIMEOUT)
     core = cluster['c']
     disk = SnapshotCore('c', stored('c')).contents  # as at the beginning
@@ -223,7 +212,6 @@ def test_configurations_covered_by_a_snapshot_are_known_after_a_restart():
     core = SnapshotCore(
         'a', stored('a', [1] * 8, configurations=changes), commit_index=8, settings=SETTINGS
     )
-    core.applied_index = 8  # the snapshot covers the entries up to this one
     core.compact()
     assert core.state.log.base_index == 0
     again = SnapshotCore('a', core.disk, settings=SETTINGS)

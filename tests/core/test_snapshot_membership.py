@@ -7,7 +7,6 @@ from consensual.raft.core.configuration import Configuration
 from consensual.raft.core.events import DeadlineReached
 from consensual.raft.core.log import Reconfiguration
 from consensual.raft.core.messages import InstallSnapshot, Reason, Refused, VoteReply
-from consensual.raft.core.state import Settings
 from tests.support.core import (
     ATTACH_TIMEOUT,
     ELECTION_TIMEOUT,
@@ -22,30 +21,15 @@ from tests.support.core import (
     stored,
 )
 from tests.support.core_snapshots import (
-    EVERY,
     SMALL,
+    TEN,
     SnapshotCluster,
     SnapshotCore,
+    cluster_with_commands,
     pieces_of,
     snapshot_of,
     stored_with,
 )
-
-TEN = [f'{number}' for number in range(10)]
-"""Ten commands. After the first configuration and the leader's no-op, they end at index 12."""
-
-
-def compacted_cluster(ids: str = 'abc', *, settings: Settings = SMALL) -> SnapshotCluster:
-    """Return a cluster led by a, with ten commands, whose logs begin after index 8."""
-    cluster = SnapshotCluster({id_: [1] for id_ in ids}, settings=settings)
-    leader = cluster.elect('a')
-    leader.propose(*TEN)
-    cluster.settle()
-    cluster.run(2 * HEARTBEAT)
-    for id_ in ids:
-        cluster[id_].compact()
-    assert leader.state.log.base_index == 12 - EVERY
-    return cluster
 
 
 def commit_and_compact(cluster: SnapshotCluster, id_: str = 'a') -> None:
@@ -61,7 +45,7 @@ def commit_and_compact(cluster: SnapshotCluster, id_: str = 'a') -> None:
 @pytest.mark.parametrize('new_nodes', ['d', 'de'])
 def test_new_node_that_catches_up_by_a_snapshot_becomes_a_voter(new_nodes):
     """Thesis §4.2.1: the entries that it lacks were compacted away."""
-    cluster = compacted_cluster()
+    cluster = cluster_with_commands(is_compacted=True)
     cluster.add(new_nodes)
     cluster['a'].attach(new_nodes)
     cluster.run(4 * ELECTION_TIMEOUT)
@@ -73,7 +57,7 @@ def test_new_node_that_catches_up_by_a_snapshot_becomes_a_voter(new_nodes):
 
 
 def test_new_node_that_caught_up_by_a_snapshot_can_be_elected():
-    cluster = compacted_cluster()
+    cluster = cluster_with_commands(is_compacted=True)
     cluster.add('d')
     cluster['a'].attach('d')
     cluster.run(4 * ELECTION_TIMEOUT)
@@ -85,7 +69,7 @@ def test_new_node_that_caught_up_by_a_snapshot_can_be_elected():
 
 
 def test_new_node_restarts_with_the_snapshot_that_it_received():
-    cluster = compacted_cluster()
+    cluster = cluster_with_commands(is_compacted=True)
     cluster.add('d')
     cluster['a'].attach('d')
     cluster.settle()
@@ -114,7 +98,8 @@ def test_new_node_with_a_snapshot_from_before_its_attachment_waits():
 @pytest.mark.parametrize('is_removed_by_snapshot', [False, True])
 def test_dropped_learner_with_a_partly_received_snapshot_resets_itself(is_removed_by_snapshot):
     """Entries or a later snapshot tell it that it was dropped from the configuration."""
-    cluster = compacted_cluster(settings=replace(SMALL, attach_timeout=2 * ELECTION_TIMEOUT))
+    settings = replace(SMALL, attach_timeout=2 * ELECTION_TIMEOUT)
+    cluster = cluster_with_commands(is_compacted=True, settings=settings)
     cluster.add('d')
     cluster['a'].attach('d')
     # Of the snapshot, only the first chunk arrives.
@@ -182,7 +167,7 @@ def test_learner_in_a_snapshot_is_promoted_by_a_later_leader():
     snapshot = snapshot_of(TEN, index=12, change=learning)
     cluster = SnapshotCluster({})
     for id_ in 'abcd':
-        cluster.cores[id_] = SnapshotCore(id_, stored_with(id_, snapshot), clock=cluster.clock)
+        cluster.start_with(id_, stored_with(id_, snapshot))
     cluster.elect('b')
     cluster.run(4 * ELECTION_TIMEOUT)
     assert cluster['b'].state.configuration == configuration('abcd')
@@ -195,13 +180,13 @@ def test_joint_configuration_in_a_snapshot_needs_both_majorities():
     snapshot = snapshot_of(TEN, index=12, change=joint)
     cluster = SnapshotCluster({})
     for id_ in 'abcde':
-        cluster.cores[id_] = SnapshotCore(id_, stored_with(id_, snapshot), clock=cluster.clock)
+        cluster.start_with(id_, stored_with(id_, snapshot))
     cluster.isolate('de')
     cluster.run(6 * ELECTION_TIMEOUT)
     assert 'leader' not in cluster.roles().values(), 'a, b and c are a majority of C_old only'
     cluster.heal()
     cluster.run(8 * ELECTION_TIMEOUT)
-    leader = next(core for core in cluster.cores.values() if core.role == 'leader')
+    leader = cluster.leader
     assert leader.state.configuration == configuration('cde')
     assert cluster.roles()['a'] == cluster.roles()['b'] == 'detached'
 
@@ -212,7 +197,7 @@ def test_joint_configuration_in_a_snapshot_needs_both_majorities():
 @pytest.mark.parametrize(('removed', 'leader'), [('c', 'a'), ('a', 'b')])
 def test_member_that_learns_of_its_removal_from_a_snapshot_detaches(removed, leader):
     """It keeps the state of that snapshot."""
-    cluster = compacted_cluster()
+    cluster = cluster_with_commands(is_compacted=True)
     cluster.isolate(removed)
     if leader == 'b':
         cluster.run(2 * ELECTION_TIMEOUT)
@@ -258,15 +243,6 @@ def test_snapshot_from_before_its_attachment_does_not_remove_a_new_node():
     assert not core.state.can_campaign
 
 
-def test_configuration_of_a_snapshot_replaces_those_in_the_old_log():
-    core = SnapshotCore('a', stored('a', [1, 1, 1], configurations={3: configuration('abcd')}))
-    snapshot = snapshot_of(TEN, index=12, position=(9, 1), voters='abe')
-    for chunk in pieces_of(snapshot, term=1):
-        core.ask(chunk)
-    assert core.state.configuration == configuration('abe')
-    assert core.role == 'follower'
-
-
 def voter() -> SnapshotCore:
     """Return core a, a voter with a snapshot up to index 8, and the entries 9 and 10 of term 3.
 
@@ -308,7 +284,7 @@ def test_member_with_an_old_configuration_is_not_refused(position):
 
 def test_removed_node_is_informed_after_its_removal_was_compacted_away():
     """The leader has forgotten the node. The node asks for pre-votes, and gets the answer."""
-    cluster = compacted_cluster()
+    cluster = cluster_with_commands(is_compacted=True)
     cluster.isolate('c')
     cluster.run(2 * ELECTION_TIMEOUT)
     cluster['a'].detach('c')

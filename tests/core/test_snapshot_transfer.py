@@ -26,16 +26,17 @@ from consensual.raft.core.progress import Flow
 from tests.support.core import ELECTION_TIMEOUT, HEARTBEAT, acknowledge, reject, stored
 from tests.support.core_snapshots import (
     CHUNK,
+    TEN,
     WINDOW,
     SnapshotCluster,
     SnapshotCore,
     answer_piece,
+    lagging_cluster,
     make_leader_send_snapshot,
     pass_time,
     snapshot_leader,
 )
 
-TEN = [f'{number}' for number in range(10)]
 PADDING = 20 * CHUNK
 """Bytes that are added to a snapshot, so that it has many chunks."""
 
@@ -45,24 +46,6 @@ def sending_leader(padding: int = PADDING) -> SnapshotCore:
     core = snapshot_leader(TEN, padding=padding)
     make_leader_send_snapshot(core, 'c')
     return core
-
-
-def lagging_cluster(padding: int = PADDING) -> SnapshotCluster:
-    """Return a cluster whose leader a has compacted the entries that c lacks.
-
-    Node c was cut off, and can be reached again.
-    """
-    cluster = SnapshotCluster({'a': [1], 'b': [1], 'c': [1]})
-    leader = cluster.elect('a')
-    cluster.isolate('c')
-    cluster.run(2 * ELECTION_TIMEOUT)
-    leader.propose(*TEN)
-    cluster.settle()
-    cluster.run(2 * HEARTBEAT)
-    for id_ in 'ab':
-        cluster[id_].compact(padding)
-    cluster.heal()
-    return cluster
 
 
 def chunk_count(cluster: SnapshotCluster) -> int:
@@ -191,15 +174,6 @@ def test_refusal_of_a_chunk_can_show_that_the_peer_lost_its_data():
 # other messages during a transfer
 
 
-def test_heartbeats_continue_during_a_transfer():
-    """Otherwise the peer could start an election."""
-    core = sending_leader()
-    core.drain()
-    core.time_out()
-    (heartbeat,) = core.drain(AppendEntries, 'c')
-    assert (heartbeat.entries, heartbeat.prev_log_index) == ([], 12)
-
-
 def test_rejected_heartbeat_does_not_restart_the_transfer():
     """The peer rejects heartbeats until it has installed the snapshot."""
     core = sending_leader()
@@ -213,7 +187,7 @@ def test_rejected_heartbeat_does_not_restart_the_transfer():
 
 
 def test_no_entries_are_sent_during_a_transfer():
-    """The peer could not match them before it has installed the snapshot."""
+    """The peer could not match them yet. Heartbeats continue, or it could start an election."""
     core = sending_leader()
     core.propose('behind the snapshot')
     core.drain()
@@ -224,7 +198,7 @@ def test_no_entries_are_sent_during_a_transfer():
 
 def test_peer_that_waits_for_a_commit_gets_only_heartbeats_during_a_transfer():
     """Otherwise, the leader reports the commit at once. That is useless before c has the entry."""
-    cluster = lagging_cluster()
+    cluster = lagging_cluster(PADDING)
     leader = cluster['a']
     # As if c had sent the next command to the leader, and waited for its commit.
     leader.leader.peers['c1'].awaited_commit = leader.state.log.last_index + 1
@@ -238,7 +212,7 @@ def test_peer_that_waits_for_a_commit_gets_only_heartbeats_during_a_transfer():
 
 def test_new_node_gets_few_append_entries_during_a_transfer():
     """It waits for the commit of its own configuration, which is after the snapshot."""
-    cluster = lagging_cluster()
+    cluster = lagging_cluster(PADDING)
     cluster.run(2 * ELECTION_TIMEOUT)
     cluster['a'].compact(PADDING)
     cluster.add('d')
@@ -308,7 +282,7 @@ def test_leader_sends_a_damaged_snapshot_again_from_the_beginning():
 
 
 def test_transfer_without_losses_sends_each_chunk_once():
-    cluster = lagging_cluster()
+    cluster = lagging_cluster(PADDING)
     cluster.run(2 * ELECTION_TIMEOUT)
     assert cluster['c'].texts == cluster['a'].texts
     assert len(cluster.all_sent(InstallSnapshot, 'c')) == chunk_count(cluster)
@@ -366,7 +340,7 @@ def hold_back_late_chunks(requests: list[Request]) -> list[Request]:
 
 
 def test_later_leader_with_the_same_snapshot_sends_only_missing_chunks():
-    cluster = lagging_cluster()
+    cluster = lagging_cluster(PADDING)
     cluster.select_requests = hold_back_late_chunks
     cluster.run(HEARTBEAT * 2)
     assert cluster['c'].state.incoming_snapshot.received == 8 * CHUNK
@@ -429,7 +403,7 @@ def test_late_success_of_append_entries_does_not_end_the_transfer():
 
 def test_restarted_follower_gets_the_snapshot_from_the_beginning():
     """The received chunks were in memory only."""
-    cluster = lagging_cluster()
+    cluster = lagging_cluster(PADDING)
     cluster.select_requests = hold_back_late_chunks
     cluster.run(HEARTBEAT * 2)
     assert cluster['c'].state.incoming_snapshot is not None

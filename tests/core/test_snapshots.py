@@ -7,9 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from consensual.raft.core import snapshots
-from consensual.raft.core.events import (
-    SnapshotTaken,
-)
+from consensual.raft.core.events import SnapshotTaken
 from consensual.raft.core.log import ENTRY_OVERHEAD
 from consensual.raft.core.messages import AppendEntries, InstallSnapshot
 from consensual.raft.core.progress import Flow
@@ -18,6 +16,7 @@ from tests.support.core import acknowledge, append_entries, log_of, reject
 from tests.support.core_snapshots import (
     EVERY,
     SMALL,
+    TEN,
     SnapshotCore,
     answer_piece,
     make_leader_send_snapshot,
@@ -27,10 +26,6 @@ from tests.support.core_snapshots import (
     snapshot_of,
     stored_with,
 )
-
-TEN = [f'{number}' for number in range(10)]
-"""Ten commands. After the first configuration and the leader's no-op, they end at index 12."""
-
 
 # when a snapshot is due
 

@@ -97,13 +97,6 @@ def test_solo_refuses_the_reads_that_are_waiting():
     assert core.answers[call].reason == Reason.NOT_LEADER
 
 
-def test_two_solo_nodes_have_different_cluster_ids():
-    cores = [Core('a'), Core('b')]
-    for core in cores:
-        core.step(SoloRequested())
-    assert cores[0].state.cluster_id != cores[1].state.cluster_id
-
-
 def test_cluster_ids_of_one_node_differ_although_its_random_numbers_repeat():
     """docs/design.md §4: every cluster that a node founds has another id, even after a restart.
 

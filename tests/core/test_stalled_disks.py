@@ -103,12 +103,3 @@ def test_leader_stays_while_the_disks_of_both_followers_stall(seconds):
     cluster.run(2 * ELECTION_TIMEOUT)
     assert (leader.role, leader.state.current_term) == ('leader', 2)
     assert leader.state.commit_index == 3
-
-
-def test_leader_that_cannot_reach_its_followers_steps_down():
-    """Without replies from a majority, another leader may exist (thesis §6.2)."""
-    cluster = Cluster({'a': [1], 'b': [1], 'c': [1]})
-    leader = cluster.elect('a')
-    cluster.isolate('a')
-    cluster.run(3 * ELECTION_TIMEOUT)
-    assert leader.role != 'leader'

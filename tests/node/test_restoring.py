@@ -9,11 +9,7 @@ from typing import Any
 
 import pytest
 
-from consensual.raft.errors import (
-    InvariantViolated,
-    NodeStopped,
-    SnapshotUnsupported,
-)
+from consensual.raft.errors import InvariantViolated, NodeStopped, SnapshotUnsupported
 from consensual.storage import MemoryStorage
 from tests.node.snapshotting_cluster import SNAPSHOT_EVERY, SnapshottingCluster
 from tests.support.cluster import ELECTION_TIMEOUT, urls_of

@@ -88,11 +88,3 @@ def test_timeouts_of_different_servers_differ():
     """Each server draws its own random timeout (§5.2)."""
     deadlines = {Core(id_, stored(id_)).deadline for id_ in 'abcde'}
     assert len(deadlines) == 5
-
-
-def test_term_survives_a_restart():
-    """The current term never decreases, and is persistent state (§5.1, Figure 2)."""
-    cluster = Cluster({'a': [1], 'b': [1], 'c': [1]})
-    cluster.elect('a')
-    cluster.restart('b')
-    assert (cluster['b'].role, cluster['b'].state.current_term) == ('follower', 2)

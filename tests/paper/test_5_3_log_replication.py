@@ -48,11 +48,7 @@ def test_last_common_entry_in_figure_7_is_found_in_few_messages(id_, most):
     """
     cluster = figure_7()
     cluster.elect('l')
-    sent = [
-        request
-        for request in cluster.trace
-        if isinstance(request, AppendEntries) and request.route.receiver == id_
-    ]
+    sent = cluster.all_sent(AppendEntries, id_)
     assert len(sent) <= most
     assert cluster[id_].terms == [*LEADER, 8]
 

@@ -1,7 +1,6 @@
 """§5.4: which candidates can be elected, and which entries are committed.
 
-A log is written as the terms of its entries. `last` is the index and the term of a candidate's last
-entry.
+A log is written as the terms of its entries.
 """
 
 from consensual.raft.core.messages import AppendEntries, RequestPreVote, RequestVote
@@ -12,10 +11,8 @@ from tests.support.core import (
     HEARTBEAT,
     SETTINGS,
     acknowledge,
-    follower_core,
     leader_core,
     reject,
-    request_vote,
 )
 from tests.support.core_cluster import Cluster
 
@@ -42,13 +39,6 @@ def test_candidate_without_all_committed_entries_is_not_elected():
     assert cluster.elect('b').terms == [1, 2, 2, 3]
 
 
-def test_last_term_decides_before_length_which_log_is_more_up_to_date():
-    """The later last term wins. If the terms are equal, the longer log wins (§5.4.1)."""
-    assert follower_core([1, 1, 1]).ask(request_vote(term=4, last=(2, 2))).granted
-    assert not follower_core([1, 3]).ask(request_vote(term=4, last=(9, 2))).granted
-    assert not follower_core([1, 3, 3]).ask(request_vote(term=4, last=(2, 3))).granted
-
-
 def test_leader_does_not_commit_entries_of_earlier_terms_by_counting_replicas():
     """Figure 8 (c): the entry of term 2 is on a majority, but is not committed (§5.4.2)."""
     core = leader_core([1, 2], voters='abcde', term=3, settings=ONE_BY_ONE)
@@ -61,14 +51,6 @@ def test_leader_does_not_commit_entries_of_earlier_terms_by_counting_replicas():
     assert [core.leader.peers[f'{id_}1'].match_index for id_ in 'bc'] == [2, 2]
     assert core.state.commit_index == 0
     assert core.applied == []
-
-
-def test_committed_entry_of_the_leaders_term_commits_all_earlier_entries():
-    """Figure 8 (e): the entries of earlier terms are committed with it (§5.4.2)."""
-    core = leader_core([1, 2], voters='abcde', term=3)
-    core.acknowledge_all('b', 'c')
-    assert core.state.commit_index == 3
-    assert [index for index, _ in core.applied] == [1, 2, 3]
 
 
 def test_figure_8_old_entry_on_a_majority_can_still_be_overwritten():

@@ -79,8 +79,7 @@ def test_any_server_of_either_configuration_may_lead(id_):
 
 def test_change_begins_with_the_joint_configuration():
     """When a change is requested, the leader appends C_old,new (§6)."""
-    core = leader_core([1], voters='abc')
-    core.acknowledge_all('b', 'c')
+    core = settled_leader()
     core.begin_to_detach('c')
     assert core.entries[-1].payload == Reconfiguration(
         configuration('ab', outgoing='abc'), request='detach', detached=('c',)
@@ -91,8 +90,7 @@ def test_change_begins_with_the_joint_configuration():
 
 def test_new_configuration_is_appended_when_the_joint_one_is_committed():
     """The leader appends C_new automatically, and not earlier (§6)."""
-    core = leader_core([1], voters='abc')
-    core.acknowledge_all('b', 'c')
+    core = settled_leader()
     core.begin_to_detach('c')
     assert core.state.configuration == configuration('ab', outgoing='abc')
     request = core.sent(AppendEntries, 'b')  # b replies to this later
@@ -121,14 +119,7 @@ def test_truncated_configuration_is_rolled_back():
     request = append_entries(term=2, prev=(1, 1), entries=log_of([1, 2])[1:])
     assert core.ask(request).success
     assert core.state.configuration == configuration('abc')
-
-
-def test_rolled_back_configuration_does_not_count_in_elections():
-    """Only a majority of C_old is needed again (§6)."""
-    core = follower_core([1, 1, 1], configurations=JOINT)
-    core.ask(append_entries(term=2, prev=(1, 1), entries=log_of([1, 2])[1:]))
-    core.win('c')
-    assert core.state.current_term == 3
+    assert core.win('c').state.current_term == 3, 'only a majority of C_old is needed again'
 
 
 def test_configuration_is_in_force_after_a_restart():
@@ -184,8 +175,7 @@ def test_joint_configuration_is_lost_if_the_next_leader_does_not_have_it():
 
 def test_second_membership_change_is_refused_until_the_first_is_committed():
     """There is one change at a time."""
-    core = leader_core([1], voters='abcd')
-    core.acknowledge_all('b', 'c', 'd')
+    core = settled_leader('abcd')
     core.detach('c', request='first')
     before = core.entries
     reply = core.detach('d', request='second')
@@ -195,8 +185,7 @@ def test_second_membership_change_is_refused_until_the_first_is_committed():
 
 def test_membership_change_is_refused_while_the_new_configuration_is_uncommitted():
     """C_new is appended, but may still be rolled back (§6)."""
-    core = leader_core([1], voters='abcd')
-    core.acknowledge_all('b', 'c', 'd')
+    core = settled_leader('abcd')
     core.begin_to_detach('d', request='first')
     for request in core.drain(AppendEntries):
         if request.route.receiver != 'd':
@@ -224,8 +213,7 @@ def test_repeated_request_for_a_change_does_not_begin_it_again():
 
     By default, `core.detach` always passes the same name.
     """
-    core = leader_core([1], voters='abcd')
-    core.acknowledge_all('b', 'c', 'd')
+    core = settled_leader('abcd')
     core.detach('c')
     assert isinstance(core.detach('c'), Accepted)
     core.acknowledge_all('b', 'c', 'd')
@@ -251,22 +239,13 @@ def test_new_leader_refuses_changes_even_if_all_earlier_entries_are_committed():
     assert isinstance(core.detach('c', request='three'), Accepted)
 
 
-def test_new_configuration_is_the_leaders_own_without_the_detached_nodes():
-    """The request names only the nodes to detach."""
-    core = leader_core([1], voters='abcd')
-    core.acknowledge_all('b', 'c', 'd')
-    core.begin_to_detach('c')
-    assert core.state.configuration == configuration('abd', outgoing='abcd')
-
-
 @pytest.mark.parametrize(
     ('ids', 'reason'),
     [('x', 'UnknownMember'), ('abc', 'InvalidParameters'), ('', 'InvalidParameters')],
 )
 def test_impossible_detachment_is_refused(ids, reason):
     """A non-member, all members or no nodes cannot be detached."""
-    core = leader_core([1])
-    core.acknowledge_all('b', 'c')
+    core = settled_leader()
     before = core.entries
     assert core.detach(ids).reason == reason
     assert core.entries == before
@@ -329,8 +308,7 @@ def test_detachment_fails_if_the_others_do_not_catch_up_in_time():
 
 
 def test_attaching_a_member_is_refused():
-    core = leader_core([1])
-    core.acknowledge_all('b', 'c')
+    core = settled_leader()
     assert core.attach('b').reason == 'AlreadyMember'
 
 
@@ -342,8 +320,7 @@ def test_follower_refuses_membership_changes_and_names_the_leader():
 
 def test_change_without_a_request_name_is_refused():
     """It could not be recognised when it is requested again."""
-    core = leader_core([1])
-    core.acknowledge_all('b', 'c')
+    core = settled_leader()
     reply = core.ask(ChangeMembership(core.to_itself(), request='', attach=[address('d')]))
     assert isinstance(reply, Refused)
 

@@ -25,7 +25,6 @@ from tests.support.core import (
     append_entries,
     configuration,
     follower_core,
-    leader_core,
     request_pre_vote,
     request_vote,
     route,
@@ -64,8 +63,7 @@ def deliver_without_replies(cluster: Cluster, sender: str, to: str) -> None:
 
 def test_removed_leader_does_not_count_itself_in_the_new_majority():
     """A leader that is not in C_new does not count towards its majority (§6)."""
-    core = leader_core([1])
-    core.acknowledge_all('b', 'c')
+    core = settled_leader()
     core.begin_to_detach('a')
     joint = core.state.log.last_index
     # Take both requests out, so that c replies after b.
@@ -81,8 +79,7 @@ def test_removed_leader_does_not_count_itself_in_the_new_majority():
 
 def test_removed_leader_leads_until_the_new_configuration_is_committed():
     """It does not step down as soon as C_new is appended (§6)."""
-    core = leader_core([1])
-    core.acknowledge_all('b', 'c')
+    core = settled_leader()
     core.begin_to_detach('a')
     for id_ in 'bc':
         request = core.sent(AppendEntries, id_)
@@ -98,13 +95,13 @@ def test_removed_leader_leads_until_the_new_configuration_is_committed():
 
 def test_removed_leader_transfers_its_leadership():
     """When the others know that C_new is committed, it sends TimeoutNow (§6, thesis §3.10)."""
-    core = leader_core([1])
-    core.acknowledge_all('b', 'c')
+    core = settled_leader()
     core.detach('a')
     core.acknowledge_all('b', 'c')
     (request,) = core.drain(TimeoutNow)
     assert request.route.receiver in 'bc'
     assert request.term == core.state.current_term
+    assert core.propose('x') == Refused(Reason.BUSY), 'it accepts no commands during the transfer'
 
 
 def test_removed_leader_detaches_and_another_node_leads():
@@ -131,15 +128,6 @@ def test_removed_leader_of_two_nodes_is_replaced_by_the_other():
     assert cluster['b'].state.configuration == configuration('b')
 
 
-def test_removed_leader_refuses_commands_while_it_transfers_its_leadership():
-    """A leader stops accepting commands during a transfer (thesis §3.10)."""
-    core = leader_core([1])
-    core.acknowledge_all('b', 'c')
-    core.detach('a')
-    core.acknowledge_all('b', 'c')
-    assert core.propose('x') == Refused(Reason.BUSY)
-
-
 @pytest.mark.parametrize(
     'change', [{'attach': [address('d')]}, {'detach': ['c']}], ids=['attach', 'detach']
 )
@@ -158,8 +146,7 @@ def test_removed_leader_that_cannot_reach_the_others_stops_leading():
     old = cluster.elect('a')
     old.detach('a')
     for _ in range(3):  # a no-op, C_old,new and C_new are acknowledged, TimeoutNow is lost
-        for request in old.drain(AppendEntries):
-            old.reply(request, cluster[request.route.receiver].ask(request))
+        deliver_entries(cluster, 'a')
     cluster.isolate('a')
     cluster.run(8 * ELECTION_TIMEOUT)
     assert 'leader' in (cluster['b'].role, cluster['c'].role)

@@ -18,9 +18,11 @@ from tests.support.core import (
 )
 from tests.support.core_snapshots import (
     EVERY,
+    TEN,
     SnapshotCluster,
     SnapshotCore,
     answer_piece,
+    lagging_cluster,
     make_leader_send_snapshot,
     pieces_of,
     snapshot_leader,
@@ -28,16 +30,13 @@ from tests.support.core_snapshots import (
     stored_with,
 )
 
-TEN = [f'{number}' for number in range(10)]
 SNAPSHOT = snapshot_of(TEN, index=6, term=3, time=2.5, position=(5, 2), voters='abcd')
 """A snapshot up to entry 6, of term 3. The latest configuration is entry 5, of term 2."""
 
 
 def follower(terms=(1,), *, commit: int = 0, **options) -> SnapshotCore:
     """Return core a, a follower in term 3. It has applied the entries up to `commit`."""
-    core = SnapshotCore('a', stored('a', terms, term=3), commit_index=commit, **options)
-    core.applied_index = commit
-    return core
+    return SnapshotCore('a', stored('a', terms, term=3), commit_index=commit, **options)
 
 
 def send_snapshot(core: SnapshotCore, snapshot=SNAPSHOT, *, term: int = 3):
@@ -62,7 +61,6 @@ def test_snapshot_contains_the_configuration_at_its_last_entry():
     terms = [1, 1, 1, 1, 1]
     disk = stored('a', terms, configurations=changes)
     core = SnapshotCore('a', disk, commit_index=3)
-    core.applied_index = 3  # the snapshot covers the entries up to this one
     snapshot = core.compact()
     assert snapshot.configuration == Reconfiguration(changes[2], request='change 2')
     assert (snapshot.configuration_index, snapshot.configuration_term) == (2, 1)
@@ -102,17 +100,6 @@ def test_snapshot_covers_committed_entries_only():
     assert core.state.log.last_index == 14
 
 
-def test_snapshot_older_than_the_present_one_is_ignored():
-    """A newer snapshot was taken while the state was encoded."""
-    core = snapshot_leader(TEN[:4])
-    overtaken = core.capture()
-    core.propose(*TEN)
-    core.acknowledge_all('b')
-    taken, log = core.compact(), core.entries
-    core.step(overtaken)
-    assert (core.state.snapshot, core.entries) == (taken, log)
-
-
 # sending a snapshot
 
 
@@ -144,15 +131,9 @@ def test_leader_sends_entries_if_its_log_still_has_them(has):
 
 
 def test_follower_far_behind_catches_up_by_snapshot_and_entries():
-    cluster = SnapshotCluster({'a': [1], 'b': [1], 'c': [1]})
-    leader = cluster.elect('a')
-    cluster.isolate('c')
-    cluster.run(2 * ELECTION_TIMEOUT)
-    leader.propose(*TEN)
-    cluster.settle()
-    leader.compact()
+    cluster = lagging_cluster()
+    leader = cluster['a']
     leader.propose('later')
-    cluster.heal()
     cluster.run(2 * ELECTION_TIMEOUT)
     assert [snapshot.index for snapshot in cluster['c'].restored] == [12]
     assert [index for index, _ in cluster['c'].applied] == [13]

@@ -21,6 +21,7 @@ from tests.support.core import (
     log_of,
     reject,
     route,
+    settled_leader,
 )
 
 
@@ -51,8 +52,7 @@ def test_next_index_and_match_index_are_initialised_after_the_election():
 
 def test_idle_leader_sends_heartbeats():
     """Heartbeats are AppendEntries without entries (§5.2)."""
-    core = leader_core([1])
-    core.acknowledge_all('b', 'c')
+    core = settled_leader()
     for _ in range(3):
         before = core.clock.now
         core.time_out()
@@ -67,17 +67,15 @@ def test_idle_leader_sends_heartbeats():
 
 
 def test_leader_appends_a_command_and_replicates_it():
-    core = leader_core([1])
-    core.acknowledge_all('b', 'c')
+    core = settled_leader()
     assert core.propose('x') == Accepted(core.to_itself())
     assert core.entries[-1].payload == command('x')
     assert [request.entries for request in core.drain(AppendEntries)] == [core.entries[2:]] * 2
 
 
 def test_command_is_applied_only_when_it_is_committed():
-    """The client gets the result after that (§5.3)."""
-    core = leader_core([1])
-    core.acknowledge_all('b', 'c')
+    """The client gets the result after that. A slow follower does not delay it (§2, §5.3)."""
+    core = settled_leader()
     core.propose('x')
     assert [index for index, _ in core.applied] == [1, 2]
     core.acknowledge_all('b')
@@ -140,19 +138,9 @@ def test_entry_on_a_majority_is_committed():
 
 def test_append_entries_contain_the_commit_index():
     """Heartbeats contain it, too (§5.3)."""
-    core = leader_core([1])
-    core.acknowledge_all('b', 'c')
+    core = settled_leader()
     core.time_out()
     assert [request.leader_commit for request in core.drain(AppendEntries)] == [2, 2]
-
-
-def test_slow_follower_does_not_delay_a_command():
-    """A majority is enough to commit it (§2, §5.3)."""
-    core = leader_core([1])
-    core.acknowledge_all('b')
-    core.propose('x')
-    core.acknowledge_all('b')
-    assert core.state.commit_index == 3
 
 
 def test_leader_never_overwrites_its_own_log():

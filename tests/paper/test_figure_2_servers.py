@@ -7,12 +7,7 @@ The tested server is node a. `follower_core([1, 1, 2])` has a log of three entri
 import pytest
 
 from consensual.raft.core.events import DeadlineReached
-from consensual.raft.core.messages import (
-    AppendEntries,
-    AppendEntriesReply,
-    RequestVote,
-    VoteReply,
-)
+from consensual.raft.core.messages import AppendEntries, AppendEntriesReply, RequestVote, VoteReply
 from tests.support.core import (
     ELECTION_TIMEOUT,
     Core,
@@ -114,21 +109,14 @@ def test_candidate_starts_an_election():
     )
     assert core.drain(RequestVote) == [
         RequestVote(
-            route('a', 'b'),
+            route('a', id_),
             term=5,
             last_log_index=3,
             last_log_term=2,
             configuration_term=1,
             configuration_index=1,
-        ),
-        RequestVote(
-            route('a', 'c'),
-            term=5,
-            last_log_index=3,
-            last_log_term=2,
-            configuration_term=1,
-            configuration_index=1,
-        ),
+        )
+        for id_ in 'bc'
     ]
 
 

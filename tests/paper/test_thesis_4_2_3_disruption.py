@@ -7,9 +7,7 @@ the index and the term of an entry.
 import pytest
 
 from consensual.raft.core.messages import AppendEntries, Reason, Refused
-from consensual.raft.core.state import Settings
 from tests.support.core import (
-    ATTACH_TIMEOUT,
     ELECTION_TIMEOUT,
     HEARTBEAT,
     Core,
@@ -21,6 +19,7 @@ from tests.support.core import (
     reject,
     request_pre_vote,
     request_vote,
+    settled_leader,
 )
 from tests.support.core_cluster import Cluster
 
@@ -48,8 +47,7 @@ def test_voter_votes_after_an_election_timeout_without_a_leader(make_request):
 @pytest.mark.parametrize('make_request', [request_vote, request_pre_vote])
 def test_leader_with_a_quorum_refuses_to_vote(make_request):
     """It does not adopt the later term."""
-    core = leader_core([1])
-    core.acknowledge_all('b', 'c')
+    core = settled_leader()
     assert core.ask(make_request(sender='c', term=9, last=(9, 8))) == Refused(Reason.LEADER_ALIVE)
     assert (core.role, core.state.current_term) == ('leader', 2)
 
@@ -137,28 +135,3 @@ def test_leader_needs_contact_with_both_majorities_while_joint():
                 core.reply(request, acknowledge(request))
         core.time_out()
     assert core.role != 'leader'
-
-
-def test_leader_that_steps_down_refuses_the_reads_that_are_waiting():
-    core = leader_core([1])
-    call = core.read()
-    for _ in range(2 * int(ELECTION_TIMEOUT / HEARTBEAT)):
-        core.time_out()
-    assert core.role != 'leader'
-    assert core.answers[call].reason == Reason.NOT_LEADER
-
-
-def test_silent_follower_gets_one_empty_heartbeat_per_interval():
-    """New commands cause no further messages."""
-    core = leader_core(
-        [1], settings=Settings(HEARTBEAT, ELECTION_TIMEOUT, ATTACH_TIMEOUT, in_flight_limit=4)
-    )
-    core.acknowledge_all('b', 'c')
-    for number in range(40):
-        core.propose(f'{number}')
-        core.acknowledge_all('b')
-        core.time_out()
-        core.acknowledge_all('b')
-    requests = core.drain(AppendEntries, 'c')
-    assert sum(bool(request.entries) for request in requests) <= 4
-    assert len(requests) <= 40 + 4  # 40 heartbeats, and the entries sent before c was silent

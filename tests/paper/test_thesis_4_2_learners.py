@@ -14,7 +14,6 @@ from consensual.raft.core.messages import (
     AppendEntries,
     ChangeMembership,
     Inquire,
-    InquireReply,
     Reason,
     Refused,
     Route,
@@ -31,7 +30,6 @@ from tests.support.core import (
     append_entries,
     configuration,
     follower_core,
-    leader_core,
     log_of,
     reject,
     request_vote,
@@ -49,27 +47,17 @@ When the tests reconnect the dropped node, the leader has not stopped sending to
 """
 
 
-def attaching_leader(voters: str = 'abc') -> Core:
+def attaching_leader() -> Core:
     """Return core a, a leader that is attaching d, and has sent Inquire to it."""
-    core = leader_core([1], voters=voters)
-    core.acknowledge_all(*voters[1:])
+    core = settled_leader()
     core.attach('d')
     return core
-
-
-def answer_inquire(
-    core: Core, id_: str = 'd', *, is_empty: bool = True, cluster_id: str = ''
-) -> None:
-    """Let a new node answer the leader's Inquire."""
-    request = core.sent(Inquire, id_)
-    back = Route(request.route.cluster_id, id_, f'{id_}1', 'a', 'a1')
-    core.reply(request, InquireReply(back, is_empty=is_empty, cluster_id=cluster_id))
 
 
 def leader_with_learner() -> Core:
     """Return core a, a leader with the learner d. b and c have all entries, and d has none."""
     core = attaching_leader()
-    answer_inquire(core)
+    core.answer_inquire('d')
     core.acknowledge_all('b', 'c')
     return core
 
@@ -105,7 +93,7 @@ def test_leader_sends_inquire_before_it_appends_a_configuration():
 def test_new_node_is_added_as_a_learner():
     """It has no vote until it has caught up."""
     core = attaching_leader()
-    answer_inquire(core)
+    core.answer_inquire('d')
     assert core.entries[-1].payload == Reconfiguration(LEARNER[2], request='attach')
     (request,) = core.drain(AppendEntries, 'd')
     assert request.route == Route('cluster', 'a', 'a1', 'd', 'd1')
@@ -113,7 +101,7 @@ def test_new_node_is_added_as_a_learner():
 
 def test_learner_does_not_count_towards_commitment():
     core = attaching_leader()
-    answer_inquire(core)
+    core.answer_inquire('d')
     for _ in range(3):
         for request in core.drain(AppendEntries, 'd'):
             core.reply(request, acknowledge(request))
@@ -292,7 +280,7 @@ def test_new_node_that_restarts_without_entries_waits_for_the_attach_timeout():
 def test_new_node_with_data_is_refused():
     """Only an empty node can be attached. The error says that the node must be reset."""
     core = attaching_leader()
-    answer_inquire(core, is_empty=False, cluster_id='another')
+    core.answer_inquire('d', is_empty=False, cluster_id='another')
     reply = core.attach('d')
     assert (reply.reason, 'reset it first' in reply.detail) == ('NodeNotEmpty', True)
     assert core.state.configuration == configuration('abc')
@@ -327,10 +315,7 @@ def test_leader_keeps_a_limited_number_of_failed_changes():
     requests = [f'request {number}' for number in range(joint.FAILURE_LIMIT + 5)]
     for request in requests:
         assert isinstance(core.attach('d', request=request), Accepted)
-        inquire = core.sent(Inquire, 'd')
-        core.reply(
-            inquire, InquireReply(inquire.route.reply_route(), is_empty=False, cluster_id='another')
-        )
+        core.answer_inquire('d', is_empty=False, cluster_id='another')
     assert len(core.leader.failed_changes) == joint.FAILURE_LIMIT
     # The errors of the first five requests are not kept any more.
     assert core.attach('d', request=requests[5]).reason == 'NodeNotEmpty'
@@ -433,7 +418,7 @@ def test_learner_is_dropped_at_the_timeout_of_the_request():
         core.to_itself(), request='timed', attach=[address('d')], timeout=3.0
     )
     assert isinstance(core.ask(request), Accepted)
-    answer_inquire(core)
+    core.answer_inquire('d')
     core.acknowledge_all('b', 'c')
     run_with_slow_learner(core, 2.5)
     assert core.state.configuration.learners
@@ -452,8 +437,8 @@ def leader_with_silent_learner() -> Core:
     """
     core = settled_leader()
     core.attach('de')
-    answer_inquire(core, 'd')
-    answer_inquire(core, 'e')
+    core.answer_inquire('d')
+    core.answer_inquire('e')
     core.acknowledge_all('b', 'c', 'd')
     core.send_heartbeats(2 * ELECTION_TIMEOUT, 'b', 'c')
     core.send_heartbeats(0, 'b', 'c', 'e')

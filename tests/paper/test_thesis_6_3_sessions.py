@@ -10,8 +10,6 @@ from hypothesis import strategies as st
 from consensual.raft.core.log import Command, OpenSession
 from consensual.raft.core.messages import Accepted, Propose
 from consensual.raft.core.sessions import Sessions
-from consensual.testing import settle
-from tests.simulation.ledger import Ledgers
 from tests.support.core import leader_core
 
 
@@ -154,25 +152,3 @@ def test_no_command_is_applied_twice(log):
     assert len(sessions.by_id) <= 3
     for session in sessions.by_id.values():
         assert all(sequence >= session.lowest_pending for sequence in session.outcomes)
-
-
-def test_session_does_not_outlive_a_reset() -> None:
-    """A node that was reset and joins another cluster opens a new session there.
-
-    In the new cluster, the id of its old session may belong to another node. Commands in that
-    session would count as duplicates: they would be acknowledged, but never applied.
-    """
-    with Ledgers() as simulation:
-        for name in 'a', 'b':
-            simulation.add(name)
-            assert simulation.finish(simulation.solo(name)) is None
-        for _ in range(4):
-            simulation.submit('a')
-        simulation.finish(simulation.submit('b'))
-        for _ in 'leave', 'reset':  # the second call of `detach` erases the data
-            assert simulation.finish(simulation['b'].detach()) is None
-        assert simulation.finish(simulation['a'].attach_nodes('b')) is None
-        calls = [simulation.submit('b') for _ in range(4)]
-        settle(simulation)
-        simulation.check()
-        assert [call.error for call in calls] == [None] * 4

@@ -1,16 +1,11 @@
 """Thesis §6.4: linearizable reads by ReadIndex.
 
 `leader_core([1])` is node a. Its log has a configuration, of term 1, and its no-op, of term 2.
+That of `settled_leader()` is committed.
 """
 
 from consensual.raft.core.events import RequestFailed, RequestReceived
-from consensual.raft.core.messages import (
-    AppendEntries,
-    ReadIndex,
-    ReadIndexReply,
-    Reason,
-    Refused,
-)
+from consensual.raft.core.messages import AppendEntries, ReadIndex, ReadIndexReply, Reason, Refused
 from tests.support.core import (
     ELECTION_TIMEOUT,
     HEARTBEAT,
@@ -22,15 +17,8 @@ from tests.support.core import (
     reject,
     request_vote,
     route,
+    settled_leader,
 )
-
-
-def leader_with_committed_no_op(voters: str = 'abc') -> Core:
-    """Return core a, a leader whose no-op is committed, at index 2."""
-    core = leader_core([1], voters=voters)
-    core.acknowledge_all(*voters[1:])
-    assert core.state.commit_index == 2
-    return core
 
 
 def read_index_reply(core: Core, index: int) -> ReadIndexReply:
@@ -65,7 +53,7 @@ def test_read_in_a_cluster_of_one_waits_for_a_commit_in_the_leaders_own_term():
 
 def test_read_index_is_the_commit_index_at_the_time_of_the_request():
     """Step 2: the read does not wait for entries that are committed later."""
-    core = leader_with_committed_no_op()
+    core = settled_leader()
     call = core.read()
     core.propose('later')
     core.acknowledge_all('b', 'c')
@@ -75,7 +63,7 @@ def test_read_index_is_the_commit_index_at_the_time_of_the_request():
 
 def test_read_index_does_not_include_uncommitted_entries():
     """Step 2: these entries may still be lost."""
-    core = leader_with_committed_no_op('abcde')
+    core = settled_leader('abcde')
     core.propose('not committed')
     core.drain()
     call = core.read()
@@ -86,7 +74,7 @@ def test_read_index_does_not_include_uncommitted_entries():
 
 def test_read_waits_for_replies_to_messages_sent_after_it():
     """Step 3: only these replies confirm that the node is still the leader."""
-    core = leader_with_committed_no_op()
+    core = settled_leader()
     core.time_out()
     earlier = core.drain(AppendEntries)
     call = core.read()
@@ -99,7 +87,7 @@ def test_read_waits_for_replies_to_messages_sent_after_it():
 
 def test_read_is_confirmed_by_a_majority():
     """Step 3: the leader of five voters needs the replies of two others."""
-    core = leader_with_committed_no_op('abcde')
+    core = settled_leader('abcde')
     call = core.read()
     core.acknowledge_all('b')
     assert core.answers == {}
@@ -109,14 +97,14 @@ def test_read_is_confirmed_by_a_majority():
 
 def test_leader_sends_messages_for_a_read_at_once():
     """The read does not wait for the next heartbeat."""
-    core = leader_with_committed_no_op()
+    core = settled_leader()
     core.drain()
     core.read()
     assert [request.route.receiver for request in core.drain(AppendEntries)] == ['b', 'c']
 
 
 def test_many_reads_share_one_message_per_peer():
-    core = leader_with_committed_no_op()
+    core = settled_leader()
     core.drain()
     request = ReadIndex(core.to_itself())
     core.step(*[RequestReceived(call=1000 + number, request=request) for number in range(50)])
@@ -127,7 +115,7 @@ def test_many_reads_share_one_message_per_peer():
 
 def test_rejection_confirms_a_read_as_well():
     """The log of the follower does not match, but it follows this leader."""
-    core = leader_with_committed_no_op()
+    core = settled_leader()
     core.drain()
     call = core.read()
     request = core.sent(AppendEntries, 'b')
@@ -137,7 +125,7 @@ def test_rejection_confirms_a_read_as_well():
 
 def test_failed_message_does_not_confirm_a_read():
     """The reply to the next heartbeat confirms it."""
-    core = leader_with_committed_no_op()
+    core = settled_leader()
     core.drain()
     call = core.read()
     core.step(*map(RequestFailed, core.drain(AppendEntries)))
@@ -149,18 +137,11 @@ def test_failed_message_does_not_confirm_a_read():
 
 def test_read_is_refused_when_leadership_is_lost():
     """The next leader may have committed more entries."""
-    core = leader_with_committed_no_op()
+    core = settled_leader()
     call = core.read()
     core.ask(append_entries(term=9, prev=(2, 2)))
+    assert core.answers[call].detail != 'a', 'the caller would send the read to the same node again'
     assert core.answers[call].reason == Reason.NOT_LEADER
-
-
-def test_refusal_by_a_deposed_leader_does_not_name_itself():
-    """The caller would send the read to the same node again."""
-    core = leader_with_committed_no_op()
-    call = core.read()
-    core.ask(append_entries(term=9, prev=(2, 2)))
-    assert core.answers[call].detail != 'a'
 
 
 def test_read_is_refused_when_leadership_is_lost_before_the_no_op_is_committed():
@@ -172,7 +153,7 @@ def test_read_is_refused_when_leadership_is_lost_before_the_no_op_is_committed()
 
 def test_leader_without_a_quorum_refuses_the_read_when_it_steps_down():
     """The others may have elected another leader."""
-    core = leader_with_committed_no_op()
+    core = settled_leader()
     core.drain()
     call = core.read()
     begun = core.clock.now
@@ -198,12 +179,12 @@ def test_member_gets_the_read_index_from_the_leader():
 
 
 def test_read_by_a_non_member_is_refused():
-    core = leader_with_committed_no_op()
+    core = settled_leader()
     assert core.ask(ReadIndex(route('x', 'a'))) == Refused(Reason.REMOVED)
 
 
 def test_read_appends_no_entry():
-    core = leader_with_committed_no_op()
+    core = settled_leader()
     before = core.entries
     core.read()
     core.acknowledge_all('b', 'c')

@@ -26,23 +26,15 @@ def test_pre_vote_does_not_change_the_term():
     core.time_out()
     assert core.drain() == [
         RequestPreVote(
-            route('a', 'b'),
+            route('a', id_),
             term=5,
             round=1,
             last_log_index=3,
             last_log_term=2,
             configuration_term=1,
             configuration_index=1,
-        ),
-        RequestPreVote(
-            route('a', 'c'),
-            term=5,
-            round=1,
-            last_log_index=3,
-            last_log_term=2,
-            configuration_term=1,
-            configuration_index=1,
-        ),
+        )
+        for id_ in 'bc'
     ]
     assert (core.state.current_term, core.state.voted_for) == (4, None)
     assert core.disk == before

@@ -12,8 +12,10 @@ from collections.abc import Mapping, Sequence
 from random import Random
 from typing import Any, Optional
 
+from msgspec.structs import replace
+
 from consensual.raft.core.configuration import Address, Configuration, Member
-from consensual.raft.core.effects import HardState, Stored, Write
+from consensual.raft.core.effects import Effects, HardState, Stored, Write
 from consensual.raft.core.events import (
     DeadlineReached,
     Event,
@@ -27,6 +29,8 @@ from consensual.raft.core.messages import (
     AppendEntries,
     AppendEntriesReply,
     ChangeMembership,
+    Inquire,
+    InquireReply,
     Propose,
     ReadIndex,
     Reply,
@@ -315,25 +319,33 @@ class Core:
         self.requests += effects.requests
         self.answers.update(effects.replies)
         self.notices += [notice.text for notice in effects.log_messages]
-        self.resets += effects.reset
-        self.applied += enumerate(effects.committed, effects.first_committed_index)
+        self.apply(effects)
         self.deadline = effects.deadline
         if effects.write is not None:
             self.write = effects.write
             if not self.is_disk_slow:
                 self.persist()
 
+    def apply(self, effects: Effects) -> None:
+        """Carry out the effects on the state machine."""
+        self.resets += effects.reset
+        self.applied += enumerate(effects.committed, effects.first_committed_index)
+
     def persist(self) -> None:
         """Make the pending write durable, and report that to the core."""
         write, self.write = self.write, None
         assert write is not None, 'nothing is being written'
+        self.store(write)
+        self.step(WriteCompleted(write.number))
+
+    def store(self, write: Write) -> None:
+        """Change `disk` by a write."""
         hard_state = write.hard_state or (self.disk and self.disk.hard_state)
         assert hard_state is not None
         entries = list(self.disk.entries) if self.disk else []
         if write.first_index is not None:
             entries[write.first_index - 1 :] = write.entries
         self.disk = Stored(hard_state, entries)
-        self.step(WriteCompleted(write.number))
 
     def call(self, request: Request) -> int:
         """Deliver a request to the core; return the number of the call, for `answers`."""
@@ -351,12 +363,11 @@ class Core:
 
     def drain(self, type_: Any = object, to: str = '') -> list[Any]:
         """Remove and return the requests of that class that the core has sent to that node."""
-        taken = [
-            request
-            for request in self.requests
-            if isinstance(request, type_) and request.route.receiver.startswith(to)
-        ]
-        self.requests = [request for request in self.requests if request not in taken]
+        taken: list[Request] = []
+        requests, self.requests = self.requests, []
+        for request in requests:
+            is_taken = isinstance(request, type_) and request.route.receiver.startswith(to)
+            (taken if is_taken else self.requests).append(request)
         return taken
 
     def sent(self, type_: Any, to: str) -> Any:
@@ -446,6 +457,15 @@ class Core:
     def detach(self, ids: str, request: str = 'detach') -> Optional[Reply]:
         """Ask for nodes to be detached. `request` is the id of this membership change."""
         return self.ask(ChangeMembership(self.to_itself(), request, detach=[*ids]))
+
+    def answer_inquire(self, id_: str, life: int = 1, **fields: Any) -> None:
+        """Let a node answer the leader's Inquire. `life` is the number of its incarnation.
+
+        fields: of the reply. By default, it says that the node is empty.
+        """
+        request = self.sent(Inquire, id_)
+        back = replace(request.route.reply_route(), sender_incarnation=f'{id_}{life}')
+        self.reply(request, InquireReply(back, **{'is_empty': True, **fields}))
 
     def begin_to_detach(self, ids: str, request: str = 'detach') -> None:
         """Ask for nodes to be detached, and let the others acknowledge that they have the log."""

@@ -6,7 +6,7 @@ its data, it comes back with a new one, such as 'a2'.
 
 import itertools
 from collections.abc import Mapping, Sequence
-from typing import Optional
+from typing import Any, Optional
 
 from consensual.raft.core.configuration import Configuration
 from consensual.raft.core.effects import HardState, Stored
@@ -156,6 +156,12 @@ class Cluster:
         assert self[id_].role == 'leader', self.cores
         return self[id_]
 
+    @property
+    def leader(self) -> Any:
+        """The core that leads. There must be exactly one."""
+        (leader,) = (core for core in self.cores.values() if core.role == 'leader')
+        return leader
+
     def roles(self) -> dict[str, str]:
         """Return the role of each node, by name."""
         return {id_: core.role for id_, core in self.cores.items()}
@@ -163,3 +169,11 @@ class Cluster:
     def voters(self, id_: str) -> str:
         """Return the names of the voters in the latest configuration of a node."""
         return ''.join(voter.id for voter in self[id_].state.configuration.voters)
+
+    def all_sent(self, type_: Any, to: str) -> list[Any]:
+        """Return all requests of a type that were ever sent to a node."""
+        return [
+            request
+            for request in self.trace
+            if isinstance(request, type_) and request.route.receiver == to
+        ]

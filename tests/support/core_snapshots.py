@@ -12,8 +12,8 @@ from zlib import crc32
 from msgspec.structs import replace
 
 from consensual.raft.core.configuration import Configuration
-from consensual.raft.core.effects import HardState, Snapshot, Stored, Write
-from consensual.raft.core.events import RequestFailed, SnapshotTaken, WriteCompleted
+from consensual.raft.core.effects import Effects, HardState, Snapshot, Stored, Write
+from consensual.raft.core.events import RequestFailed, SnapshotTaken
 from consensual.raft.core.log import Command, Entry, Reconfiguration
 from consensual.raft.core.messages import (
     AppendEntries,
@@ -49,6 +49,9 @@ SMALL = Settings(
     chunks_in_flight=WINDOW,
 )
 """Settings with which a short log is compacted, and a small snapshot is sent in many pieces."""
+
+TEN = [f'{number}' for number in range(10)]
+"""Ten commands. After the first configuration and the leader's no-op, they end at index 12."""
 
 
 def text_of(entry: Entry) -> Optional[str]:
@@ -157,7 +160,7 @@ class SnapshotCore(Core):
 
     texts: the state of the state machine: the texts of all commands, in order.
     restored: the snapshots that were restored.
-    writes: all writes, in order.
+    writes: all durable writes, in order.
     applied_index: the index of the last entry that `texts` contains.
     contents: the contents of the storage.
     """
@@ -166,7 +169,8 @@ class SnapshotCore(Core):
         self.texts: list[str] = []
         self.restored: list[Snapshot] = []
         self.writes: list[Write] = []
-        self.applied_index = 0
+        # The core does not report the entries up to there as committed again.
+        self.applied_index: int = options.get('commit_index', 0)
         self.contents = StoredState()
         if disk is not None:
             first = disk.first_index
@@ -188,15 +192,10 @@ class SnapshotCore(Core):
         log = self.state.log
         return log.entries(log.first_index, log.last_index)
 
-    def carry_out_effects(self) -> None:
-        """Take the core's effects and carry them out, in the order that `Effects` requires."""
-        effects = self.raft.take_effects(self.clock.now)
-        self.requests += effects.requests
-        self.answers.update(effects.replies)
-        self.notices += [notice.text for notice in effects.log_messages]
-        self.deadline = effects.deadline
+    def apply(self, effects: Effects) -> None:
+        """Carry out the effects on the state machine, in the order that `Effects` requires."""
+        super().apply(effects)
         if effects.reset:
-            self.resets += 1
             self.texts, self.applied_index = [], 0
         if effects.restore_snapshot is not None:
             self.restored.append(effects.restore_snapshot)
@@ -204,22 +203,14 @@ class SnapshotCore(Core):
             self.applied_index = effects.restore_snapshot.index
         if effects.committed:
             assert effects.first_committed_index == self.applied_index + 1, self
-            self.applied += enumerate(effects.committed, effects.first_committed_index)
             self.texts += [text for entry in effects.committed if (text := text_of(entry))]
             self.applied_index += len(effects.committed)
-        if effects.write is not None:
-            self.write = effects.write
-            self.writes.append(effects.write)
-            if not self.is_disk_slow:
-                self.persist()
 
-    def persist(self) -> None:
-        """Make the pending write durable, and report that to the core."""
-        write, self.write = self.write, None
-        assert write is not None, 'nothing is being written'
+    def store(self, write: Write) -> None:
+        """Change `disk` by a write, which may contain a snapshot."""
+        self.writes.append(write)
         self.contents.apply(write)
         self.disk = self.contents.stored()
-        self.step(WriteCompleted(write.number))
 
     def capture(self, padding: int = 0) -> SnapshotTaken:
         """Return the event with which a driver passes a snapshot of the present state to the core.
@@ -252,10 +243,7 @@ def snapshot_follower(
         Entry(term=1, time=0.0, payload=command('x' * size, number)) for number in range(count - 1)
     ]
     disk = replace(stored('a', voted_for='b'), entries=entries)
-    core = SnapshotCore('a', disk, commit_index=count if commit < 0 else commit, settings=settings)
-    # The core does not report these entries as committed again, so they count as applied.
-    core.applied_index = core.state.commit_index
-    return core
+    return SnapshotCore('a', disk, commit_index=count if commit < 0 else commit, settings=settings)
 
 
 def snapshot_leader(
@@ -342,8 +330,13 @@ class SnapshotCluster(Cluster):
 
     def lose_data(self, id_: str, life: int = 2) -> None:
         """Restart a node without its data. `life` is the number of its new incarnation."""
-        self.cores[id_] = self._make_core(id_, Stored(HardState(f'{id_}{life}')))
+        self.start_with(id_, Stored(HardState(f'{id_}{life}')))
         self._drop_replies(id_)
+
+    def start_with(self, id_: str, disk: Stored) -> SnapshotCore:
+        """Start or restart a node with these data, such as an old copy of its disk."""
+        core = self.cores[id_] = self._make_core(id_, disk)
+        return core
 
     def _drop_replies(self, receiver: str) -> None:
         """Let unanswered requests to a restarted node fail later, in `fail_undelivered`."""
@@ -382,10 +375,44 @@ class SnapshotCluster(Cluster):
         if self.is_duplicated(request) and (sender.id, receiver) not in self.cut:
             self[receiver].call(request)
 
-    def all_sent(self, type_: Any, to: str) -> list[Any]:
-        """Return all requests of a type that were ever sent to a node."""
-        return [
-            request
-            for request in self.trace
-            if isinstance(request, type_) and request.route.receiver == to
-        ]
+
+def cluster_with_commands(
+    ids: str = 'abc', *, is_compacted: bool = False, **options: Any
+) -> SnapshotCluster:
+    """Return a cluster led by a, with ten commands that all nodes have.
+
+    is_compacted: all nodes have taken a snapshot, so that their logs begin after index 8.
+    """
+    cluster = SnapshotCluster({id_: [1] for id_ in ids}, **options)
+    cluster.elect('a').propose(*TEN)
+    cluster.settle()
+    cluster.run(2 * HEARTBEAT)
+    for id_ in ids if is_compacted else ():
+        cluster[id_].compact()
+        assert cluster[id_].state.log.base_index == 12 - EVERY
+    return cluster
+
+
+def lagging_cluster(padding: int = 0) -> SnapshotCluster:
+    """Return a cluster in which the leader a and node b have compacted ten commands that c lacks.
+
+    Node c was cut off, and can be reached again.
+
+    padding: see `SnapshotCore.capture`.
+    """
+    cluster = SnapshotCluster({'a': [1], 'b': [1], 'c': [1]})
+    leader = cluster.elect('a')
+    cluster.isolate('c')
+    cluster.run(2 * ELECTION_TIMEOUT)
+    leader.propose(*TEN)
+    cluster.settle()
+    cluster.run(2 * HEARTBEAT)
+    for id_ in 'ab':
+        cluster[id_].compact(padding)
+    cluster.heal()
+    return cluster
+
+
+def voter_incarnations(core: Core) -> set[str]:
+    """Return the incarnations of the voters, in both groups if the configuration is joint."""
+    return {item.incarnation for item in core.state.configuration.all_voters}
