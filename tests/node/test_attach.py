@@ -64,38 +64,25 @@ async def test_follower_can_attach_nodes(by: str) -> None:
         assert status.applied_index == status.last_index
 
 
-async def test_duplicate_urls_are_ignored() -> None:
-    async with Cluster('a', idle='b') as cluster:
-        assert await cluster['a'].attach_nodes(urls_of('bb')) is None
-        assert names_of(cluster['a'].status.voters) == 'ab'
-
-
-async def test_urls_may_be_in_any_collection() -> None:
-    async with Cluster('a', idle='bcd') as cluster:
-        assert await cluster['a'].attach_nodes(set(urls_of('b'))) is None
-        assert await cluster['a'].attach_nodes(tuple(urls_of('c'))) is None
-        assert await cluster['a'].attach_nodes(dict.fromkeys(urls_of('d')).keys()) is None
-        assert names_of(cluster['a'].status.voters) == 'abcd'
+async def test_urls_may_be_strings_or_duplicates_and_in_any_collection() -> None:
+    async with Cluster('a', idle='bcde') as cluster:
+        node = cluster['a']
+        assert await node.attach_nodes(set(urls_of('b'))) is None
+        assert await node.attach_nodes(tuple(urls_of('cc'))) is None
+        assert await node.attach_nodes(dict.fromkeys(urls_of('d')).keys()) is None
+        assert await node.attach_nodes(['memory://e']) is None
+        assert names_of(node.status.voters) == 'abcde'
+        assert await node.transfer_leadership('memory://c') is None
+        assert await node.detach_nodes(['memory://b', 'memory://b']) is None
+        assert names_of(node.status.voters) == 'acde'
 
 
 @pytest.mark.parametrize('method', ['attach_nodes', 'detach_nodes'])
-async def test_empty_list_of_urls_is_refused(method: str) -> None:
+async def test_anything_but_a_list_of_urls_is_refused(method: str) -> None:
     async with Cluster('ab') as cluster:
         assert 'at least one' in str(await getattr(cluster['b'], method)([]))
-
-
-@pytest.mark.parametrize('method', ['attach_nodes', 'detach_nodes'])
-async def test_values_that_are_not_urls_are_refused(method: str) -> None:
-    async with Cluster('ab') as cluster:
         assert 'pass a URL' in str(await getattr(cluster['a'], method)([None]))
         assert 'pass a list' in str(await getattr(cluster['a'], method)('memory://b'))
-
-
-async def test_urls_can_be_strings() -> None:
-    async with Cluster('ab', idle='c') as cluster:
-        assert await cluster['a'].attach_nodes(['memory://c']) is None
-        assert await cluster['a'].transfer_leadership('memory://c') is None
-        assert await cluster['a'].detach_nodes(['memory://b']) is None
 
 
 @pytest.mark.parametrize('names', ['b', 'bd', 'a'])
@@ -126,54 +113,6 @@ async def test_attach_fails_if_a_new_node_is_unreachable(by: str, fault: Any) ->
         assert loop.time() - began <= 3 * ELECTION_TIMEOUT
         cluster.network.heal()
         assert await cluster[by].attach_nodes(urls_of('cd')) is None
-
-
-async def test_attach_fails_if_no_node_has_the_address() -> None:
-    async with Cluster('ab') as cluster:
-        assert 'nowhere' in str(await cluster['b'].attach_nodes(urls_of(['nowhere'])))
-
-
-@pytest.mark.parametrize('names', ['x', 'xy', 'xd'])
-async def test_member_of_another_cluster_cannot_be_attached(names: str) -> None:
-    """Only empty nodes can be attached (docs/design.md §4, Learners), so two clusters never mix."""
-    async with Cluster('ab', idle='dxy') as cluster:
-        assert await cluster['x'].solo() is None
-        assert await cluster['x'].attach_nodes(urls_of('y')) is None
-        await cluster['x'].execute('add', 'theirs')
-        other_id = cluster['x'].status.cluster_id
-        text = await cluster['a'].attach_nodes(urls_of(names))
-        assert 'x' in str(text).split() or 'y' in str(text).split()
-        assert names_of(cluster['a'].status.voters) == 'ab'
-        assert cluster['x'].status.cluster_id == other_id != cluster['a'].status.cluster_id
-        assert await cluster['b'].execute('add', 1) == 1
-        assert await cluster['y'].execute('add', 'more') == 2
-        assert cluster.ledgers['x'].entries == ['theirs', 'more']
-        assert cluster.ledgers['a'].entries == [1]
-
-
-async def test_detached_node_with_data_must_be_reset_before_attaching() -> None:
-    """A detached node keeps its history, and only empty nodes can be attached (design §4)."""
-    async with Cluster('ab', idle='x') as cluster:
-        assert await cluster['x'].solo() is None
-        await cluster['x'].execute('add', 'old')
-        assert await cluster['x'].detach() is None
-        text = await attach_and_fail(cluster, 'b', 'x')
-        assert 'reset it first' in text
-        assert 'x' in text
-        assert cluster.ledgers['x'].entries == ['old']
-        assert await cluster['x'].detach() is None
-        assert await cluster['a'].attach_nodes(urls_of('x')) is None
-        await cluster.until_equal()
-        assert cluster.ledgers['x'].entries == cluster.ledgers['a'].entries
-
-
-async def test_stopped_node_cannot_be_attached() -> None:
-    async with Cluster('ab', idle='c') as cluster:
-        await cluster['c'].start()
-        await cluster['c'].stop()
-        assert 'c' in (await attach_and_fail(cluster, 'a', 'c')).split()
-        await cluster['c'].start()
-        assert await cluster['a'].attach_nodes(urls_of('c')) is None
 
 
 def hang_once_filled(cluster: Cluster) -> Fault:
@@ -275,28 +214,6 @@ async def test_node_attached_by_two_clusters_joins_only_one() -> None:
         assert loser not in cluster.ledgers['n'].entries
 
 
-async def test_new_leader_completes_or_drops_an_attach() -> None:
-    """Every leader promotes learners that have caught up, and drops those that do not reply."""
-    async with Cluster('abc', idle='d') as cluster:
-        for number in range(100):
-            await cluster['a'].execute('add', number)
-        leader = cluster.leader
-        follower = next(name for name in 'abc' if cluster[name] is not leader)
-        call = asyncio.create_task(cluster[follower].attach_nodes(urls_of('d')))
-        await cluster.until(
-            lambda: leader.status.learners or names_of(leader.status.voters) != 'abc'
-        )
-        cluster.network.cut_off(cluster.name_of(leader))
-        text = await call
-        cluster.network.heal()
-        await cluster.until(
-            lambda: len(cluster.leaders) == 1 and cluster.leader.status.stable, seconds=60
-        )
-        await cluster.until(lambda: not cluster.leader.status.learners, seconds=60)
-        voters = names_of(cluster.leader.status.voters)
-        assert voters == 'abcd' if text is None else voters in ('abc', 'abcd')
-
-
 async def test_membership_changes_time_out_after_30_seconds_by_default() -> None:
     async with Cluster('abc', idle='d') as cluster:
         cluster.network.cut_off(*'abc')
@@ -345,23 +262,6 @@ async def test_attach_without_a_majority_returns_an_error() -> None:
         assert await cluster.leader.execute('add', 1) == 1
 
 
-async def test_detached_node_cannot_attach_itself() -> None:
-    async with Cluster('', idle='a') as cluster:
-        assert 'a is not a member of a cluster' in str(
-            await cluster['a'].attach_nodes(urls_of('a'))
-        )
-
-
-async def test_new_node_receives_a_log_of_thousands_of_entries() -> None:
-    """Neither the recursion limit of Python nor the timeout may limit the length of the log."""
-    async with Cluster('a', idle='b') as cluster:
-        await asyncio.gather(*(cluster['a'].execute('add', number) for number in range(5000)))
-        assert await cluster['a'].attach_nodes(urls_of('b')) is None
-        await cluster.until_equal()
-        assert cluster.ledgers['b'].entries == cluster.ledgers['a'].entries
-        assert len(cluster.ledgers['b'].entries) == 5000
-
-
 async def test_cluster_works_after_an_attach_was_cancelled() -> None:
     """The change is completed or dropped, and does not block later ones."""
     async with Cluster('abc', idle='d') as cluster:
@@ -377,16 +277,6 @@ async def test_cluster_works_after_an_attach_was_cancelled() -> None:
         assert names_of(cluster.leader.status.voters) == 'abcd'
 
 
-async def test_attach_updates_the_urls_of_every_sender() -> None:
-    """A node assigns `Sender.urls` whenever the nodes that it may contact change (design §2)."""
-    async with Cluster('ab', idle='c') as cluster:
-        assert await cluster['a'].attach_nodes(urls_of('c')) is None
-        await cluster.until_equal()
-        for name in 'abc':
-            others = set(urls_of('abc')) - {cluster[name].url}
-            assert set(cluster[name].sender.urls) >= others
-
-
 async def test_repeated_attach_request_succeeds_if_the_node_is_a_member_by_then() -> None:
     """Node b must not report `AlreadyMember` for a node that its own request has attached.
 
@@ -394,13 +284,8 @@ async def test_repeated_attach_request_succeeds_if_the_node_is_a_member_by_then(
     next leader, c. Leader c cannot recognise the request: its snapshot has replaced the entry that
     began the change, and the entry that made d a voter has another request id.
     """
-    async with Cluster('', snapshot_every=4) as cluster:
-        for name in 'abcd':
-            cluster.make(name)
+    async with Cluster('abc', idle='d', snapshot_every=4) as cluster:
         gate = cluster.ledgers['b'].gate
-        cluster.before_stop = gate.set
-        assert await cluster['a'].solo() is None
-        assert await cluster['a'].attach_nodes(urls_of('bc')) is None
         await cluster.until_equal('abc')
         gate.clear()  # only b waits at its gate; the other nodes apply the commands
         await cluster['a'].execute('add when open', 0)

@@ -81,15 +81,13 @@ async def test_node_reports_that_it_is_restoring_a_snapshot(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     """The last message says that it has caught up."""
-    async with SnapshottingCluster('') as cluster:
-        storage = MemoryStorage()
-        node = cluster.make('a', storage=storage)
-        assert await node.solo() is None
+    async with SnapshottingCluster('a') as cluster:
+        node = cluster['a']
         await node.execute('add', 'x' * 1_000_000)
         await node.take_snapshot()
         await node.stop()
         cluster.executor.pause()
-        await cluster.make('a', storage=storage).start()
+        await cluster.recover('a').start()
         await sleep(12)
         cluster.executor.resume()
         await sleep(20)
@@ -144,14 +142,12 @@ async def test_node_reports_how_many_entries_it_has_applied(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     """It estimates the remaining time from the speed since the last report."""
-    async with Cluster('', state_machine=None) as cluster:
-        storage = MemoryStorage()
-        node = cluster.make('a', storage=storage, processors={'wait': lambda _: None})
-        assert await node.solo() is None
+    async with Cluster('a', state_machine=None, processors={'wait': lambda _: None}) as cluster:
+        node = cluster['a']
         for _ in range(17):
             await node.execute('wait')
         await node.stop()
-        await cluster.make('a', storage=storage, state_machine=SlowMachine()).start()
+        await cluster.recover('a', state_machine=SlowMachine(), processors=None).start()
         await sleep(30)
         assert reports(caplog) == [
             'a has applied 7 of 21 entries, about 10 s left',

@@ -26,7 +26,6 @@ def submit(node: Node, *actions: str) -> list['asyncio.Task[Any]']:
 
 async def begin_batch_with_a_pause(cluster: Cluster, name: str) -> list['asyncio.Task[Any]']:
     """Begin three commands. On the node `name`, the second and the third wait for the gate."""
-    cluster.before_stop = cluster.ledgers[name].gate.set
     cluster.ledgers[name].gate.clear()
     calls = submit(cluster['a'], 'add', 'add when open', 'add when open')
     await cluster.until(lambda: cluster.ledgers[name].entries == [0])

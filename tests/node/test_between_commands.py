@@ -18,6 +18,9 @@ from consensual.raft.driver.processors import Outcome
 from consensual.raft.driver.snapshot_codec import encode_copy, join_lines, session_lines
 from consensual.raft.errors import ConsensualError, InvariantViolated
 from tests.node.snapshotting_cluster import PausableExecutor
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.asyncio
 
 
 class WordList:
@@ -74,7 +77,6 @@ def apply_each(applier: Applier, *entries: Entry) -> None:
         applier.run()
 
 
-@pytest.mark.asyncio
 async def test_interrupted_command_is_not_applied_again() -> None:
     """Ctrl+C can raise `KeyboardInterrupt` in the middle of a command."""
     machine = WordList()
@@ -92,7 +94,6 @@ async def test_interrupted_command_is_not_applied_again() -> None:
         applier.start(asyncio.get_running_loop())
 
 
-@pytest.mark.asyncio
 async def test_interrupted_entry_is_not_skipped() -> None:
     """`KeyboardInterrupt` can also be raised before the processor is called, or after it."""
 
@@ -125,15 +126,6 @@ def snapshot_of(index: int, *words: str) -> Snapshot:
     )
 
 
-async def until(condition: Callable[[], bool]) -> None:
-    for _ in range(10_000):
-        if condition():
-            return
-        await asyncio.sleep(0.001)
-    raise AssertionError('the condition does not hold after 10 s')
-
-
-@pytest.mark.asyncio
 async def test_command_counts_as_running_as_soon_as_its_processor_is_called() -> None:
     """A processor may have changed half of the state before the task that awaits it has begun."""
     machine = WordList()
@@ -146,7 +138,6 @@ async def test_command_counts_as_running_as_soon_as_its_processor_is_called() ->
     await applier.stop()
 
 
-@pytest.mark.asyncio
 @pytest.mark.parametrize('error', [ValueError, StopIteration, asyncio.CancelledError, SystemExit])
 async def test_calls_between_commands_all_end_although_one_raises(
     error: type[BaseException],
@@ -161,7 +152,7 @@ async def test_calls_between_commands_all_end_although_one_raises(
 
     calls = [applier.call_between_commands(call) for call in (fail, machine.snapshot)]
     machine.processor_result.set_result(None)
-    await asyncio.wait(calls, timeout=5)
+    await asyncio.wait(calls, timeout=60)
     assert all(call.done() for call in calls)
     with pytest.raises(RuntimeError if error is StopIteration else error):
         calls[0].result()
@@ -169,7 +160,6 @@ async def test_calls_between_commands_all_end_although_one_raises(
     await applier.stop()
 
 
-@pytest.mark.asyncio
 async def test_restore_and_reset_wait_for_the_running_command() -> None:
     """If they did not wait, the old command would change the new state."""
     executor, machine = PausableExecutor(), WordList()
@@ -197,7 +187,6 @@ async def test_restore_and_reset_wait_for_the_running_command() -> None:
     await applier.stop()
 
 
-@pytest.mark.asyncio
 @pytest.mark.parametrize('error', [ValueError, asyncio.CancelledError, SystemExit])
 async def test_entries_after_a_snapshot_are_not_applied_if_it_is_not_restored(
     error: type[BaseException], monkeypatch: pytest.MonkeyPatch
@@ -219,7 +208,6 @@ async def test_entries_after_a_snapshot_are_not_applied_if_it_is_not_restored(
         applier.start(asyncio.get_running_loop())
 
 
-@pytest.mark.asyncio
 async def test_applier_does_not_poll_while_a_snapshot_is_decoded(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

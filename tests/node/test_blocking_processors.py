@@ -1,22 +1,11 @@
 """Processors that block the event loop delay neither heartbeats nor resets (docs/design.md §2)."""
 
 import asyncio
-from collections.abc import Iterator
 from typing import Any
 
-import pytest
-
-from consensual.raft import Node, communication
 from tests.support.blockable_loop import BlockableLoop
-from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, Cluster, Ledger, url_of, urls_of
-
-
-@pytest.fixture
-def loop() -> Iterator[BlockableLoop]:
-    """Return a loop in virtual time, in which a test fails after 900 s."""
-    loop = BlockableLoop(end=900, idle_timeout=2)
-    yield loop
-    loop.close()
+from tests.support.blockable_loop import loop as loop  # noqa: PLC0414 - a fixture
+from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, Cluster, Ledger, make_nodes, urls_of
 
 
 def test_backlog_of_blocking_processors_does_not_delay_heartbeats(loop: BlockableLoop) -> None:
@@ -24,16 +13,7 @@ def test_backlog_of_blocking_processors_does_not_delay_heartbeats(loop: Blockabl
 
     A node yields to the event loop after each slice of its backlog.
     """
-    registry: dict[str, Any] = {}
-    nodes: list[Node] = []
-    for name in 'abc':
-        node = Node.from_url(
-            url_of(name),
-            sender=communication.Sender([], registry),
-            processors={'block': loop.block},
-        )
-        communication.Receiver(node, registry).start()
-        nodes.append(node)
+    nodes = make_nodes(urls_of('abc'), processors={'block': loop.block})
 
     async def run() -> None:
         assert await nodes[0].solo() is None
@@ -65,9 +45,8 @@ def test_async_processors_that_never_suspend_do_not_block_the_loop(loop: Blockab
             last = loop.time()
 
     async def run() -> None:
-        async with Cluster('') as cluster:
-            node = cluster.make('a', processors={'block': block})
-            assert await node.solo() is None
+        async with Cluster('a', processors={'block': block}) as cluster:
+            node = cluster['a']
             await node.execute('block')
             watching = asyncio.create_task(watch())
             await asyncio.gather(*(node.execute('block') for _ in range(2000)))
@@ -97,9 +76,10 @@ def test_reset_during_a_backlog_erases_the_state_at_once(loop: BlockableLoop) ->
         ledger.add(parameters)
 
     async def run() -> None:
-        async with Cluster('', state_machine=ledger) as cluster:
-            node = cluster.make('a', processors={'block': block, 'wait': wait})
-            assert await node.solo() is None
+        async with Cluster(
+            'a', state_machine=ledger, processors={'block': block, 'wait': wait}
+        ) as cluster:
+            node = cluster['a']
             calls = [asyncio.create_task(node.enqueue('wait', 'old'))]
             calls += [asyncio.create_task(node.enqueue('block', 'old')) for _ in range(200)]
             await has_begun.wait()
@@ -119,12 +99,7 @@ def test_reset_during_a_backlog_erases_the_state_at_once(loop: BlockableLoop) ->
 
 def test_stalled_process_causes_no_election(loop: BlockableLoop) -> None:
     """An election timeout that is noticed late is extended once (docs/design.md §4, Elections)."""
-    registry: dict[str, Any] = {}
-    nodes: list[Node] = []
-    for name in 'abc':
-        node = Node.from_url(url_of(name), sender=communication.Sender([], registry))
-        communication.Receiver(node, registry).start()
-        nodes.append(node)
+    nodes = make_nodes(urls_of('abc'))
 
     async def run() -> None:
         assert await nodes[0].solo() is None

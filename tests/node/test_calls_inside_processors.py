@@ -12,7 +12,7 @@ import pytest
 
 from consensual.raft import Node
 from consensual.raft.errors import ProcessorFailed, WaitingInsideProcessor
-from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, Cluster, Ledger, url_of
+from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, Cluster, url_of
 from tests.support.marks import in_virtual_time, needs_virtual_time
 
 pytestmark = in_virtual_time
@@ -21,6 +21,7 @@ CALLS: dict[str, Callable[[Node], Awaitable[Any]]] = {
     'execute': lambda node: node.execute('call', None),
     'ensure_linearizable': lambda node: node.ensure_linearizable(),
     'query': lambda node: node.query('entries'),
+    'take_snapshot': lambda node: node.take_snapshot(),
     'stop': lambda node: node.stop(),
     'enqueue': lambda node: raise_text(node.enqueue('call', None)),
     'solo': lambda node: raise_text(node.solo()),
@@ -42,22 +43,18 @@ async def raise_text(call: Awaitable[Any]) -> None:
 @needs_virtual_time
 async def test_waiting_call_inside_a_processor_raises_at_once(name: str) -> None:
     """The call does not wait for its timeout."""
-    nodes: list[Node] = []
     errors: list[BaseException] = []
 
     async def call(_: Any) -> None:
         try:
-            await CALLS[name](nodes[0])
+            await CALLS[name](cluster['a'])
         except WaitingInsideProcessor as error:
             errors.append(error)
 
-    ledger = Ledger()
-    async with Cluster('', state_machine=ledger) as cluster:
-        nodes.append(cluster.make('a', processors={'call': call}))
-        assert await nodes[0].solo() is None
+    async with Cluster('a', processors={'call': call}) as cluster:
         loop = asyncio.get_running_loop()
         began = loop.time()
-        await nodes[0].execute('call')
+        await cluster['a'].execute('call')
         assert loop.time() == began
         assert len(errors) == 1
         assert 'processor' in str(errors[0])
@@ -65,19 +62,16 @@ async def test_waiting_call_inside_a_processor_raises_at_once(name: str) -> None
 
 async def test_call_inside_a_processor_raises_after_an_async_processor() -> None:
     """Both commands are applied in one go: the second one by the task that awaited the first."""
-    nodes: list[Node] = []
 
     async def wait(_: Any) -> None:
         await asyncio.sleep(HEARTBEAT)
 
     def call(_: Any) -> None:
-        nodes[0].execute('call').send(None)  # runs the coroutine until it waits
+        cluster['a'].execute('call').send(None)  # runs the coroutine until it waits
 
-    async with Cluster('') as cluster:
-        nodes.append(cluster.make('a', processors={'wait': wait, 'call': call}))
-        assert await nodes[0].solo() is None
+    async with Cluster('a', processors={'wait': wait, 'call': call}) as cluster:
         results = await asyncio.gather(
-            nodes[0].execute('wait'), nodes[0].execute('call'), return_exceptions=True
+            cluster['a'].execute('wait'), cluster['a'].execute('call'), return_exceptions=True
         )
         assert isinstance(results[1], ProcessorFailed)
         assert 'WaitingInsideProcessor' in str(results[1])
@@ -88,21 +82,18 @@ async def test_start_inside_a_processor_is_refused() -> None:
 
     `start` waits for a `stop` in progress, and `stop` waits for the running processor.
     """
-    nodes: list[Node] = []
 
     async def restart(_: Any) -> None:
         await asyncio.sleep(ELECTION_TIMEOUT)
-        await nodes[0].start()
+        await cluster['a'].start()
 
-    async with Cluster('') as cluster:
-        nodes.append(cluster.make('a', processors={'restart': restart}))
-        assert await nodes[0].solo() is None
+    async with Cluster('a', processors={'restart': restart}) as cluster:
         with pytest.raises(ProcessorFailed, match='start inside a processor') as raised:
-            await nodes[0].execute('restart')
+            await cluster['a'].execute('restart')
         assert isinstance(raised.value.__cause__, WaitingInsideProcessor)
-        call = asyncio.create_task(nodes[0].enqueue('restart'))
+        call = asyncio.create_task(cluster['a'].enqueue('restart'))
         await asyncio.sleep(HEARTBEAT)
-        stopping = asyncio.create_task(nodes[0].stop())
+        stopping = asyncio.create_task(cluster['a'].stop())
         await asyncio.wait([stopping], timeout=10 * ELECTION_TIMEOUT)
         assert stopping.done()
         await call
@@ -110,28 +101,24 @@ async def test_start_inside_a_processor_is_refused() -> None:
 
 async def test_processor_may_start_a_task_that_calls_the_node() -> None:
     """The processor must not wait for this task."""
-    nodes: list[Node] = []
     tasks: list[asyncio.Task[Any]] = []
 
     async def call(_: Any) -> None:
-        tasks.append(asyncio.create_task(nodes[0].execute('add', 1)))
+        tasks.append(asyncio.create_task(cluster['a'].execute('add', 1)))
 
-    async with Cluster('') as cluster:
-        nodes.append(cluster.make('a', processors={'call': call}))
-        assert await nodes[0].solo() is None
-        await nodes[0].execute('call')
+    async with Cluster('a', processors={'call': call}) as cluster:
+        await cluster['a'].execute('call')
         assert await tasks[0] == 1
 
 
 @pytest.mark.parametrize('is_async', [False, True])
 async def test_task_may_call_the_node_after_its_processor_returned(is_async: bool) -> None:
     """Another processor is running by then. It completes without waiting for the task."""
-    nodes: list[Node] = []
     tasks: list[asyncio.Task[Any]] = []
 
     async def call_later() -> Any:
         await asyncio.sleep(HEARTBEAT)
-        return await nodes[0].execute('add', 1)
+        return await cluster['a'].execute('add', 1)
 
     def start_task(_: Any) -> Any:
         if is_async:
@@ -145,11 +132,8 @@ async def test_task_may_call_the_node_after_its_processor_returned(is_async: boo
     async def slow(_: Any) -> None:
         await asyncio.sleep(ELECTION_TIMEOUT)
 
-    async with Cluster('') as cluster:
-        processors = {'start task': start_task, 'slow': slow}
-        nodes.append(cluster.make('a', processors=processors))
-        assert await nodes[0].solo() is None
+    async with Cluster('a', processors={'start task': start_task, 'slow': slow}) as cluster:
         async with asyncio.TaskGroup() as group:
             for action in ('slow', 'start task', 'slow'):
-                group.create_task(nodes[0].execute(action))
+                group.create_task(cluster['a'].execute(action))
         assert await tasks[0] == 1

@@ -18,9 +18,14 @@ from consensual.raft.errors import (
     UnknownAction,
 )
 from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, Cluster, hang, jitter, swallow_reply
-from tests.support.marks import in_virtual_time
+from tests.support.marks import in_virtual_time, seeds
 
 pytestmark = in_virtual_time
+
+
+async def open_session(node: Node) -> int:
+    """Open the session of a client, and return its id."""
+    return await node.client_sessions.open_session(timeout=5.0).future
 
 
 def submit(node: Node, session: int, sequence: int, value: int, **options: Any) -> Any:
@@ -39,8 +44,8 @@ def submit(node: Node, session: int, sequence: int, value: int, **options: Any) 
 async def test_client_can_open_a_session_on_any_member(name: str) -> None:
     """The id of a session is the index of the entry that opened it."""
     async with Cluster('abc') as cluster:
-        first = await cluster[name].client_sessions.open_session(timeout=5.0).future
-        second = await cluster['b'].client_sessions.open_session(timeout=5.0).future
+        first = await open_session(cluster[name])
+        second = await open_session(cluster['b'])
         assert 0 < first < second <= cluster.leader.status.commit_index
         assert await submit(cluster[name], first, sequence=0, value=7) == 1
         assert cluster.ledgers[name].entries == [7]
@@ -49,7 +54,7 @@ async def test_client_can_open_a_session_on_any_member(name: str) -> None:
 async def test_repeated_command_returns_its_first_result_on_every_member() -> None:
     """The session and the sequence number identify a command."""
     async with Cluster('abc') as cluster:
-        session = await cluster['a'].client_sessions.open_session(timeout=5.0).future
+        session = await open_session(cluster['a'])
         outcomes = [await submit(cluster[name], session, sequence=0, value=7) for name in 'abcab']
         assert outcomes == [1] * 5
         await cluster.until_equal()
@@ -59,7 +64,7 @@ async def test_repeated_command_returns_its_first_result_on_every_member() -> No
 async def test_repeated_command_fails_again_if_its_processor_failed() -> None:
     """The session table keeps exceptions like results."""
     async with Cluster('ab') as cluster:
-        session = await cluster['a'].client_sessions.open_session(timeout=5.0).future
+        session = await open_session(cluster['a'])
         for name in 'ab':
             numbers = {'session': session, 'sequence': 0, 'lowest': 0}
             ticket = cluster[name].client_sessions.execute('fail', '7', **numbers, timeout=5.0)
@@ -71,7 +76,7 @@ async def test_concurrent_copies_of_a_command_get_the_same_result() -> None:
     """A client that lost its connection may send a command again before it is applied."""
     async with Cluster('abc') as cluster:
         follower = cluster.followers[0]
-        session = await follower.client_sessions.open_session(timeout=5.0).future
+        session = await open_session(follower)
         futures = [submit(follower, session, sequence=0, value=7) for _ in range(3)]
         assert await asyncio.gather(*futures) == [1, 1, 1]
         assert follower.status.last_index == session + 1
@@ -80,7 +85,7 @@ async def test_concurrent_copies_of_a_command_get_the_same_result() -> None:
 async def test_command_completes_if_one_of_its_two_callers_abandons_it() -> None:
     async with Cluster('abc') as cluster:
         follower = cluster.followers[0]
-        session = await follower.client_sessions.open_session(timeout=5.0).future
+        session = await open_session(follower)
         name = cluster.name_of(follower)
         rule = cluster.network.add(hang, sender=name)
         first = follower.client_sessions.execute(
@@ -99,7 +104,7 @@ async def test_retry_on_another_node_after_a_leader_crash_is_applied_once() -> N
     """The followers stored the command, but their replies to the crashed leader were lost."""
     async with Cluster('abc') as cluster:
         leader = cluster.name_of(cluster.leader)
-        session = await cluster[leader].client_sessions.open_session(timeout=5.0).future
+        session = await open_session(cluster[leader])
         await cluster.until_equal()
         lost = submit(cluster[leader], session, sequence=0, value=7)
         cluster.network.add(swallow_reply, sender=leader)
@@ -121,7 +126,7 @@ async def test_command_that_the_client_marked_as_completed_is_not_applied() -> N
     A copy of such a command that arrives late is refused.
     """
     async with Cluster('ab') as cluster:
-        session = await cluster['a'].client_sessions.open_session(timeout=5.0).future
+        session = await open_session(cluster['a'])
         assert await submit(cluster['a'], session, sequence=3, value=7, lowest=3) == 1
         with pytest.raises(SessionLost, match='was evicted or the client has marked'):
             await submit(cluster['b'], session, sequence=2, value=8)
@@ -143,9 +148,7 @@ async def test_command_in_an_evicted_session_is_not_applied() -> None:
 async def test_sessions_may_use_the_same_sequence_numbers() -> None:
     """Three clients and the program of the node itself run commands at the same time."""
     async with Cluster('abc') as cluster:
-        sessions = [
-            await cluster['b'].client_sessions.open_session(timeout=5.0).future for _ in range(3)
-        ]
+        sessions = [await open_session(cluster['b']) for _ in range(3)]
         calls = [
             submit(cluster['b'], session, sequence=n, value=0)
             for n in range(20)
@@ -163,18 +166,18 @@ async def test_client_command_opens_no_session_for_the_node() -> None:
     async with Cluster('a', idle='b') as cluster:
         await cluster['a'].attach_nodes([cluster['b'].url])
         last = cluster['b'].status.last_index
-        session = await cluster['b'].client_sessions.open_session(timeout=5.0).future
+        session = await open_session(cluster['b'])
         assert await submit(cluster['b'], session, sequence=0, value=7) == 1
         assert cluster['b'].status.last_index == last + 2
 
 
-@pytest.mark.parametrize('seed', range(6))
+@pytest.mark.parametrize('seed', seeds(quick=2, total=6))
 async def test_retries_are_applied_once_despite_delays_and_changes_of_leader(seed: int) -> None:
     """A client sends each command to random members until it succeeds."""
     random = Random(seed)
     async with Cluster('abc') as cluster:
         cluster.network.add(jitter(random, HEARTBEAT))
-        session = await cluster['a'].client_sessions.open_session(timeout=5.0).future
+        session = await open_session(cluster['a'])
 
         async def retry(sequence: int) -> int:
             while True:
@@ -204,12 +207,8 @@ async def test_retries_are_applied_once_despite_delays_and_changes_of_leader(see
 
 async def test_lagging_node_gets_the_result_of_a_command_from_a_snapshot() -> None:
     """Node c is cut off, and gets a snapshot later. That contains the results of the session."""
-    async with Cluster('', idle='abc') as cluster:
-        for name in 'abc':
-            cluster.make(name, snapshot_every=10)
-        assert await cluster['a'].solo() is None
-        assert await cluster['a'].attach_nodes([cluster[name].url for name in 'bc']) is None
-        session = await cluster['a'].client_sessions.open_session(timeout=5.0).future
+    async with Cluster('abc', snapshot_every=10) as cluster:
+        session = await open_session(cluster['a'])
         assert await submit(cluster['a'], session, sequence=0, value=7) == 1
         cluster.network.cut_off('c', fault=hang)
         repeated = submit(cluster['c'], session, sequence=0, value=7, timeout=60.0)

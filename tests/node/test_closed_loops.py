@@ -5,7 +5,6 @@ command, the state may be half changed.
 """
 
 import asyncio
-from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -14,22 +13,9 @@ from consensual.raft import Node
 from consensual.raft.errors import InvariantViolated
 from consensual.storage import MemoryStorage
 from tests.support.blockable_loop import BlockableLoop
+from tests.support.blockable_loop import loop as loop  # noqa: PLC0414 - a fixture
+from tests.support.blockable_loop import second_loop as second_loop  # noqa: PLC0414
 from tests.support.cluster import ELECTION_TIMEOUT, Cluster, Ledger
-
-
-@pytest.fixture
-def loop() -> Iterator[BlockableLoop]:
-    """Return a loop in virtual time, in which a test fails after 900 s."""
-    loop = BlockableLoop(end=900, idle_timeout=2)
-    yield loop
-    loop.close()
-
-
-@pytest.fixture
-def second_loop() -> Iterator[BlockableLoop]:
-    loop = BlockableLoop(end=900, idle_timeout=2)
-    yield loop
-    loop.close()
 
 
 def test_node_continues_on_another_loop_and_applies_each_command_once(

@@ -19,25 +19,21 @@ from consensual.raft.errors import (
     UnknownAction,
 )
 from consensual.storage import MemoryStorage
-from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, Cluster, cut, hang, join, url_of
+from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, Cluster, cut, hang, url_of
 from tests.support.marks import in_virtual_time
 
 pytestmark = in_virtual_time
 
 
-@pytest.mark.parametrize('name', 'abc')
-async def test_enqueue_returns_none_once_applied_on_this_node(name: str) -> None:
-    """On every member, `None` means: committed, and applied on this node (docs/design.md §2)."""
+@pytest.mark.parametrize('name', 'ab')
+async def test_call_returns_once_its_command_is_applied_on_this_node(name: str) -> None:
+    """`enqueue` returns None, and `execute` the result of the processor (docs/design.md §2)."""
     async with Cluster('abc') as cluster:
-        assert await cluster[name].enqueue('add', 1) is None
-        assert cluster.ledgers[name].entries == [1]
-
-
-@pytest.mark.parametrize('name', 'abc')
-async def test_execute_returns_the_processors_result(name: str) -> None:
-    async with Cluster('abc') as cluster:
-        assert await cluster[name].execute('add', 'x') == 1
-        assert await cluster[name].execute('add', 'y') == 2
+        assert await cluster[name].enqueue('add', 0) is None
+        assert cluster.ledgers[name].entries == [0]
+        for number in range(1, 5):
+            assert await cluster[name].execute('add', number) == number + 1
+        assert cluster.ledgers[name].entries == [*range(5)]
 
 
 async def test_parameters_are_optional() -> None:
@@ -190,15 +186,12 @@ async def test_exception_in_a_processor_is_not_logged_again_after_a_restart(
 ) -> None:
     """The whole log is applied again, so the command fails again."""
     caplog.set_level(logging.INFO)
-    storage = MemoryStorage()
-    async with Cluster('', storage=storage) as cluster:
-        assert await cluster.make('a').solo() is None
+    async with Cluster('a') as cluster:
         for action in ('fail', 'add'):
             await cluster['a'].enqueue(action, 'xyz')
         assert 'no xyz' in caplog.text
-        await cluster['a'].stop()
         caplog.clear()
-        assert await cluster.make('a').execute('add', 1) == 2
+        assert await cluster.recover('a').execute('add', 1) == 2
         assert 'no xyz' not in caplog.text
 
 
@@ -218,9 +211,10 @@ async def test_exception_without_a_usable_text_is_one_line_in_the_log(
     async def refuse_later(_: Any) -> None:
         raise Forged
 
-    async with Cluster('', state_machine=None) as cluster:
-        node = cluster.make('a', processors={'now': refuse, 'later': refuse_later})
-        assert await node.solo() is None
+    async with Cluster(
+        'a', state_machine=None, processors={'now': refuse, 'later': refuse_later}
+    ) as cluster:
+        node = cluster['a']
         for action in ('now', 'later'):
             caplog.clear()
             with pytest.raises(ProcessorFailed):
@@ -258,13 +252,6 @@ async def test_node_starts_although_its_first_call_was_cancelled() -> None:
         assert await cluster['a'].execute('add', 1) == 1
 
 
-async def test_commands_of_one_caller_keep_their_order() -> None:
-    async with Cluster('abc') as cluster:
-        for number in range(50):
-            assert await cluster['b'].execute('add', number) == number + 1
-        assert cluster.ledgers['b'].entries == [*range(50)]
-
-
 async def test_removed_node_refuses_commands() -> None:
     async with Cluster('abc') as cluster:
         assert await cluster['a'].detach_nodes([url_of('c')]) is None
@@ -296,9 +283,8 @@ async def test_restart_with_the_same_seed_opens_a_new_session() -> None:
     Otherwise its first command would get the result of the first command before the restart.
     """
     storage = MemoryStorage()
-    async with Cluster('') as cluster:
-        node = cluster.make('a', storage=storage, random=Random(7))
-        assert await node.solo() is None
+    async with Cluster('a', storage=storage, random=Random(7)) as cluster:
+        node = cluster['a']
         assert await node.execute('add', 'one') == 1
         await node.stop()
         node = cluster.make('a', storage=storage, random=Random(7))
@@ -313,19 +299,15 @@ async def test_node_whose_last_entries_were_replaced_after_a_restart_accepts_com
 
     It has to recognise this session as its own, or all its commands time out.
     """
-    storage = MemoryStorage()
-    async with Cluster('', idle='bc') as cluster:
-        cluster.make('a', storage=storage)
-        await join(cluster, 'abc')
+    async with Cluster('abc') as cluster:
         assert await cluster['a'].execute('add', 'first') == 1
         cluster.network.cut_off('a')
         lost = [asyncio.create_task(cluster['a'].enqueue('add', 'lost')) for _ in range(20)]
         await asyncio.sleep(HEARTBEAT)
-        survivor = storage.copy_after_crash()
         cluster.crash('a')
         cluster.network.heal()
         await cluster.until_led('bc')
-        node = cluster.make('a', storage=survivor)
+        node = cluster.recover('a')
         await node.start()
         assert await node.execute('add', 'second') == 2
         assert cluster.ledgers['a'].entries == ['first', 'second']

@@ -12,7 +12,15 @@ from consensual.raft import MessageKind, Node, Receiver, ReceiverUnavailable, Se
 from consensual.raft.core.state import Settings
 from consensual.raft.driver.peer_client import PeerClient
 from consensual.raft.errors import ConsensualError
-from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, Cluster, hang, url_of, urls_of
+from tests.support.cluster import (
+    ELECTION_TIMEOUT,
+    HEARTBEAT,
+    Cluster,
+    hang,
+    make_nodes,
+    url_of,
+    urls_of,
+)
 from tests.support.marks import in_virtual_time
 
 
@@ -183,31 +191,10 @@ class TestUrls:
             assert await cluster['a'].solo() is None
             assert url_of('b') not in cluster['a'].sender.urls
 
-    async def test_urls_passed_to_the_constructor_do_not_matter(self) -> None:
-        """In the example of the reference page, each `Sender` gets the URL of its own node."""
-        registry: dict[str, Any] = {}
-        nodes = []
-        for name in 'ab':
-            sender = communication.Sender([url_of(name)], registry)
-            nodes.append(Node.from_url(url_of(name), sender=sender, processors={'same': str}))
-            communication.Receiver(nodes[-1], registry).start()
-        assert await nodes[0].solo() is None
-        assert await nodes[0].attach_nodes([nodes[1].url]) is None
-        assert await nodes[1].execute('same', 1) == '1'
-        await asyncio.gather(*(node.stop() for node in nodes))
-
     async def test_nodes_of_several_clusters_can_share_one_dict(self) -> None:
         """The URLs of the nodes differ only in the port."""
-        registry: dict[str, Any] = {}
         urls = [URL(f'http://host:{port}/path') for port in (1, 2, 3, 4)]
-        nodes = [
-            Node.from_url(
-                url, sender=communication.Sender([], registry), processors={'same': lambda v: v}
-            )
-            for url in urls
-        ]
-        for node in nodes:
-            communication.Receiver(node, registry).start()
+        nodes = make_nodes(urls, processors={'same': lambda value: value})
         for first, second in ((0, 1), (2, 3)):
             assert await nodes[first].solo() is None
             assert await nodes[first].attach_nodes([urls[second]]) is None
@@ -237,11 +224,8 @@ async def test_new_url_of_a_node_replaces_its_old_one() -> None:
 @pytest.mark.asyncio
 async def test_sender_gets_urls_in_the_form_of_the_url_of_the_node(end: str) -> None:
     """Transports use the text of a URL as a key: http://host:1, or http://host:1/."""
-    registry: dict[str, Any] = {}
     urls = [URL(f'http://host:{port}{end}') for port in (1, 2)]
-    nodes = [Node.from_url(url, sender=communication.Sender([], registry)) for url in urls]
-    for node in nodes:
-        communication.Receiver(node, registry).start()
+    nodes = make_nodes(urls)
     assert await nodes[0].solo() is None
     assert await nodes[0].attach_nodes([urls[1]]) is None
     for node, other in (nodes, nodes[::-1]):

@@ -77,6 +77,7 @@ def test_from_url_does_no_io_and_needs_no_loop(monkeypatch: pytest.MonkeyPatch) 
     [
         ('http://localhost:6000', 'localhost:6000'),
         ('http://[::1]:6000', '[::1]:6000'),
+        ('http://[::1:6000]', '[::1:6000]'),  # no port; 0.2.3 confused it with the one above
         ('https://example.org:8443', 'example.org:8443'),
         ('memory://a', 'a'),
     ],
@@ -194,16 +195,12 @@ def test_node_that_was_never_started_is_detached() -> None:
     assert 'a' in repr(make())
 
 
-def test_node_binds_to_the_loop_of_its_first_use(loop: asyncio.AbstractEventLoop) -> None:
-    node = make()
-    loop.run_until_complete(node.start())
-    assert node.loop is loop
-    loop.run_until_complete(node.stop())
-
-
-def test_node_created_outside_a_loop_works_inside_one(loop: asyncio.AbstractEventLoop) -> None:
+def test_node_created_outside_a_loop_binds_to_that_of_its_first_use(
+    loop: asyncio.AbstractEventLoop,
+) -> None:
     node = make(processors={'double': lambda number: 2 * number})
     assert loop.run_until_complete(node.solo()) is None
+    assert node.loop is loop
     assert loop.run_until_complete(node.execute('double', 21)) == 42
     loop.run_until_complete(node.stop())
 
@@ -216,16 +213,6 @@ def test_node_created_inside_asyncio_run_works() -> None:
             return await node.execute('double', 21)
 
     assert asyncio.run(main()) == 42
-
-
-def test_node_created_before_asyncio_run_works_inside_it() -> None:
-    node = make()
-
-    async def main() -> None:
-        assert await node.solo() is None
-        await node.stop()
-
-    asyncio.run(main())
 
 
 def test_node_can_change_its_loop_only_after_stop(
@@ -259,19 +246,13 @@ def test_node_cannot_be_stopped_on_another_loop(
 
 
 def test_node_with_a_loop_argument_refuses_other_loops(loop: asyncio.AbstractEventLoop) -> None:
-    """The node is bound to the given loop before its first use."""
+    """The node is bound to the given loop before its first use, and also after `stop`."""
     node = make(loop=loop)
     assert node.loop is loop
 
     with pytest.raises(WrongLoop, match='another event loop'):
         asyncio.run(node.start())
 
-    loop.run_until_complete(node.start())
-    loop.run_until_complete(node.stop())
-
-
-def test_node_with_a_loop_argument_keeps_it_after_stop(loop: asyncio.AbstractEventLoop) -> None:
-    node = make(loop=loop)
     loop.run_until_complete(node.start())
     loop.run_until_complete(node.stop())
     assert node.loop is loop

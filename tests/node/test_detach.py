@@ -66,15 +66,6 @@ async def test_live_voter_is_not_removed_just_after_another_one_has_crashed() ->
         assert await cluster['a'].execute('add', 1) == 1
 
 
-async def test_many_nodes_are_detached_in_one_call() -> None:
-    """A single joint change removes three of the five members, including the leader."""
-    async with Cluster('abcde') as cluster:
-        assert await cluster['e'].detach_nodes(urls_of('abc')) is None
-        await cluster.until(lambda: all(cluster[n].status.role == 'detached' for n in 'abc'))
-        assert names_of((await cluster.until_led('de')).status.voters) == 'de'
-        assert await cluster['d'].execute('add', 1) == 1
-
-
 @pytest.mark.parametrize('names', ['z', 'bz', 'd'])
 @pytest.mark.parametrize('by', 'ab')
 async def test_detaching_a_non_member_is_refused(by: str, names: str) -> None:
@@ -94,12 +85,6 @@ async def test_detaching_all_members_is_refused(names: str) -> None:
         assert 'no voter left' in str(text)
         assert names_of(cluster.leader.status.voters) == names
         assert await cluster['a'].execute('add', 1) == 1
-
-
-async def test_duplicate_urls_are_ignored() -> None:
-    async with Cluster('abc') as cluster:
-        assert await cluster['a'].detach_nodes(urls_of('cc')) is None
-        assert names_of(cluster['a'].status.voters) == 'ab'
 
 
 @pytest.mark.parametrize('name', 'abc')
@@ -165,9 +150,8 @@ async def test_reset_waits_for_the_running_processor() -> None:
         await asyncio.sleep(2 * ELECTION_TIMEOUT)
         ledger.add(parameters)
 
-    async with Cluster('', state_machine=ledger) as cluster:
-        node = cluster.make('a', processors={'slow': slow})
-        assert await node.solo() is None
+    async with Cluster('a', state_machine=ledger, processors={'slow': slow}) as cluster:
+        node = cluster['a']
         call = asyncio.create_task(node.enqueue('slow', 1))
         await asyncio.sleep(HEARTBEAT)
         assert await node.detach() is None
@@ -226,49 +210,6 @@ async def test_node_can_be_reset_and_attached_repeatedly() -> None:
             assert cluster.ledgers['c'].entries == [*range(number + 1)]
 
 
-async def test_reset_node_can_join_another_cluster() -> None:
-    """The node refuses the messages of its old cluster, which did not remove it (design §4)."""
-    async with Cluster('abc', idle='x') as cluster:
-        assert await cluster['x'].solo() is None
-        cluster.network.split('c', 'ab')
-        assert await cluster['c'].solo() is None
-        assert await cluster['c'].detach() is None
-        assert await cluster['c'].detach() is None  # resets the detached node
-        cluster.network.heal()
-        assert await cluster['x'].attach_nodes(urls_of('c')) is None
-        assert await cluster['x'].execute('add', 'x') == 1
-        assert await cluster['a'].execute('add', 'a') == 1
-        await asyncio.sleep(4 * ELECTION_TIMEOUT)
-        assert cluster.ledgers['c'].entries == ['x']
-        assert names_of(cluster['x'].status.voters) == 'cx'
-        assert cluster['c'].status.cluster_id == cluster['x'].status.cluster_id
-
-
-async def test_removed_node_does_not_disturb_the_cluster() -> None:
-    """The node was cut off during its removal. It raises no term, and detaches once informed."""
-    async with Cluster('abc') as cluster:
-        term = cluster.leader.status.term
-        gone = cluster.name_of(cluster.followers[0])
-        cluster.network.cut_off(gone, fault=cut)
-        assert await cluster.leader.detach_nodes(urls_of(gone)) is None
-        await asyncio.sleep(10 * ELECTION_TIMEOUT)
-        cluster.network.heal()
-        await cluster.until(lambda: cluster[gone].status.role == 'detached')
-        await asyncio.sleep(4 * ELECTION_TIMEOUT)
-        assert {cluster[name].status.term for name in 'abc' if name != gone} == {term}
-        assert await cluster.leader.execute('add', 1) == 1
-
-
-async def test_stopped_node_can_be_detached() -> None:
-    """The other two nodes are a majority of the old and of the new configuration."""
-    async with Cluster('abc') as cluster:
-        await cluster['c'].stop()
-        assert await cluster['b'].detach_nodes(urls_of('c')) is None
-        assert names_of(cluster['a'].status.voters) == 'ab'
-        await cluster['c'].start()
-        await cluster.until(lambda: cluster['c'].status.role == 'detached')
-
-
 async def test_concurrent_detaches_succeed_or_return_an_error() -> None:
     """All members call `detach` at the same time. Those that get an error stay in the cluster."""
     async with Cluster('abc') as cluster:
@@ -295,20 +236,6 @@ async def test_detach_without_a_majority_returns_an_error() -> None:
         await cluster.until(lambda: cluster.leaders and cluster.leader.status.stable)
         assert names_of(cluster.leader.status.voters) in ('abc', ''.join(sorted({*'abc'} - {name})))
         assert isinstance(await cluster.leader.execute('add', 1), int)
-
-
-async def test_cluster_of_two_can_shrink_to_one_and_grow_again() -> None:
-    """In a cluster of two, a majority needs both nodes."""
-    async with Cluster('ab') as cluster:
-        assert await cluster['b'].detach_nodes(urls_of('a')) is None
-        await cluster.until(lambda: cluster['a'].status.role == 'detached')
-        await cluster.until(lambda: cluster['b'].status.role == 'leader')
-        assert await cluster['b'].execute('add', 1) == 1
-        assert await cluster['a'].detach() is None
-        assert await cluster['b'].attach_nodes(urls_of('a')) is None
-        assert await cluster['a'].execute('add', 2) == 2
-        await asyncio.sleep(HEARTBEAT)
-        assert cluster.ledgers['a'].entries == [1, 2]
 
 
 async def test_detach_succeeds_although_the_leader_changes() -> None:

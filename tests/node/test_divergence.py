@@ -12,7 +12,6 @@ import pytest
 from consensual.raft import Node
 from consensual.raft.driver.divergence import PAUSE
 from consensual.raft.errors import InvariantViolated, ProcessorFailed
-from consensual.storage import MemoryStorage
 from tests.support.cluster import Cluster, delay_reply, join
 from tests.support.marks import in_virtual_time
 
@@ -60,7 +59,7 @@ class Counters(Cluster):
         self.counters: dict[str, Counter] = {}
 
     def make(self, name: str, **options: Any) -> Node:
-        self.counters[name] = counter = options.pop('counter', None) or Counter()
+        self.counters[name] = counter = Counter()
         return super().make(name, state_machine=counter, **options)
 
     async def __aenter__(self) -> Self:
@@ -83,18 +82,20 @@ def raise_(error: BaseException) -> Callable[[], Any]:
     return fault
 
 
-async def test_node_with_another_state_than_the_majority_stops() -> None:
+@pytest.mark.parametrize(('name', 'others'), [('a', 'b, c'), ('c', 'a, b')])
+async def test_node_with_another_state_than_the_majority_stops(name: str, others: str) -> None:
+    """Also the leader, which is a."""
     async with Counters() as cluster:
-        cluster.counters['c'].value = 7
-        await cluster['a'].execute('count')
+        cluster.counters[name].value = 7
+        await cluster['b'].execute('count')
         await asyncio.sleep(NOTICED)
-        assert cluster.failed == 'c'
+        assert cluster.failed == name
         assert await cluster['b'].execute('count') == 2
         with pytest.raises(InvariantViolated, match='a-node-that-stopped-because') as caught:
-            await cluster['c'].execute('count')
-        assert 'majority: a, b' in str(caught.value)
+            await cluster[name].execute('count')
+        assert f'majority: {others}' in str(caught.value)
         with pytest.raises(InvariantViolated):  # its state is still the wrong one
-            await cluster['c'].start()
+            await cluster[name].start()
 
 
 async def test_nodes_that_join_are_compared() -> None:
@@ -115,16 +116,6 @@ async def test_nodes_that_join_are_compared() -> None:
         assert cluster.failed == 'e'
 
 
-async def test_leader_with_another_state_than_the_majority_stops() -> None:
-    async with Counters() as cluster:
-        assert cluster.name_of(cluster.leader) == 'a'
-        cluster.counters['a'].value = 7
-        await cluster['b'].execute('count')
-        await asyncio.sleep(NOTICED)
-        assert cluster.failed == 'a'
-        assert await cluster['b'].execute('count') == 2
-
-
 async def test_without_a_majority_nothing_stops(caplog: pytest.LogCaptureFixture) -> None:
     async with Counters() as cluster:
         cluster.counters['b'].value, cluster.counters['c'].value = 7, 8
@@ -137,15 +128,14 @@ async def test_without_a_majority_nothing_stops(caplog: pytest.LogCaptureFixture
 async def test_states_are_compared_again_when_a_majority_is_possible() -> None:
     """While b is down, it cannot be known whether a or c is right."""
     async with Counters('ac') as cluster:
-        storage = MemoryStorage()
-        cluster.make('b', storage=storage)
+        cluster.make('b')
         assert await cluster['a'].attach_nodes([cluster['b'].url]) is None
         cluster.crash('b')
         cluster.counters['c'].value = 7
         await cluster['a'].execute('count')
         await asyncio.sleep(NOTICED)
         assert cluster.failed == ''
-        cluster.make('b', storage=storage.copy_after_crash())
+        cluster.recover('b')
         await cluster['b'].start()
         await asyncio.sleep(PAUSE)
         await cluster['a'].execute('count')
@@ -170,8 +160,6 @@ async def test_command_whose_results_differ_is_named_once(caplog: pytest.LogCapt
 async def test_equal_outcomes_compare_no_states(caplog: pytest.LogCaptureFixture) -> None:
     """The order of a set is not the same in all processes, but does not count."""
     async with Counters() as cluster:
-        for counter in cluster.counters.values():
-            counter.fault = lambda: None
         for _ in range(3):
             await cluster['a'].execute('list')
             await cluster['a'].execute('count')
@@ -255,15 +243,13 @@ async def test_error_that_the_command_raises_is_not_urgent() -> None:
 
 async def test_replayed_log_is_compared(caplog: pytest.LogCaptureFixture) -> None:
     """Example: a restarted node has another version of Python, which formats a result otherwise."""
-    async with Counters(storage=None) as cluster:
-        storage = MemoryStorage()
-        cluster.make('d', storage=storage)
+    async with Counters() as cluster:
+        cluster.make('d')
         assert await cluster['a'].attach_nodes([cluster['d'].url]) is None
         await cluster['a'].execute('count')
         await asyncio.sleep(NOTICED)
         assert 'not the same' not in caplog.text
-        cluster.crash('d')
-        cluster.make('d', storage=storage.copy_after_crash())
+        cluster.recover('d')
         cluster.counters['d'].bias = 1
         await cluster['d'].start()
         await asyncio.sleep(NOTICED)
@@ -274,14 +260,13 @@ async def test_replayed_log_is_compared(caplog: pytest.LogCaptureFixture) -> Non
 async def test_node_that_had_stopped_is_compared_again_after_its_start(value: int) -> None:
     """It may have the right state now, for example with another program."""
     async with Counters() as cluster:
-        storage = MemoryStorage()
-        cluster.make('d', storage=storage)
+        cluster.make('d')
         assert await cluster['a'].attach_nodes([cluster['d'].url]) is None
         cluster.counters['d'].value = 7
         await cluster['a'].execute('count')
         await asyncio.sleep(NOTICED)
         assert cluster.failed == 'd'
-        cluster.make('d', storage=storage)
+        cluster.recover('d')
         cluster.counters['d'].value = value
         cluster.counters['d'].bias = -value  # so the results in its log are the right ones
         await cluster['d'].start()

@@ -2,10 +2,10 @@
 
 import asyncio
 import inspect
+import re
 import traceback
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 from pathlib import Path
-from types import MappingProxyType
 from typing import Any
 
 import pytest
@@ -41,6 +41,11 @@ def raises(error: type[ConsensualError], pattern: str) -> Callable[[Scenario], S
         return scenario
 
     return register
+
+
+def lone_node(**options: Any) -> Node:
+    """Return a node z, which is not connected to the cluster."""
+    return Node.from_url(url_of('z'), sender=communication.Sender([], {}), **options)
 
 
 @raises(errors.InvalidParameters, 'a set, which JSON cannot represent')
@@ -86,16 +91,10 @@ async def _(cluster: Cluster) -> Any:
 
 @raises(errors.WaitingInsideProcessor, 'execute inside a processor .* outside of the processors')
 async def _(_: Cluster) -> Any:
-    nodes: list[Node] = []
-
     async def call(_: Any) -> None:
-        await nodes[0].execute('call')
+        await node.execute('call')
 
-    node = Node.from_url(
-        url_of('z'), sender=communication.Sender([], {}), processors={'call': call}
-    )
-    nodes.append(node)
-    async with node:
+    async with lone_node(processors={'call': call}) as node:
         assert await node.solo() is None
         with pytest.raises(errors.ProcessorFailed) as raised:
             await node.execute('call')
@@ -104,18 +103,14 @@ async def _(_: Cluster) -> Any:
 
 @raises(errors.SnapshotUnsupported, r'snapshots need a state machine with snapshot\(\) and restore')
 async def _(_: Cluster) -> Any:
-    async with Node.from_url(
-        url_of('z'), sender=communication.Sender([], {}), processors={'add': print}
-    ) as node:
+    async with lone_node(processors={'add': print}) as node:
         assert await node.solo() is None
         await node.take_snapshot()
 
 
 @raises(errors.HistoryCompacted, 'the changes after revision 1 are not available any more: read')
 async def _(_: Cluster) -> Any:
-    async with Node.from_url(
-        url_of('z'), sender=communication.Sender([], {}), state_machine=KeyValueStore()
-    ) as node:
+    async with lone_node(state_machine=KeyValueStore()) as node:
         assert await node.solo() is None
         for value in range(3):
             version = (await node.execute('put', {'key': 'a', 'value': value}))['version']
@@ -123,28 +118,10 @@ async def _(_: Cluster) -> Any:
         await anext(watch(node.query, since=1))
 
 
-class SetInSnapshot:
-    """State machine whose snapshot contains a set, which JSON cannot represent."""
-
-    processors: Mapping[str, Any] = MappingProxyType({})
-
-    def snapshot(self) -> Any:
-        return {'a': {1, 2}}
-
-    def restore(self, value: Any) -> None:
-        """Do nothing."""
-
-    def reset(self) -> None:
-        """Do nothing."""
-
-
 @raises(errors.SnapshotFailed, 'JSON cannot represent what .*: it.* a set, which JSON cannot')
-async def _(_: Cluster) -> Any:
-    async with Node.from_url(
-        url_of('z'), sender=communication.Sender([], {}), state_machine=SetInSnapshot()
-    ) as node:
-        assert await node.solo() is None
-        await node.take_snapshot()
+async def _(cluster: Cluster) -> Any:
+    cluster.ledgers['b'].on_snapshot = lambda: {'a': {1, 2}}
+    await cluster['b'].take_snapshot()
 
 
 @raises(errors.NodeStopped, r'b was stopped: call start\(\) first')
@@ -157,7 +134,7 @@ async def _(cluster: Cluster) -> Any:
 async def _(_: Cluster) -> Any:
     loop = asyncio.new_event_loop()
     try:
-        node = Node.from_url(url_of('z'), sender=communication.Sender([], {}), loop=loop)
+        node = lone_node(loop=loop)
         await node.start()
     finally:
         loop.close()
@@ -287,28 +264,18 @@ async def _(cluster: Cluster) -> Any:
 
 
 @raises(errors.StorageLocked, 'in use by a node: give each node its own storage')
-async def _(_: Cluster) -> Any:
-    storage = MemoryStorage()
-    options: dict[str, Any] = {'sender': communication.Sender([], {}), 'storage': storage}
-    async with Node.from_url(url_of('y'), **options):
-        await Node.from_url(url_of('z'), **options).start()
+async def _(cluster: Cluster) -> Any:
+    await lone_node(storage=cluster.storages['b']).start()
 
 
-@raises(errors.StorageMismatch, 'holds the data of y, not of z: .*storage readdress PATH memory')
-async def _(_: Cluster) -> Any:
-    options: dict[str, Any] = {
-        'sender': communication.Sender([], {}),
-        'storage': MemoryStorage(),
-    }
-    async with Node.from_url(url_of('y'), **options) as owner:
-        assert await owner.solo() is None
-    await Node.from_url(url_of('z'), **options).start()
+@raises(errors.StorageMismatch, 'holds the data of b, not of z: .*storage readdress PATH memory')
+async def _(cluster: Cluster) -> Any:
+    await lone_node(storage=cluster.storages['b'].copy_after_crash()).start()
 
 
 @raises(errors.StorageCorrupted, 'errors.py is not an SQLite file')
 async def _(_: Cluster) -> Any:
-    options: dict[str, Any] = {'storage': SQLiteStorage(errors.__file__)}
-    await Node.from_url(url_of('z'), sender=communication.Sender([], {}), **options).start()
+    await lone_node(storage=SQLiteStorage(errors.__file__)).start()
 
 
 async def stop_by_failed_write(error: Exception) -> None:
@@ -317,9 +284,7 @@ async def stop_by_failed_write(error: Exception) -> None:
     async def fail() -> None:
         raise error
 
-    node = Node.from_url(
-        url_of('z'), sender=communication.Sender([], {}), storage=MemoryStorage(durable_after=fail)
-    )
+    node = lone_node(storage=MemoryStorage(durable_after=fail))
     solo = asyncio.create_task(node.solo())
     await asyncio.sleep(ELECTION_TIMEOUT)
     solo.cancel()
@@ -384,13 +349,7 @@ async def test_error_occurs_with_a_helpful_message(error: type[ConsensualError])
             assert type(raised) is error  # noqa: PT017 - some are returned as text
             text = str(raised)
         assert isinstance(text, str)
-        check_match(pattern, text)
-
-
-def check_match(pattern: str, text: str) -> None:
-    """Check that the pattern matches, and report a mismatch like `pytest.raises`."""
-    with pytest.raises(ConsensualError, match=pattern):
-        raise ConsensualError(text)
+        assert re.search(pattern, text), text
 
 
 async def test_errors_are_grouped_by_cause() -> None:

@@ -7,7 +7,7 @@ import pytest
 
 from consensual.raft.errors import InvariantViolated
 from consensual.storage import MemoryStorage
-from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, Cluster, join
+from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, Cluster
 from tests.support.marks import in_virtual_time
 from tests.support.storages import Gate
 
@@ -73,9 +73,8 @@ async def test_node_cannot_restart_if_it_applied_more_than_it_stored() -> None:
     fails.
     """
     gate = Gate()
-    async with Cluster('', idle='bc') as cluster:
-        node = cluster.make('a', storage=MemoryStorage(durable_after=gate))
-        await join(cluster, 'abc')
+    async with Cluster('abc', storages={'a': MemoryStorage(durable_after=gate)}) as cluster:
+        node = cluster['a']
         assert await node.execute('add', 0) == 1
         cluster.before_stop = gate.open.set
         gate.open.clear()
@@ -95,20 +94,34 @@ async def test_node_cannot_restart_if_its_storage_was_erased_meanwhile() -> None
 
     A program may delete the files of a node that it has stopped, and start the same object again.
     """
-
-    class ErasableStorage(MemoryStorage):
-        def erase(self) -> None:
-            super().__init__()
-
-    storage = ErasableStorage()
-    async with Cluster('') as cluster:
-        node = cluster.make('a', storage=storage)
-        assert await node.solo() is None
+    storage = MemoryStorage()
+    async with Cluster('a', storage=storage) as cluster:
+        node = cluster['a']
         assert await node.execute('add', 'old') == 1
         await node.stop()
-        storage.erase()
+        MemoryStorage.__init__(storage)  # erases it
         with pytest.raises(InvariantViolated, match=r'its storage has.*make a new Node'):
             await node.start()
         node = cluster.make('a', storage=storage)
         assert await node.solo() is None
         assert await node.execute('add', 'new') == 1
+
+
+class FullList(list[Any]):
+    """A list for which there is no memory."""
+
+    def append(self, _: Any) -> None:
+        raise MemoryError
+
+
+@pytest.mark.parametrize('action', ['add', 'add when open'])
+async def test_node_without_memory_stops_instead_of_skipping_a_command(action: str) -> None:
+    """The exception is not the command's outcome, because other nodes do not raise it."""
+    async with Cluster('abc') as cluster:
+        await cluster['a'].execute('add', 1)
+        cluster.ledgers['b'].entries = FullList()
+        await cluster['a'].execute(action, 2)
+        with pytest.raises(InvariantViolated):
+            await cluster['b'].ensure_linearizable()
+        assert cluster['b'].status.failure is not None
+        assert cluster.ledgers['a'].entries == [1, 2]

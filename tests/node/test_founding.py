@@ -11,7 +11,6 @@ import pytest
 
 from consensual.raft.core.messages import MessageKind
 from consensual.raft.errors import ClusterForming, InvalidParameters, NotMember
-from consensual.storage import MemoryStorage
 from tests.support.cluster import ELECTION_TIMEOUT, Cluster, cut, delay, names_of, url_of, urls_of
 from tests.support.marks import in_virtual_time
 
@@ -78,13 +77,10 @@ async def test_calls_wait_for_the_next_cluster_if_the_first_one_is_lost() -> Non
 
 
 async def test_node_with_data_ignores_its_peers() -> None:
-    storage = MemoryStorage()
     async with Cluster('', peers=urls_of('ab')) as cluster:
-        await cluster.make('a', storage=storage).start()
-        await start(cluster, 'b')
+        await start(cluster, 'ab')
         assert await cluster['a'].execute('add', 'x') == 1
-        cluster.crash('a')
-        await cluster.make('a', storage=storage.copy_after_crash(), peers=urls_of('acd')).start()
+        await cluster.recover('a', peers=urls_of('acd')).start()
         assert await cluster['a'].execute('add', 'y') == 2
 
 
@@ -103,12 +99,10 @@ async def test_founder_that_lost_its_data_joins_the_others_again() -> None:
 
 async def test_founder_that_missed_the_founding_joins_the_cluster_of_the_others() -> None:
     """The founder a crashed before the others joined it, and they were restarted without a."""
-    storage = MemoryStorage()
     async with Cluster('', peers=urls_of('abc')) as cluster:
         # Node a founds the cluster. It cannot attach b and c, because that begins with an INQUIRE.
         cluster.network.add(cut, kinds=[MessageKind.INQUIRE])
-        await cluster.make('a', storage=storage).start()
-        await start(cluster, 'bc')
+        await start(cluster, 'abc')
         await asyncio.sleep(5 * ELECTION_TIMEOUT)
         assert cluster['a'].status.role == 'leader'
         for name in 'abc':
@@ -117,7 +111,7 @@ async def test_founder_that_missed_the_founding_joins_the_cluster_of_the_others(
         for name in 'bc':
             await cluster.make(name, peers=urls_of('bc')).start()
         assert await cluster['b'].execute('add', 'x') == 1
-        await cluster.make('a', storage=storage.copy_after_crash()).start()
+        await cluster.recover('a').start()
         await cluster.until(lambda: names_of(cluster['a'].status.voters) == 'abc', seconds=60)
         assert await cluster['a'].query('entries') == ['x']
 
@@ -243,15 +237,12 @@ async def test_node_says_that_it_waits_for_the_founder() -> None:
 
 async def test_detached_node_with_data_waits_for_nothing() -> None:
     """The node does not ask the others, so its status must not say that they do not reply."""
-    storage = MemoryStorage()
     async with Cluster('', peers=urls_of('ab')) as cluster:
-        await start(cluster, 'a')
-        await cluster.make('b', storage=storage).start()
+        await start(cluster, 'ab')
         assert await cluster['b'].execute('add', 'x') == 1
         assert await cluster['a'].detach_nodes(urls_of('b')) is None
         await cluster.until(lambda: cluster['b'].status.role == 'detached')
-        cluster.crash('b')
-        await cluster.make('b', storage=storage.copy_after_crash()).start()
+        await cluster.recover('b').start()
         await asyncio.sleep(10 * ELECTION_TIMEOUT)
         assert cluster['b'].status.obstacles == ()
 
@@ -267,9 +258,3 @@ async def test_solo_ends_the_founding() -> None:
         await start(cluster, 'a')
         assert await cluster['a'].solo() is None
         assert await cluster['a'].execute('add', 'x') == 1
-
-
-async def test_node_without_peers_refuses_commands() -> None:
-    async with Cluster('', idle='a') as cluster:
-        with pytest.raises(NotMember):
-            await cluster['a'].execute('add', 'x')

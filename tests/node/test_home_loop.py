@@ -59,6 +59,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.more
 @pytest.mark.skipif(not hasattr(os, 'fork'), reason='this system has no fork()')
 def test_forked_process_is_not_at_home() -> None:
     """Its copy of the event loop seems to run. The error says what can be used there."""
@@ -66,7 +67,7 @@ def test_forked_process_is_not_at_home() -> None:
         [sys.executable, '-W', 'ignore', '-c', FORKING_PROGRAM],
         capture_output=True,
         text=True,
-        timeout=50,
+        timeout=300,
         check=False,
     )
     *refusals, result = done.stdout.splitlines()

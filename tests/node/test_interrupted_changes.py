@@ -42,42 +42,31 @@ def test_node_removed_by_an_uncommitted_configuration_can_still_be_elected(
     assert simulation.leader_of(['n3']) == 'n3'
 
 
-def test_new_node_resets_itself_if_its_attachment_was_overwritten(simulation: Ledgers) -> None:
+@pytest.mark.parametrize('is_idle', [False, True])
+def test_new_node_resets_itself_if_its_attachment_was_overwritten(
+    simulation: Ledgers, is_idle: bool
+) -> None:
     """A leader that is cut off attaches a node, and the others overwrite that entry.
 
     The new node has a later configuration than all others, so no member informs it that it was
     removed. If it stayed attached, it could not be attached again without a reset, and could not
     detach for the reset without a leader.
+
+    is_idle: the logs of the members stay shorter than that of the new node. So no committed entry
+        has the index of the lost configuration.
     """
     simulation.start_cluster(THREE)
     simulation.add('n4')
-    simulation.partition(['n1', 'n4'], ['n2', 'n3'])
-    simulation['n1'].attach_nodes('n4')
-    simulation.run(3.0)
-    assert simulation['n4'].status.cluster_id is not None
-    simulation.finish(simulation.submit('n2'))
-    settle(simulation)
-    simulation.check()
-    assert simulation.finish(simulation['n2'].attach_nodes('n4')) is None
-
-
-def test_new_node_resets_itself_if_its_attachment_was_lost_in_an_idle_cluster(
-    simulation: Ledgers,
-) -> None:
-    """As in the test above, but no committed entry has the index of the lost configuration.
-
-    The logs of the members stay shorter than that of the new node.
-    """
-    simulation.start_cluster(THREE)
-    simulation.add('n4')
-    for _ in range(3):
+    for _ in range(3 if is_idle else 0):
         simulation.finish(simulation.submit('n1'))
     simulation.partition(['n1', 'n4'], ['n2', 'n3'])
-    for _ in range(9):
+    for _ in range(9 if is_idle else 0):
         simulation.submit('n1')
     simulation['n1'].attach_nodes('n4')
-    simulation.run(8.0)
+    simulation.run(8.0 if is_idle else 3.0)
     assert simulation['n4'].status.cluster_id is not None
+    if not is_idle:
+        simulation.finish(simulation.submit('n2'))
     settle(simulation)
     simulation.check()
     assert simulation.finish(simulation['n2'].attach_nodes('n4')) is None
@@ -91,6 +80,22 @@ def test_stop_during_a_change_leaves_no_unretrieved_exception(simulation: Ledger
     simulation.run(0.001)
     simulation.finish(simulation['b'].stop())
     simulation.run(40.0)  # longer than the 30 s that a membership change may take
+    simulation.check()
+
+
+@pytest.mark.parametrize('ending', ['detach', 'stop'])
+def test_solo_ends_if_the_node_detaches_or_stops_before_its_write_is_durable(
+    simulation: Ledgers, ending: str
+) -> None:
+    """`solo` waits until its no-op is applied, which never happens once the node is detached."""
+    node = simulation.add('a')
+    node.disk.write_time = 1.0
+    simulation.run(2.0)
+    solo = simulation.solo('a')
+    simulation.run(0.01)
+    simulation.finish(node.detach() if ending == 'detach' else node.stop())
+    simulation.run(5.0)
+    assert solo.is_done
     simulation.check()
 
 

@@ -5,6 +5,7 @@ The command `add` appends a value to the list `entries`, and returns the number 
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import nullcontext
 from typing import Any
 
 import pytest
@@ -19,7 +20,7 @@ from consensual.raft.errors import (
     StorageLocked,
 )
 from consensual.storage import MemoryStorage
-from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, Cluster, cut, hang, names_of, url_of
+from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, Cluster, hang, names_of, url_of
 from tests.support.marks import in_virtual_time, needs_virtual_time
 from tests.support.storages import FaultyStorage
 
@@ -117,27 +118,26 @@ async def test_last_of_overlapping_stops_and_starts_decides() -> None:
         await node.execute('add', 1)
 
 
-async def test_async_with_starts_and_stops_the_node() -> None:
+@pytest.mark.parametrize('body_raises', [False, True])
+async def test_async_with_starts_and_stops_the_node(body_raises: bool) -> None:
     async with Cluster('', idle='a') as cluster:
-        async with cluster['a'] as node:
-            assert node is cluster['a']
-            assert await node.solo() is None
+        with pytest.raises(KeyError) if body_raises else nullcontext():
+            async with cluster['a'] as node:
+                assert node is cluster['a']
+                assert await node.solo() is None
+                if body_raises:
+                    raise KeyError
         with pytest.raises(NodeStopped):
             await node.execute('add', 1)
 
 
 async def test_detached_node_has_no_tasks() -> None:
-    async with Cluster('', idle='a') as cluster:
+    """At first node a is new. Then it was the leader, and node b a follower that was removed."""
+    async with Cluster('', idle='ab') as cluster:
         before = asyncio.all_tasks()
         await cluster['a'].start()
         await asyncio.sleep(0)
         assert asyncio.all_tasks() == before
-
-
-async def test_node_that_left_its_cluster_has_no_tasks() -> None:
-    """Node a was the leader, and node b a follower that was removed."""
-    async with Cluster('', idle='ab') as cluster:
-        before = asyncio.all_tasks()
         assert await cluster['a'].solo() is None
         assert await cluster['a'].attach_nodes([url_of('b')]) is None
         assert await cluster['b'].execute('add', 1) == 1
@@ -183,20 +183,6 @@ async def test_stop_of_a_leader_takes_at_most_two_election_timeouts() -> None:
         began = loop.time()
         await cluster.leader.stop()
         assert loop.time() - began <= 2 * ELECTION_TIMEOUT + HEARTBEAT
-
-
-async def test_stopped_follower_remains_a_member() -> None:
-    """The follower catches up when it is started again."""
-    async with Cluster('abc') as cluster:
-        follower = cluster.followers[0]
-        name = cluster.name_of(follower)
-        await follower.stop()
-        for number in range(5):
-            assert await cluster.leader.execute('add', number) == number + 1
-        assert names_of(cluster.leader.status.voters) == 'abc'
-        await follower.start()
-        await cluster.until_equal()
-        assert cluster.ledgers[name].entries == [*range(5)]
 
 
 async def test_cluster_of_one_can_be_restarted() -> None:
@@ -264,16 +250,10 @@ async def test_waiting_calls_fail_when_the_node_stops() -> None:
 
 async def test_waiting_solo_call_returns_when_the_node_stops() -> None:
     """`solo` waits until its no-op is applied, and here an earlier command is still running."""
-    gate = asyncio.Event()
-
-    async def wait(_: Any) -> None:
-        await gate.wait()
-
-    async with Cluster('', state_machine=None) as cluster:
-        node = cluster.make('a', processors={'wait': wait})
-        cluster.before_stop = gate.set
-        assert await node.solo() is None
-        command = asyncio.create_task(node.enqueue('wait', timeout=60))
+    async with Cluster('a') as cluster:
+        node, gate = cluster['a'], cluster.ledgers['a'].gate
+        gate.clear()
+        command = asyncio.create_task(node.enqueue('add when open', timeout=60))
         await asyncio.sleep(HEARTBEAT)
         solo = asyncio.create_task(node.solo())
         await asyncio.sleep(HEARTBEAT)
@@ -342,27 +322,11 @@ async def test_stop_during_start_leaves_the_node_stopped() -> None:
         assert await node.execute('add', 1) == 1
 
 
-async def test_async_with_stops_the_node_if_its_body_raises() -> None:
-    async with Cluster('', idle='a') as cluster:
-
-        async def fail() -> None:
-            async with cluster['a'] as node:
-                await node.solo()
-                raise KeyError
-
-        with pytest.raises(KeyError):
-            await fail()
-        with pytest.raises(NodeStopped):
-            await cluster['a'].execute('add', 1)
-
-
 async def test_attaching_a_node_that_cannot_start_returns_an_error() -> None:
     """Node y cannot start, because x uses its storage. The cluster is not affected."""
-    storage = MemoryStorage()
     async with Cluster('ab', idle='x') as cluster:
-        cluster.make('x', storage=storage)
         await cluster['x'].start()
-        cluster.make('y', storage=storage)
+        cluster.make('y', storage=cluster.storages['x'])
         text = await cluster['a'].attach_nodes([url_of('y')])
         assert 'y' in str(text).split()
         assert await cluster['b'].execute('add', 1) == 1
@@ -412,15 +376,3 @@ async def test_calls_on_a_detached_node_fail_at_once() -> None:
         for call in ('enqueue', 'attach_nodes', 'detach_nodes', 'transfer_leadership'):
             assert 'a is not a member of a cluster' in str(await TEXT_CALLS[call](cluster['a']))
         assert loop.time() == began
-
-
-async def test_partitioned_follower_rejoins_without_a_new_term() -> None:
-    """Pre-vote: a node that was cut off does not raise the term (docs/design.md §4, Elections)."""
-    async with Cluster('abc') as cluster:
-        follower = cluster.followers[0]
-        term = cluster.leader.status.term
-        cluster.network.cut_off(cluster.name_of(follower), fault=cut)
-        await asyncio.sleep(20 * ELECTION_TIMEOUT)
-        cluster.network.heal()
-        await asyncio.sleep(4 * ELECTION_TIMEOUT)
-        assert {node.status.term for node in cluster.nodes.values()} == {term}

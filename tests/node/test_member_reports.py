@@ -11,8 +11,9 @@ from consensual.raft import MessageKind, communication
 from consensual.raft.driver.activity import IDLE_TIME
 from consensual.storage import SQLiteStorage
 from tests.support.cluster import Cluster, lose_reply
+from tests.support.marks import in_virtual_time
 
-pytestmark = pytest.mark.asyncio
+pytestmark = in_virtual_time
 
 
 async def test_every_member_collects_the_reports_of_all() -> None:
@@ -57,7 +58,6 @@ async def test_new_learner_reports_about_itself_until_it_knows_the_members() -> 
         assert await attaching is None
 
 
-@pytest.mark.looptime
 async def test_reports_count_commands_only_while_they_are_asked_for() -> None:
     """The difference between two reports shows how much the node did in between."""
     async with Cluster('a') as cluster:
@@ -75,6 +75,7 @@ async def test_reports_count_commands_only_while_they_are_asked_for() -> None:
         assert latest == after
 
 
+@pytest.mark.looptime(False)  # SQLite writes in a thread
 async def test_report_has_the_memory_of_the_process_and_the_size_of_its_files(
     tmp_path: Path,
 ) -> None:

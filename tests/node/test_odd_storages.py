@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from consensual.storage import MemoryStorage
-from tests.support.cluster import Cluster, urls_of
+from tests.support.cluster import Cluster
 from tests.support.marks import in_virtual_time
 from tests.support.storages import FaultyStorage, Gate
 
@@ -23,9 +23,7 @@ class StorageWithLength(FaultyStorage):
 async def test_storage_that_is_falsy_is_used() -> None:
     """The node must not take a falsy storage for a missing argument."""
     storage = StorageWithLength()
-    async with Cluster('') as cluster:
-        cluster.make('a', storage=storage)
-        assert await cluster['a'].solo() is None
+    async with Cluster('a', storage=storage):
         assert len(storage)
 
 
@@ -58,10 +56,8 @@ async def test_leader_stays_leader_while_disks_of_followers_stall(seconds: float
     out, and the leader sends the entry again with each heartbeat.
     """
     gate = Gate()
-    async with Cluster('a') as cluster:
-        for name in 'bc':
-            cluster.make(name, storage=MemoryStorage(durable_after=gate))
-        assert await cluster['a'].attach_nodes(urls_of('bc')) is None
+    storages = {name: MemoryStorage(durable_after=gate) for name in 'bc'}
+    async with Cluster('abc', storages=storages) as cluster:
         await cluster.until_equal()
         gate.open.clear()
         call = asyncio.ensure_future(cluster['a'].execute('add', 1, timeout=60))

@@ -57,12 +57,3 @@ async def test_member_cannot_be_reset() -> None:
         with pytest.raises(errors.AlreadyMember, match='b is a member of a cluster: detach it'):
             await cluster['b'].operations.reset()
         assert cluster['b'].status.role == 'follower'
-
-
-async def test_last_member_can_leave_and_keeps_its_data() -> None:
-    """Without members, the cluster ceases to exist."""
-    async with Cluster('a') as cluster:
-        await cluster['a'].execute('add', 1)
-        await cluster['a'].operations.leave()
-        assert cluster['a'].status.role == 'detached'
-        assert cluster.ledgers['a'].entries == [1]

@@ -11,7 +11,7 @@ from typing import Any, Optional
 
 import pytest
 
-from consensual.raft import MessageKind, Node
+from consensual.raft import MessageKind
 from consensual.raft.errors import (
     ConsensualError,
     NodeStopped,
@@ -57,12 +57,7 @@ async def test_stop_during_an_attachment_raises_outcome_unknown() -> None:
 async def test_full_disk_of_the_leader_during_a_detachment_raises_outcome_unknown() -> None:
     """The other nodes may have received the new configuration before the write failed."""
     storage = FaultyStorage()
-    async with Cluster('') as cluster:
-        cluster.make('a', storage=storage)
-        for name in 'bc':
-            cluster.make(name)
-        assert await cluster['a'].solo() is None
-        assert await cluster['a'].attach_nodes(urls_of('bc')) is None
+    async with Cluster('abc', storages={'a': storage}) as cluster:
         cluster.network.add(delay(ELECTION_TIMEOUT / 4), receiver='b')
         cluster.network.add(delay(ELECTION_TIMEOUT / 4), receiver='c')
         call = asyncio.create_task(cluster['a'].operations.detach_nodes(urls_of('c')))
@@ -229,51 +224,39 @@ async def test_node_cut_off_after_requesting_a_transfer_raises_outcome_unknown()
         assert cluster['a'].status.leader == url_of('c')
 
 
-async def solo(node: Node) -> None:
-    await node.operations.solo()
-
-
-async def leave(node: Node) -> None:
-    await node.operations.leave()
-
-
-async def reset(node: Node) -> None:
-    await node.operations.reset()
-
-
-@pytest.mark.parametrize('operation', [solo, leave, reset])
-async def test_stop_during_the_write_of_an_operation_raises_outcome_unknown(operation: Any) -> None:
+@pytest.mark.parametrize('operation', ['solo', 'leave', 'reset'])
+async def test_stop_during_the_write_of_an_operation_raises_outcome_unknown(operation: str) -> None:
     """`stop` completes the write, so an error that says "not done" would be wrong."""
     storage = FaultyStorage()
     async with Cluster('') as cluster:
         node = cluster.make('a', storage=storage)
-        if operation is not solo:
+        if operation != 'solo':
             assert await node.solo() is None
             assert await node.execute('add', 1) == 1
-        if operation is reset:
+        if operation == 'reset':
             assert await node.detach() is None
         await node.start()
         storage.write_delay = ELECTION_TIMEOUT
-        call = asyncio.create_task(operation(node))
+        call = asyncio.create_task(getattr(node.operations, operation)())
         await asyncio.sleep(ELECTION_TIMEOUT / 2)
         await node.stop()
         with pytest.raises(OutcomeUnknown, match='may or may not complete'):
             await call
 
 
-@pytest.mark.parametrize('operation', [solo, leave])
-async def test_full_disk_during_an_operation_raises_outcome_unknown(operation: Any) -> None:
+@pytest.mark.parametrize('operation', ['solo', 'leave'])
+async def test_full_disk_during_an_operation_raises_outcome_unknown(operation: str) -> None:
     """The error contains the text of the error of the storage."""
     storage = FaultyStorage()
     async with Cluster('') as cluster:
         node = cluster.make('a', storage=storage)
-        if operation is leave:
+        if operation == 'leave':
             assert await node.solo() is None
         await node.start()
         storage.write_error = StorageFull('no room')
         async with asyncio.timeout(10 * ELECTION_TIMEOUT):
             with pytest.raises(OutcomeUnknown, match='no room'):
-                await operation(node)
+                await getattr(node.operations, operation)()
 
 
 async def test_waiting_command_is_not_applied_in_a_new_cluster_after_solo() -> None:

@@ -94,12 +94,10 @@ async def test_processor_can_decode_its_parameters_itself() -> None:
         added.append(numbers)
 
     add.decode = msgspec.json.Decoder(set[int]).decode  # type: ignore[attr-defined]
-    async with Cluster('') as cluster:
-        node = cluster.make('a', processors={'add': add}, state_machine=None)
-        assert await node.solo() is None
-        await node.execute('add', [1, 2, 1])
+    async with Cluster('a', processors={'add': add}, state_machine=None) as cluster:
+        await cluster['a'].execute('add', [1, 2, 1])
         with pytest.raises(InvalidParameters, match='Expected `int`, got `str`'):
-            await node.execute('add', ['one'])
+            await cluster['a'].execute('add', ['one'])
     assert added == [{1, 2}]
 
 

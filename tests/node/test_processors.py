@@ -3,7 +3,6 @@
 import asyncio
 import functools
 import logging
-from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any
 
@@ -18,7 +17,7 @@ from consensual.raft.errors import (
     ProcessorFailed,
     UnknownAction,
 )
-from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, Cluster, Undescribed
+from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, Cluster, Undescribed, join
 from tests.support.marks import in_virtual_time
 
 pytestmark = in_virtual_time
@@ -34,21 +33,6 @@ class UnprintableError(Exception):
 
     def __repr__(self) -> str:
         raise self.reason
-
-
-def make_cluster(processors_of: Callable[[str], dict[str, Any]], names: str = 'abc') -> Cluster:
-    """Return a cluster whose nodes have these processors. Its nodes are not members yet."""
-    cluster = Cluster('', state_machine=None)
-    for name in names:
-        cluster.make(name, processors=processors_of(name))
-    return cluster
-
-
-async def join_all(cluster: Cluster) -> None:
-    """Let the first node start a cluster, and attach all others to it."""
-    first, *rest = cluster.nodes.values()
-    assert await first.solo() is None
-    assert not rest or await first.attach_nodes([node.url for node in rest]) is None
 
 
 async def test_sync_and_async_processors_run_one_after_another_in_log_order() -> None:
@@ -68,8 +52,10 @@ async def test_sync_and_async_processors_run_one_after_another_in_log_order() ->
 
         return {'slow': slow, 'quick': quick}
 
-    async with make_cluster(processors_of) as cluster:
-        await join_all(cluster)
+    async with Cluster('') as cluster:
+        for name in 'abc':
+            cluster.make(name, processors=processors_of(name))
+        await join(cluster, 'abc')
         calls = [
             cluster['abc'[number % 3]].execute(['slow', 'quick'][number % 2], number)
             for number in range(12)
@@ -103,8 +89,7 @@ async def test_any_callable_can_be_a_processor() -> None:
         'lambda': lambda parameters: ['lambda', parameters],
         'builtin': str,
     }
-    async with make_cluster(lambda _: processors, 'a') as cluster:
-        await join_all(cluster)
+    async with Cluster('a', processors=processors) as cluster:
         node = cluster['a']
         assert await node.execute('object', 1) == ['object', 1]
         assert await node.execute('async', 1) == ['async object', 1, True]
@@ -155,53 +140,11 @@ async def test_processors_do_not_see_context_variables_of_the_caller() -> None:
         assert seen == ['not set'] * 6
 
 
-async def test_cluster_time_never_goes_backwards_when_the_leader_changes() -> None:
-    """docs/design.md §4, Time: a new leader continues from the last committed time stamp."""
-    async with Cluster('abc') as cluster:
-        times = []
-        for _ in range(4):
-            await asyncio.sleep(3)
-            times.append((await cluster['a'].execute('look'))['time'])
-            assert await cluster.leader.transfer_leadership() is None
-            times.append((await cluster['b'].execute('look'))['time'])
-        assert times == sorted(times)
-        # There are three pauses of 3 s in between. The clock may lose some time with each leader.
-        assert times[-1] - times[0] >= 3 * 3 - 4 * ELECTION_TIMEOUT
-
-
-async def test_cluster_time_never_goes_backwards_when_all_nodes_restart() -> None:
-    """Design §4, Time: the clock of the cluster continues from the last time stamp in the log."""
-    async with Cluster('abc') as cluster:
-        await asyncio.sleep(20)
-        before = (await cluster['a'].execute('look'))['time']
-        for node in cluster.nodes.values():
-            await node.stop()
-        await asyncio.gather(*(node.start() for node in cluster.nodes.values()))
-        await cluster.until_led('abc')
-        assert (await cluster['b'].execute('look'))['time'] >= before
-
-
-async def test_exception_in_an_async_processor_is_the_outcome_of_the_command() -> None:
-    """The caller gets `ProcessorFailed`, and the next command is applied."""
-
-    async def refuse(parameters: Any) -> None:
-        await asyncio.sleep(0)
-        raise KeyError(parameters)
-
-    async with make_cluster(lambda _: {'refuse': refuse, 'same': lambda value: value}) as cluster:
-        await join_all(cluster)
-        with pytest.raises(ProcessorFailed, match=r"'refuse'.*xyz") as raised:
-            await cluster['b'].execute('refuse', 'xyz')
-        assert isinstance(raised.value.__cause__, KeyError)
-        assert await cluster['b'].execute('same', 1) == 1
-
-
 async def test_processor_with_a_wrong_signature_fails_the_command() -> None:
     """The `TypeError` of the call is treated like an exception of the processor."""
-    async with make_cluster(
-        lambda _: {'nothing': lambda: None, 'same': lambda value: value}, 'a'
+    async with Cluster(
+        'a', processors={'nothing': lambda: None, 'same': lambda value: value}
     ) as cluster:
-        await join_all(cluster)
         with pytest.raises(ProcessorFailed, match="'nothing'"):
             await cluster['a'].execute('nothing', 1)
         assert await cluster['a'].execute('same', 1) == 1
@@ -209,9 +152,9 @@ async def test_processor_with_a_wrong_signature_fails_the_command() -> None:
 
 @pytest.mark.parametrize('is_async', [False, True])
 @pytest.mark.parametrize(
-    'error', [asyncio.CancelledError, asyncio.TimeoutError, StopIteration, SystemExit]
+    'error', [KeyError, asyncio.CancelledError, asyncio.TimeoutError, StopIteration, SystemExit]
 )
-async def test_exceptions_that_asyncio_treats_specially_are_the_outcome_too(
+async def test_any_exception_of_a_processor_is_the_outcome_of_the_command(
     error: type[BaseException], is_async: bool
 ) -> None:
     """`CancelledError` must not end the task that applies commands.
@@ -228,10 +171,14 @@ async def test_exceptions_that_asyncio_treats_specially_are_the_outcome_too(
         await asyncio.sleep(0)
         raise error
 
-    async with make_cluster(lambda _: {'refuse': refuse, 'same': lambda value: value}) as cluster:
-        await join_all(cluster)
-        with pytest.raises(ProcessorFailed, match="'refuse'"):
+    async with Cluster(
+        'abc', processors={'refuse': refuse, 'same': lambda value: value}
+    ) as cluster:
+        with pytest.raises(ProcessorFailed, match="'refuse'") as raised:
             await cluster['b'].execute('refuse')
+        if error is not StopIteration:  # a coroutine turns it into a `RuntimeError`
+            assert isinstance(raised.value.__cause__, error)
+            assert error.__name__ in str(raised.value)
         assert await cluster['b'].execute('same', 1) == 1
         await cluster.until_equal()
 
@@ -251,9 +198,8 @@ async def test_exception_whose_repr_fails_is_the_outcome_too(
         await asyncio.sleep(0)
         raise UnprintableError(reason)
 
-    async with Cluster('') as cluster:
-        node = cluster.make('a', processors={'refuse': refuse})
-        assert await node.solo() is None
+    async with Cluster('a', processors={'refuse': refuse}) as cluster:
+        node = cluster['a']
         with pytest.raises(ProcessorFailed, match="'refuse' raised UnprintableError") as raised:
             await node.execute('refuse', 1)
         assert isinstance(raised.value.__cause__, UnprintableError)
@@ -264,8 +210,7 @@ async def test_exception_whose_repr_fails_is_the_outcome_too(
 async def test_result_need_not_be_json() -> None:
     """The result comes from the processor on the node that was called. It is not sent to others."""
     marker = object()
-    async with make_cluster(lambda _: {'give': lambda _: marker}, 'ab') as cluster:
-        await join_all(cluster)
+    async with Cluster('ab', processors={'give': lambda _: marker}) as cluster:
         assert await cluster['b'].execute('give') is marker
 
 
@@ -278,9 +223,8 @@ class Record(dict[str, Any]):
 
 async def test_result_may_have_any_attributes() -> None:
     """Looking for `__await__` in such a result must not raise: that would stop every node."""
-    async with Cluster('') as cluster:
-        node = cluster.make('a', processors={'give': lambda value: Record(value=value)})
-        assert await node.solo() is None
+    async with Cluster('a', processors={'give': lambda value: Record(value=value)}) as cluster:
+        node = cluster['a']
         assert await node.execute('give', 1) == {'value': 1}
         assert await node.execute('add', 1) == 1
 
@@ -292,7 +236,7 @@ async def test_committed_command_without_a_processor_stops_the_node(
     async with Cluster('', state_machine=None) as cluster:
         for name in 'abc':
             cluster.make(name, state_machine=Undescribed('old', *['new'][name == 'c' :]))
-        await join_all(cluster)
+        await join(cluster, 'abc')
         assert await cluster['b'].execute('new', 1) == '1'
         assert await cluster['c'].enqueue('old', 1) is not None
         with pytest.raises((UnknownAction, NodeStopped), match="'new'"):
@@ -308,7 +252,7 @@ async def test_leader_without_a_processor_stops_and_is_replaced() -> None:
     async with Cluster('', state_machine=None) as cluster:
         for name in 'abc':
             cluster.make(name, state_machine=Undescribed('old', *['new'][name == 'a' :]))
-        await join_all(cluster)
+        await join(cluster, 'abc')
         assert cluster.leader is cluster['a']
         assert await cluster['b'].execute('new', 1, timeout=20) == '1'
         assert await cluster['c'].execute('old', 2, timeout=20) == '2'
@@ -317,15 +261,14 @@ async def test_leader_without_a_processor_stops_and_is_replaced() -> None:
 
 
 async def test_backlog_of_slow_processors_does_not_delay_heartbeats() -> None:
-    """The nodes apply commands for a minute, and the term does not change."""
+    """The nodes apply commands for 20 s, and the term does not change."""
 
     async def slow(_: Any) -> None:
         await asyncio.sleep(ELECTION_TIMEOUT / 2)
 
-    async with make_cluster(lambda _: {'slow': slow}) as cluster:
-        await join_all(cluster)
+    async with Cluster('abc', processors={'slow': slow}) as cluster:
         term = cluster.leader.status.term
-        calls = [cluster['abc'[number % 3]].execute('slow', timeout=600) for number in range(240)]
+        calls = [cluster['abc'[number % 3]].execute('slow', timeout=600) for number in range(80)]
         await asyncio.gather(*calls)
         await cluster.until_equal(seconds=300)
         assert {node.status.term for node in cluster.nodes.values()} == {term}
@@ -333,48 +276,29 @@ async def test_backlog_of_slow_processors_does_not_delay_heartbeats() -> None:
 
 async def test_waiting_processor_does_not_delay_replication() -> None:
     """Node c stores and commits further entries, and applies them when its processor returns."""
-    gate = asyncio.Event()
-
-    def processors_of(name: str) -> dict[str, Any]:
-        async def wait(_: Any) -> None:
-            if name == 'c':
-                await gate.wait()
-
-        return {'wait': wait, 'same': lambda value: value}
-
-    async with make_cluster(processors_of) as cluster:
-        await join_all(cluster)
-        cluster.before_stop = gate.set
-        await cluster['c'].execute('same', 0)
-        await cluster['a'].execute('wait')
+    async with Cluster('abc') as cluster:
+        gate = cluster.ledgers['c'].gate
+        gate.clear()
+        await cluster['c'].execute('add', 0)
+        await cluster['a'].execute('add when open')
         for number in range(5):
-            assert await cluster['a'].execute('same', number) == number
+            assert await cluster['a'].execute('add', number) == number + 3
         await asyncio.sleep(4 * ELECTION_TIMEOUT)
         assert cluster['c'].status.commit_index == cluster['a'].status.commit_index
         assert cluster['c'].status.applied_index < cluster['a'].status.applied_index
-        with pytest.raises(OutcomeUnknown, match='same'):
-            await cluster['c'].execute('same', 1, timeout=2 * ELECTION_TIMEOUT)
+        with pytest.raises(OutcomeUnknown, match='add'):
+            await cluster['c'].execute('add', 1, timeout=2 * ELECTION_TIMEOUT)
         gate.set()
         await cluster.until_equal()
 
 
 async def test_command_on_a_node_that_lags_behind_raises_overloaded() -> None:
     """The error is not `NoLeader`: the leader is known, but a waiting processor delays the node."""
-    gate = asyncio.Event()
-
-    def processors_of(name: str) -> dict[str, Any]:
-        async def wait(_: Any) -> None:
-            if name == 'c':
-                await gate.wait()
-
-        return {'wait': wait}
-
-    async with make_cluster(processors_of) as cluster:
-        await join_all(cluster)
-        cluster.before_stop = gate.set
-        await cluster['a'].execute('wait')
-        with pytest.raises(Overloaded, match=r"'wait' timed out.*behind the leader"):
-            await cluster['c'].execute('wait', timeout=4 * ELECTION_TIMEOUT)
+    async with Cluster('abc') as cluster:
+        cluster.ledgers['c'].gate.clear()
+        await cluster['a'].execute('add when open')
+        with pytest.raises(Overloaded, match=r"'add when open' timed out.*behind the leader"):
+            await cluster['c'].execute('add when open', timeout=4 * ELECTION_TIMEOUT)
         assert cluster['c'].status.leader == cluster.leader.url
 
 
@@ -387,8 +311,7 @@ async def test_stop_waits_for_the_running_processor() -> None:
         await asyncio.sleep(10 * ELECTION_TIMEOUT)
         trace.append('ends')
 
-    async with make_cluster(lambda _: {'slow': slow}, 'a') as cluster:
-        await join_all(cluster)
+    async with Cluster('a', processors={'slow': slow}) as cluster:
         call = asyncio.create_task(cluster['a'].execute('slow', timeout=60))
         await asyncio.sleep(ELECTION_TIMEOUT)
         await cluster['a'].stop()

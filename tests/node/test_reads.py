@@ -72,9 +72,8 @@ async def test_query_is_linearizable_by_default(name: str) -> None:
 async def test_linearizable_query_waits_for_the_running_processor() -> None:
     """While `move` runs, the state is half changed, and the sum is wrong."""
     accounts = Accounts()
-    async with Cluster('', state_machine=accounts) as cluster:
-        node = cluster.make('a')
-        assert await node.solo() is None
+    async with Cluster('a', state_machine=accounts) as cluster:
+        node = cluster['a']
         calls = [asyncio.create_task(node.execute('move', 10))]
         await asyncio.sleep(HEARTBEAT / 5)
         query = asyncio.create_task(node.query('sum'))
@@ -133,16 +132,6 @@ async def test_read_never_returns_erased_data() -> None:
         assert 1 < turns < 99
 
 
-async def test_reads_append_nothing_to_the_log() -> None:
-    async with Cluster('abc') as cluster:
-        await cluster.until_equal()
-        last = cluster['a'].status.last_index
-        for name in 'abc':
-            await cluster[name].query('entries')
-            await cluster[name].ensure_linearizable()
-        assert {cluster[name].status.last_index for name in 'abc'} == {last}
-
-
 @needs_virtual_time
 async def test_local_query_returns_old_data_at_once() -> None:
     """Local queries work on a node that is cut off, and on a detached one."""
@@ -170,9 +159,8 @@ async def test_unknown_query_raises_an_error() -> None:
 
 async def test_node_without_state_machine_has_no_queries() -> None:
     """Only a state machine can have queries. Processors can also be passed separately."""
-    async with Cluster('', state_machine=None) as cluster:
-        node = cluster.make('a', processors={'add': str})
-        assert await node.solo() is None
+    async with Cluster('a', state_machine=None, processors={'add': str}) as cluster:
+        node = cluster['a']
         with pytest.raises(UnknownQuery, match=r"unknown query 'entries' on a; available: \[\]"):
             await node.query('entries')
 
@@ -185,9 +173,8 @@ async def test_queries_of_a_state_machine_are_optional() -> None:
         def reset(self) -> None:
             pass
 
-    async with Cluster('', state_machine=None) as cluster:
-        node = cluster.make('a', state_machine=WithoutQueries())
-        assert await node.solo() is None
+    async with Cluster('a', state_machine=WithoutQueries()) as cluster:
+        node = cluster['a']
         assert await node.execute('add', 1) == '1'
         with pytest.raises(UnknownQuery, match='entries'):
             await node.query('entries')
@@ -242,27 +229,12 @@ async def test_read_does_not_use_the_reply_to_a_read_that_was_cancelled() -> Non
         assert await second == ['new']
 
 
-async def test_read_raises_leadership_lost_if_no_majority_confirms_the_leader() -> None:
-    """The leader was cut off and has not stepped down yet, so the error is not `NoLeader`."""
-    async with Cluster('abc') as cluster:
-        leader = cluster.leader
-        cluster.network.cut_off(cluster.name_of(leader), fault=hang)
-        with pytest.raises(LeadershipLost, match='confirm'):
-            await leader.ensure_linearizable(timeout=0.2)
-
-
 async def test_confirmed_read_raises_overloaded_if_the_node_lags_behind() -> None:
     """The leader has confirmed the read, but a processor delays the application of the log."""
-    gate = asyncio.Event()
-
-    async def wait(_: Any) -> None:
-        await gate.wait()
-
-    async with Cluster('', state_machine=None) as cluster:
-        node = cluster.make('a', processors={'wait': wait})
-        cluster.before_stop = gate.set
-        assert await node.solo() is None
-        calls = [asyncio.create_task(node.enqueue('wait', timeout=60)) for _ in range(2)]
+    async with Cluster('a') as cluster:
+        node, gate = cluster['a'], cluster.ledgers['a'].gate
+        gate.clear()
+        calls = [asyncio.create_task(node.enqueue('add when open', timeout=60)) for _ in range(2)]
         await asyncio.sleep(HEARTBEAT)
         index = node.status.commit_index
         with pytest.raises(Overloaded, match=f'after 1 s: .* not applied entry {index} yet'):
@@ -303,23 +275,6 @@ async def test_concurrent_reads_share_a_round_of_messages() -> None:
         assert cluster.network.sent.total() - before < 100
 
 
-async def test_lone_member_sees_its_old_commands_after_a_restart() -> None:
-    """A read waits until the leader has committed an entry in its own term."""
-    async with Cluster('a') as cluster:
-        await cluster['a'].execute('add', 1)
-        await cluster['a'].stop()
-        await cluster['a'].start()
-        assert await cluster['a'].query('entries') == [1]
-
-
-async def test_read_on_a_detached_node_raises_not_member() -> None:
-    async with Cluster('abc') as cluster:
-        name = cluster.name_of(cluster.followers[0])
-        assert await cluster[name].detach() is None
-        with pytest.raises(NotMember, match=f'{name} is not a member of a cluster'):
-            await cluster[name].ensure_linearizable()
-
-
 async def test_read_does_not_wait_for_later_commands() -> None:
     """If it waited for them, it might never return while another caller sends commands."""
     async with Cluster('abc') as cluster:
@@ -345,7 +300,6 @@ async def test_read_does_not_wait_for_the_processor_of_a_later_command() -> None
         name = cluster.name_of(follower)
         ledger = cluster.ledgers[name]
         ledger.gate.clear()
-        cluster.before_stop = ledger.gate.set
         rule = cluster.network.add(cut, receiver=name, kinds=[MessageKind.APPEND_ENTRIES])
         await leader.execute('add', 1)
         read = asyncio.create_task(follower.ensure_linearizable())

@@ -8,6 +8,7 @@ The command `add` appends a value to the list `entries`, and returns the number 
 import asyncio
 import copy
 import json
+from itertools import product
 from random import Random
 from typing import Any
 
@@ -15,9 +16,9 @@ import pytest
 
 from consensual.raft import MessageKind, Node
 from consensual.raft.errors import ConsensualError, InvalidMessage
-from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, Cluster, Deliver, answer, fail
+from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, Cluster, answer, fail
 from tests.support.ids import readable
-from tests.support.marks import in_virtual_time
+from tests.support.marks import in_virtual_time, seeds
 
 pytestmark = in_virtual_time
 
@@ -58,16 +59,13 @@ INVALID_MESSAGES = [
 ]
 
 
-@pytest.mark.parametrize('kind', list(MessageKind))
 @pytest.mark.parametrize('message', INVALID_MESSAGES, ids=readable)
-async def test_invalid_message_is_refused_and_changes_nothing(
-    kind: MessageKind, message: Any
-) -> None:
+async def test_invalid_message_is_refused_and_changes_nothing(message: Any) -> None:
     """The node raises `InvalidMessage`, or replies that the protocol version is unknown."""
     async with Cluster('ab') as cluster:
         await cluster.until_equal()
         before = [node.status for node in cluster.nodes.values()]
-        for node in cluster.nodes.values():
+        for node, kind in product(cluster.nodes.values(), MessageKind):
             try:
                 reply = await node.receive(kind=kind, message=message)
             except InvalidMessage as error:
@@ -106,7 +104,7 @@ def corrupted(message: Any, random: Random) -> Any:
     return message
 
 
-@pytest.mark.parametrize('seed', range(6))
+@pytest.mark.parametrize('seed', seeds(quick=2, total=6))
 async def test_corrupted_messages_do_not_change_a_node(seed: int) -> None:
     """The messages are sent to a node that was reset, because a corrupted one may still be valid.
 
@@ -218,6 +216,7 @@ async def test_message_of_another_protocol_version_is_refused() -> None:
         fail(TimeoutError('boom')),
         fail(RuntimeError('boom')),
         fail(RecursionError('boom')),
+        fail(asyncio.CancelledError()),  # as if a task of the `Sender` was cancelled
     ],
 )
 async def test_invalid_replies_and_sender_errors_affect_only_one_follower(fault: Any) -> None:
@@ -230,22 +229,6 @@ async def test_invalid_replies_and_sender_errors_affect_only_one_follower(fault:
         await asyncio.sleep(6 * ELECTION_TIMEOUT)
         assert await cluster.leader.execute('add', 1) == 1
         assert cluster.leader.status.term == term
-        cluster.network.heal()
-        assert await cluster[follower].execute('add', 2) == 2
-        await cluster.until_equal()
-
-
-async def test_cancelled_error_of_a_sender_does_not_stop_the_node() -> None:
-    """A `Sender` raises `CancelledError` if a task of its own was cancelled."""
-
-    async def cancel(_: Deliver) -> Any:
-        raise asyncio.CancelledError
-
-    async with Cluster('abc') as cluster:
-        follower = cluster.name_of(cluster.followers[0])
-        cluster.network.add(cancel, receiver=follower)
-        await asyncio.sleep(6 * ELECTION_TIMEOUT)
-        assert await cluster.leader.execute('add', 1) == 1
         cluster.network.heal()
         assert await cluster[follower].execute('add', 2) == 2
         await cluster.until_equal()

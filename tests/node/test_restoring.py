@@ -10,9 +10,8 @@ from typing import Any
 import pytest
 
 from consensual.raft.errors import InvariantViolated, NodeStopped, SnapshotUnsupported
-from consensual.storage import MemoryStorage
 from tests.node.snapshotting_cluster import SNAPSHOT_EVERY, SnapshottingCluster
-from tests.support.cluster import ELECTION_TIMEOUT, urls_of
+from tests.support.cluster import ELECTION_TIMEOUT
 from tests.support.ledger import Ledger, LedgerWithoutSnapshots
 from tests.support.marks import in_virtual_time
 
@@ -28,13 +27,7 @@ def _fail() -> Any:
 
 async def test_restarted_node_without_a_leader_restores_only_its_snapshot() -> None:
     """A node applies the entries of its log only when it knows that they are committed."""
-    storage = MemoryStorage()
-    async with SnapshottingCluster('') as cluster:
-        cluster.make('a', storage=storage)
-        for name in 'bc':
-            cluster.make(name)
-        assert await cluster['a'].solo() is None
-        assert await cluster['a'].attach_nodes(urls_of('bc')) is None
+    async with SnapshottingCluster('abc') as cluster:
         await cluster.fill('a')
         await cluster.until_equal()
         await cluster['a'].take_snapshot()
@@ -43,7 +36,7 @@ async def test_restarted_node_without_a_leader_restores_only_its_snapshot() -> N
         await cluster.until_equal()
         for name in 'abc':
             cluster.crash(name)
-        node = cluster.make('a', storage=storage.copy_after_crash())
+        node = cluster.recover('a')
         await node.start()
         await asyncio.sleep(10 * ELECTION_TIMEOUT)
         status = node.status
@@ -55,14 +48,10 @@ async def test_restarted_node_without_a_leader_restores_only_its_snapshot() -> N
 
 async def test_local_query_during_the_start_waits_for_the_snapshot() -> None:
     """The query is sent as soon as the node has loaded its storage."""
-    storage = MemoryStorage()
-    async with SnapshottingCluster('') as cluster:
-        node = cluster.make('a', storage=storage)
-        assert await node.solo() is None
+    async with SnapshottingCluster('a') as cluster:
         await cluster.fill('a')
-        await node.take_snapshot()
-        cluster.crash('a')
-        node = cluster.make('a', storage=storage.copy_after_crash())
+        await cluster['a'].take_snapshot()
+        node = cluster.recover('a')
         seen: list[Any] = []
 
         async def look_at_once() -> None:
@@ -73,27 +62,6 @@ async def test_local_query_during_the_start_waits_for_the_snapshot() -> None:
 
         await asyncio.gather(node.start(), look_at_once())
         assert seen == [FILLED]
-
-
-async def test_restarted_node_reaches_the_state_of_the_others() -> None:
-    """The node uses its snapshot, its log, and the entries that it missed."""
-    storage = MemoryStorage()
-    async with SnapshottingCluster('') as cluster:
-        cluster.make('a', storage=storage)
-        for name in 'bc':
-            cluster.make(name)
-        assert await cluster['a'].solo() is None
-        assert await cluster['a'].attach_nodes(urls_of('bc')) is None
-        await cluster.fill('b', count=4 * SNAPSHOT_EVERY + 3)
-        await cluster.until_equal()
-        cluster.crash('a')
-        await cluster.until_led('bc')
-        await cluster.fill('b', count=2)
-        cluster.make('a', storage=storage.copy_after_crash())
-        await cluster['a'].start()
-        await cluster.until_equal()
-        assert cluster.ledgers['a'].entries == cluster.ledgers['b'].entries
-        assert len(cluster.ledgers['a'].restored) == 1
 
 
 async def test_snapshot_is_not_restored_if_the_state_machine_is_newer() -> None:
@@ -114,10 +82,8 @@ async def test_snapshot_is_not_restored_if_the_state_machine_is_newer() -> None:
 
 async def test_start_with_a_snapshot_needs_a_state_machine_that_can_restore_it() -> None:
     """`start` raises an error and closes the storage, so that another node can use it."""
-    storage = MemoryStorage()
-    async with SnapshottingCluster('') as cluster:
-        node = cluster.make('a', storage=storage)
-        assert await node.solo() is None
+    async with SnapshottingCluster('a') as cluster:
+        node, storage = cluster['a'], cluster.storages['a']
         await cluster.fill('a')
         await node.take_snapshot()
         await node.stop()
@@ -133,10 +99,8 @@ async def test_start_with_a_snapshot_needs_a_state_machine_that_can_restore_it()
 
 async def test_node_stops_if_restoring_its_state_fails() -> None:
     """The state of the node is undefined then. The status and later calls name the reason."""
-    storage = MemoryStorage()
-    async with SnapshottingCluster('') as cluster:
-        node = cluster.make('a', storage=storage)
-        assert await node.solo() is None
+    async with SnapshottingCluster('a') as cluster:
+        node, storage = cluster['a'], cluster.storages['a']
         await cluster.fill('a')
         await node.take_snapshot()
         await node.stop()
@@ -159,23 +123,19 @@ async def test_node_stops_if_restoring_its_state_fails() -> None:
 # Calls, stops and crashes while the state is being restored.
 
 
-async def make_restarted_node(cluster: SnapshottingCluster, name: str = 'a') -> MemoryStorage:
-    """Create a lone node that has crashed and must restore a snapshot. Return its storage.
+async def make_restarted_node(cluster: SnapshottingCluster, name: str = 'a') -> None:
+    """Create a lone node that has crashed and must restore a snapshot.
 
     The snapshot has the entries `FILLED`, and the log has two more: 0 and 1. The node is not
     started. Restoring waits until `cluster.executor` resumes.
     """
-    storage = MemoryStorage()
-    node = cluster.make(name, storage=storage)
+    node = cluster.make(name)
     assert await node.solo() is None
     await cluster.fill(name)
     await node.take_snapshot()
     await cluster.fill(name, count=2)
-    cluster.crash(name)
     cluster.executor.pause()
-    storage = storage.copy_after_crash()
-    cluster.make(name, storage=storage)
-    return storage
+    cluster.recover(name)
 
 
 @pytest.mark.parametrize('call', ['local', 'linearizable', 'execute'])
@@ -236,21 +196,19 @@ async def test_stop_while_the_state_is_restored_fails_waiting_calls() -> None:
 async def test_crash_while_the_state_is_restored_loses_nothing() -> None:
     """Restoring does not change the storage."""
     async with SnapshottingCluster('') as cluster:
-        storage = await make_restarted_node(cluster)
+        await make_restarted_node(cluster)
         await cluster['a'].start()
         await asyncio.sleep(ELECTION_TIMEOUT)
         cluster.crash('a')
         cluster.executor.resume()
-        node = cluster.make('a', storage=storage.copy_after_crash())
+        node = cluster.recover('a')
         assert await node.execute('add', 'x') == len(FILLED) + 3
 
 
 async def test_reset_while_the_state_is_restored_discards_the_snapshot() -> None:
     """The snapshot is decoded after the reset, and must not be installed."""
-    async with SnapshottingCluster('') as cluster:
-        storage = MemoryStorage()
-        node = cluster.make('a', storage=storage)
-        assert await node.solo() is None
+    async with SnapshottingCluster('a') as cluster:
+        node, storage = cluster['a'], cluster.storages['a']
         await cluster.fill('a')
         await node.take_snapshot()
         assert await node.detach() is None

@@ -22,7 +22,7 @@ from tests.support.cluster import (
     urls_of,
 )
 from tests.support.marks import in_virtual_time
-from tests.support.storages import Gate
+from tests.support.storages import FaultyStorage, Gate
 
 pytestmark = in_virtual_time
 
@@ -36,18 +36,6 @@ class StorageThatClosesSlowly(MemoryStorage):
         self.closes += 1
         await asyncio.sleep(HEARTBEAT * (3 - self.closes))
         super().close()
-
-
-class StorageThatLoadsSlowly(MemoryStorage):
-    """A storage that takes a second to load, and then fails if `error` is set."""
-
-    error: Exception | None = None
-
-    async def load(self) -> Any:  # type: ignore[override]
-        await asyncio.sleep(1)
-        if self.error is not None:
-            raise self.error
-        return super().load()
 
 
 async def test_stop_completes_all_writes_first() -> None:
@@ -82,9 +70,8 @@ async def test_write_that_fails_during_stop_shuts_the_node_down_only_once() -> N
     """A `start` that is called meanwhile waits until the shutdown is complete."""
     gate = Gate()
     storage = StorageThatClosesSlowly(durable_after=gate)
-    async with Cluster('', idle='bc') as cluster:
-        node = cluster.make('a', storage=storage)
-        await join(cluster, 'abc')
+    async with Cluster('abc', storages={'a': storage}) as cluster:
+        node = cluster['a']
         cluster.before_stop = gate.open.set
         fault = cluster.network.add(hang, sender='a')
         gate.open.clear()
@@ -138,15 +125,14 @@ async def test_stop_does_not_wait_for_a_sender_that_ignores_cancellation() -> No
 
 
 async def test_stop_fails_calls_that_wait_for_the_start() -> None:
-    storage = StorageThatLoadsSlowly()
+    storage = FaultyStorage(load_delay=1)
 
     async def watch() -> None:
         async for _ in node.watch():
             pass
 
-    async with Cluster('') as cluster:
-        node = cluster.make('a', storage=storage)
-        assert await node.solo() is None
+    async with Cluster('a', storage=storage) as cluster:
+        node = cluster['a']
         await node.stop()
         starting = asyncio.create_task(node.start())
         await asyncio.sleep(HEARTBEAT)
@@ -168,16 +154,16 @@ async def test_stop_fails_calls_that_wait_for_the_start() -> None:
 
 
 async def test_node_can_start_after_a_start_that_failed_during_stop() -> None:
-    storage = StorageThatLoadsSlowly()
+    storage = FaultyStorage(load_delay=1)
     async with Cluster('') as cluster:
         node = cluster.make('a', storage=storage)
-        storage.error = OSError('io')
+        storage.load_error = OSError('io')
         starting = asyncio.create_task(node.start())
         await asyncio.sleep(HEARTBEAT)
         await node.stop()
         await asyncio.wait([starting])
         await node.stop()
-        storage.error = None
+        storage.load_error = None
         await node.start()
         assert await node.solo() is None
         assert await node.execute('add', 1) == 1
@@ -197,8 +183,12 @@ async def test_node_can_start_and_stop_after_its_first_start_was_cancelled() -> 
         assert await node.solo() is None
 
 
-async def test_stop_can_be_repeated_after_its_tasks_were_cancelled() -> None:
-    """A program may cancel all of its tasks, also those of `stop`, and then call `stop` again."""
+@pytest.mark.parametrize('have_all_ended', [False, True])
+async def test_stop_can_be_repeated_after_its_tasks_were_cancelled(have_all_ended: bool) -> None:
+    """A program may cancel all of its tasks, also those of `stop`, and then call `stop` again.
+
+    Concurrent calls share one shutdown. Cancelling one call must not cancel the others.
+    """
     async with Cluster('abc') as cluster:
         before = asyncio.all_tasks()
         node = cluster.leader
@@ -208,7 +198,7 @@ async def test_stop_can_be_repeated_after_its_tasks_were_cancelled() -> None:
         tasks = asyncio.all_tasks() - before
         for task in tasks:
             task.cancel()
-        await asyncio.wait(tasks)
+        await asyncio.wait(tasks if have_all_ended else [stopping])
 
         assert stopping.cancelled()
         async with asyncio.timeout(60):
@@ -218,21 +208,3 @@ async def test_stop_can_be_repeated_after_its_tasks_were_cancelled() -> None:
             await node.start()
             await cluster.until_led('abc')
             assert await node.execute('add', 1) == 1
-
-
-async def test_second_stop_completes_although_the_first_was_cancelled() -> None:
-    """Concurrent calls share one shutdown. Cancelling one call must not cancel the others."""
-    async with Cluster('abc') as cluster:
-        before = asyncio.all_tasks()
-        node = cluster.leader
-        stopping = asyncio.create_task(node.stop())
-        for _ in range(2):  # let `stop` begin, and start its tasks
-            await asyncio.sleep(0)
-        for task in asyncio.all_tasks() - before:
-            task.cancel()
-        await asyncio.wait([stopping])
-
-        await node.stop()
-
-        with pytest.raises(NodeStopped):
-            await node.execute('add', 1)

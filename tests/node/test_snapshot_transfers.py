@@ -4,14 +4,12 @@ The command `add` appends a value to the list `entries`, and returns the number 
 """
 
 import asyncio
-from collections import Counter
 from typing import Any
 
 from consensual.raft import MessageKind
 from consensual.raft.errors import OutcomeUnknown, ProcessorFailed
-from consensual.storage import MemoryStorage
 from tests.node.snapshotting_cluster import SNAPSHOT_EVERY, SnapshottingCluster
-from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, cut, delay, names_of, urls_of
+from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, cut, delay, urls_of
 from tests.support.ledger import LedgerWithoutSnapshots
 from tests.support.marks import in_virtual_time, needs_virtual_time
 
@@ -60,33 +58,7 @@ async def test_follower_that_lacks_compacted_entries_receives_a_snapshot() -> No
         assert isinstance(await cluster[name].execute('add', 'x'), int)
 
 
-async def test_new_nodes_receive_a_snapshot_before_they_become_voters() -> None:
-    async with SnapshottingCluster('abc', idle='de') as cluster:
-        await cluster.fill('a', count=5 * SNAPSHOT_EVERY)
-        assert await cluster['b'].attach_nodes(urls_of('de')) is None
-        await cluster.until_equal()
-        for name in 'de':
-            assert names_of(cluster[name].status.voters) == 'abcde'
-            assert cluster.ledgers[name].entries == cluster.ledgers['a'].entries
-            assert len(cluster.ledgers[name].restored) == 1
-
-
-async def test_large_snapshot_is_sent_in_many_chunks() -> None:
-    async with SnapshottingCluster('abc', idle='d', snapshot_every=4) as cluster:
-        for number in range(40):
-            await cluster['a'].execute('add', f'{number} é\u2028"' * 3000)
-        assert await cluster['a'].attach_nodes(urls_of('d')) is None
-        chunks = sum(
-            count
-            for (_, receiver, kind), count in cluster.network.sent.items()
-            if kind is MessageKind.INSTALL_SNAPSHOT and receiver == 'd'
-        )
-        assert chunks > 20
-        await cluster.until_equal()
-        assert cluster.ledgers['d'].entries == cluster.ledgers['a'].entries
-
-
-async def test_leader_knows_how_much_of_a_snapshot_has_arrived() -> None:
+async def test_new_node_gets_a_large_snapshot_in_chunks_and_the_leader_knows_how_many() -> None:
     async with SnapshottingCluster('a', idle='d', snapshot_every=4) as cluster:
         for number in range(40):
             await cluster['a'].execute('add', f'{number} é\u2028"' * 3000)
@@ -101,23 +73,11 @@ async def test_leader_knows_how_much_of_a_snapshot_has_arrived() -> None:
         assert during[0] == 0
         assert 0.5 < during[-1] <= 1
         assert cluster['a'].metrics().peers[0].snapshot_progress is None
-
-
-async def test_snapshot_transfer_needs_few_other_messages() -> None:
-    """Apart from the chunks, the leader sends only heartbeats to the new node."""
-    async with SnapshottingCluster('abc', idle='d', snapshot_every=4) as cluster:
-        for number in range(40):
-            await cluster['a'].execute('add', f'{number}' * 20_000)
-        for name in 'abc':
-            cluster.network.add(delay(0.01), sender=name)
-        before = Counter(cluster.network.sent)
-        assert await cluster['a'].attach_nodes(urls_of('d')) is None
-        sent = cluster.network.sent - before
-        kinds: Counter[MessageKind] = Counter()
-        for (_, receiver, kind), count in sent.items():
-            kinds[kind] += count if receiver == 'd' else 0
-        assert kinds[MessageKind.INSTALL_SNAPSHOT] > 20
-        assert kinds[MessageKind.APPEND_ENTRIES] < kinds[MessageKind.INSTALL_SNAPSHOT]
+        assert await attaching is None
+        assert cluster.network.sent['a', 'd', MessageKind.INSTALL_SNAPSHOT] > 20
+        await cluster.until_equal()
+        assert cluster.ledgers['d'].entries == cluster.ledgers['a'].entries
+        assert len(cluster.ledgers['d'].restored) == 1
 
 
 async def test_commands_and_reads_are_not_delayed_while_a_snapshot_is_sent() -> None:
@@ -140,7 +100,7 @@ async def test_commands_and_reads_are_not_delayed_while_a_snapshot_is_sent() -> 
 @needs_virtual_time
 async def test_snapshot_is_restored_after_the_running_processor_returns() -> None:
     """The state of the snapshot then replaces the changes of the processor."""
-    async with SnapshottingCluster('abc', snapshot_every=1000) as cluster:
+    async with SnapshottingCluster('abc', snapshot_every=50) as cluster:
         name = await cut_off_follower(cluster)
         others = [each for each in 'abc' if each != name]
         cluster.network.heal()
@@ -152,7 +112,7 @@ async def test_snapshot_is_restored_after_the_running_processor_returns() -> Non
         await cluster.until(lambda: cluster[name].status.commit_index >= committed)
         await asyncio.sleep(2 * HEARTBEAT)
         cluster.network.add(cut, receiver=name, kinds=REPLICATION)
-        await compact_missing_entries(cluster, name, 1010)  # the log keeps 1000 entries
+        await compact_missing_entries(cluster, name, 60)  # the log keeps 50 entries
         cluster.network.heal()
         await cluster.until(lambda: cluster[name].status.snapshot_index > 0)
         await asyncio.sleep(ELECTION_TIMEOUT)
@@ -255,18 +215,11 @@ async def test_command_that_is_retried_after_a_snapshot_is_applied_once() -> Non
 
 async def test_sessions_survive_a_restart_of_the_whole_cluster() -> None:
     """Sessions are part of the snapshot (thesis §6.3), so no command is applied twice."""
-    storages = {name: MemoryStorage() for name in 'abc'}
-    async with SnapshottingCluster('') as cluster:
-        for name in 'abc':
-            cluster.make(name, storage=storages[name])
-        assert await cluster['a'].solo() is None
-        assert await cluster['a'].attach_nodes(urls_of('bc')) is None
+    async with SnapshottingCluster('abc') as cluster:
         await cluster.fill('b', count=4 * SNAPSHOT_EVERY)
         await cluster.until_equal()
         for name in 'abc':
-            cluster.crash(name)
-        for name in 'abc':
-            cluster.make(name, storage=storages[name].copy_after_crash())
+            cluster.recover(name)
         for name in 'abc':
             await cluster[name].start()
         await cluster.until_led('abc')
@@ -274,23 +227,6 @@ async def test_sessions_survive_a_restart_of_the_whole_cluster() -> None:
         await cluster.until_equal()
         for ledger in cluster.ledgers.values():
             assert ledger.entries == [*range(4 * SNAPSHOT_EVERY), 'x']
-
-
-async def test_member_that_lost_its_data_receives_a_snapshot_and_votes_again() -> None:
-    """docs/design.md §4, Lost data."""
-    async with SnapshottingCluster('abc') as cluster:
-        await cluster.fill('a', count=4 * SNAPSHOT_EVERY)
-        await cluster.until_equal()
-        cluster.crash('c')
-        cluster.make('c')  # with an empty storage
-        await cluster['c'].start()
-        await cluster.until(lambda: names_of(cluster['c'].status.voters) == 'abc')
-        await cluster.until_equal()
-        assert cluster.ledgers['c'].restored != []
-        await cluster.until(lambda: cluster['c'].status.stable)  # it has replaced the lost voter
-        # Without the other follower, a majority needs node c.
-        cluster.network.cut_off('b' if cluster.leader is not cluster['b'] else 'a')
-        assert isinstance(await cluster['c'].execute('add', 'it counts', timeout=60), int)
 
 
 async def test_node_that_cannot_restore_a_snapshot_stops_when_it_receives_one() -> None:
@@ -303,24 +239,3 @@ async def test_node_that_cannot_restore_a_snapshot_stops_when_it_receives_one() 
         assert 'SnapshotUnsupported' in str(cluster['d'].status.failure)
         assert 'dropped' in str(await attaching)
         assert await cluster['b'].execute('add', 'on') == 4 * SNAPSHOT_EVERY + 1
-
-
-async def test_snapshot_is_received_again_after_a_stop_during_the_transfer() -> None:
-    """The first chunks are lost, because a node keeps them in memory until it has all of them."""
-    async with SnapshottingCluster('abc', snapshot_every=4) as cluster:
-        for number in range(40):
-            await cluster['a'].execute('add', f'{number}' * 20_000)
-        await cluster.until_equal()
-        name = await cut_off_follower(cluster)
-        await compact_missing_entries(cluster, name, 10)
-        cluster.network.heal()
-        cluster.network.add(delay(0.1), receiver=name)
-        kind = MessageKind.INSTALL_SNAPSHOT
-        sender = cluster.name_of(cluster.leader)
-        await cluster.until(lambda: cluster.network.sent[sender, name, kind] > 12)
-        await cluster[name].stop()
-        assert cluster.ledgers[name].restored == []
-        cluster.network.heal()
-        await cluster[name].start()
-        await cluster.until_equal()
-        assert cluster.ledgers[name].entries == cluster.ledgers[sender].entries

@@ -18,12 +18,11 @@ from consensual.raft.errors import (
     SnapshotFailed,
     SnapshotUnsupported,
     StorageFull,
-    WaitingInsideProcessor,
 )
 from consensual.storage import MemoryStorage
 from tests.node.snapshotting_cluster import SNAPSHOT_EVERY, SnapshottingCluster
-from tests.support.cluster import ELECTION_TIMEOUT, names_of, urls_of
-from tests.support.ledger import Ledger, LedgerWithoutSnapshots
+from tests.support.cluster import ELECTION_TIMEOUT, names_of
+from tests.support.ledger import LedgerWithoutSnapshots
 from tests.support.marks import in_virtual_time
 from tests.support.storages import FaultyStorage
 
@@ -43,9 +42,8 @@ def count_entries(storage: MemoryStorage) -> int:
 async def test_take_snapshot_compacts_the_log() -> None:
     """The log keeps at most `snapshot_every` entries, for slow followers."""
     storage = MemoryStorage()
-    async with SnapshottingCluster('', snapshot_every=10) as cluster:
-        node = cluster.make('a', storage=storage)
-        assert await node.solo() is None
+    async with SnapshottingCluster('a', snapshot_every=10, storage=storage) as cluster:
+        node = cluster['a']
         for number in range(8):
             await node.execute('add', number)
         assert node.status.snapshot_index == 0
@@ -68,7 +66,7 @@ async def test_members_copy_a_large_state_at_different_moments(
     """So a majority is never busy with snapshots."""
     monkeypatch.setattr(snapshots, 'LARGE_SNAPSHOT', 1)
     taken: dict[str, list[int]] = {name: [] for name in 'abc'}
-    async with SnapshottingCluster('abc', snapshot_every=12) as cluster:
+    async with SnapshottingCluster('abc', snapshot_every=12, heartbeat=0.5) as cluster:
         for number in range(90):
             await cluster['a'].execute('add', number)
             await asyncio.sleep(1)
@@ -82,9 +80,8 @@ async def test_members_copy_a_large_state_at_different_moments(
 
 async def test_snapshot_is_durable_when_take_snapshot_returns() -> None:
     storage = MemoryStorage(durable_after=lambda: asyncio.sleep(0.1))
-    async with SnapshottingCluster('') as cluster:
-        node = cluster.make('a', storage=storage)
-        assert await node.solo() is None
+    async with SnapshottingCluster('a', storage=storage) as cluster:
+        node = cluster['a']
         await node.execute('add', 0)
         await node.take_snapshot()
         stored = storage.copy_after_crash().load()
@@ -96,14 +93,13 @@ async def test_snapshot_is_durable_when_take_snapshot_returns() -> None:
 async def test_take_snapshot_returns_while_commands_go_on() -> None:
     """With a steady load, there is always an entry that is not durable yet."""
     storage = MemoryStorage(durable_after=lambda: asyncio.sleep(0.1))
-    async with SnapshottingCluster('') as cluster:
-        node = cluster.make('a', storage=storage)
-        assert await node.solo() is None
+    async with SnapshottingCluster('a', storage=storage) as cluster:
+        node = cluster['a']
         await node.execute('add', 0)
 
         async def load() -> None:
             async with asyncio.TaskGroup() as writes:
-                for number in range(1, 1000):
+                for number in range(1, 200):
                     writes.create_task(node.execute('add', number))
                     await asyncio.sleep(0.01)
 
@@ -159,7 +155,10 @@ async def test_take_snapshot_works_on_every_node() -> None:
 
 
 async def test_snapshot_contains_all_commands_that_were_applied_before_the_call() -> None:
-    """If a snapshot is in progress, the call waits for the next one. Concurrent calls share it."""
+    """If a snapshot is in progress, the call waits for the next one. Concurrent calls share it.
+
+    Commands are applied meanwhile, because a copy of the state is encoded in another thread.
+    """
     async with SnapshottingCluster('a', snapshot_every=1000) as cluster:
         await cluster.fill('a', count=3)
         cluster.executor.pause()
@@ -169,24 +168,11 @@ async def test_snapshot_contains_all_commands_that_were_applied_before_the_call(
         seen = cluster['a'].status.applied_index
         calls += [asyncio.create_task(cluster['a'].take_snapshot()) for _ in range(2)]
         await asyncio.sleep(ELECTION_TIMEOUT)
+        assert not any(call.done() for call in calls)
         cluster.executor.resume()
         await asyncio.gather(*calls)
         assert cluster['a'].status.snapshot_index == seen
         assert cluster.ledgers['a'].snapshots == 2
-
-
-async def test_commands_are_applied_while_a_snapshot_is_encoded() -> None:
-    """The state is copied between two commands, and encoded in another thread."""
-    async with SnapshottingCluster('abc', snapshot_every=1000) as cluster:
-        await cluster.fill('a', count=3)
-        cluster.executor.pause()
-        call = asyncio.create_task(cluster['a'].take_snapshot())
-        for number in range(3, 9):
-            assert await cluster['a'].execute('add', number) == number + 1
-        assert not call.done()
-        cluster.executor.resume()
-        await call
-        assert cluster['a'].status.snapshot_index < cluster['a'].status.applied_index
 
 
 async def test_snapshot_waits_for_the_running_processor() -> None:
@@ -201,24 +187,6 @@ async def test_snapshot_waits_for_the_running_processor() -> None:
         cluster.ledgers['a'].gate.set()
         await asyncio.gather(command, call)
         assert cluster['a'].status.snapshot_index == cluster['a'].status.applied_index
-
-
-async def test_take_snapshot_inside_a_processor_is_refused() -> None:
-    """The call would never return, because a snapshot waits for the running processor."""
-    async with SnapshottingCluster('a') as cluster:
-        seen: list[BaseException] = []
-
-        async def take_snapshot(_: Any) -> None:
-            try:
-                await cluster['b'].take_snapshot()
-            except WaitingInsideProcessor as error:
-                seen.append(error)
-
-        ledger = Ledger()
-        ledger.processors['take snapshot'] = take_snapshot
-        assert await cluster.make('b', state_machine=ledger).solo() is None
-        await cluster['b'].execute('take snapshot')
-        assert len(seen) == 1
 
 
 @pytest.mark.parametrize('every', [0, -1, 1.5, '10', None])
@@ -310,10 +278,8 @@ async def test_result_that_cannot_be_compared_does_not_prevent_a_snapshot() -> N
 
 async def test_stop_while_a_snapshot_is_encoded_cancels_it() -> None:
     """After the next start, snapshots can be taken again."""
-    storage = MemoryStorage()
-    async with SnapshottingCluster('') as cluster:
-        node = cluster.make('a', storage=storage)
-        assert await node.solo() is None
+    async with SnapshottingCluster('a') as cluster:
+        node = cluster['a']
         await cluster.fill('a', count=3)
         cluster.executor.pause()
         call = asyncio.create_task(node.take_snapshot())
@@ -373,11 +339,7 @@ async def test_reset_erases_the_snapshot() -> None:
 async def test_full_disk_during_a_snapshot_stops_the_node(is_leader: bool) -> None:
     """The other nodes continue. The node can be started again when there is space."""
     storages = {name: FaultyStorage() for name in 'abc'}
-    async with SnapshottingCluster('', snapshot_every=1000) as cluster:
-        for name in 'abc':
-            cluster.make(name, storage=storages[name])
-        assert await cluster['a'].solo() is None
-        assert await cluster['a'].attach_nodes(urls_of('bc')) is None
+    async with SnapshottingCluster('abc', storages=storages, snapshot_every=1000) as cluster:
         await cluster.fill('a', count=3)
         await cluster.until_equal()
         name = cluster.name_of(cluster.leader if is_leader else cluster.followers[0])

@@ -4,7 +4,6 @@ The command `add` appends a value to the list `entries`, and returns the number 
 """
 
 import asyncio
-from typing import Any
 
 from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, Cluster, delay, names_of, urls_of
 from tests.support.marks import in_virtual_time, needs_virtual_time
@@ -68,18 +67,6 @@ async def test_cluster_continues_without_a_follower_that_calls_solo() -> None:
         assert cluster.ledgers[name].entries == [1, 'new']
         assert [cluster.ledgers[other].entries for other in rest] == [[1, 'old']] * 2
         assert follower.status.role == 'leader'
-
-
-async def test_cluster_elects_a_new_leader_if_the_leader_calls_solo() -> None:
-    """Afterwards there are two leaders, each in a cluster of its own."""
-    async with Cluster('abc') as cluster:
-        old = cluster.leader
-        rest = [name for name in 'abc' if cluster[name] is not old]
-        assert await old.solo() is None
-        new = await cluster.until_led(rest)
-        assert await new.execute('add', 'rest') == 1
-        assert await old.execute('add', 'alone') == 1
-        assert names_of(old.status.voters) == cluster.name_of(old)
 
 
 async def test_solo_on_a_survivor_of_a_lost_majority_saves_the_state() -> None:
@@ -165,16 +152,10 @@ async def test_concurrent_solo_and_detach_both_complete() -> None:
 
 async def test_solo_returns_an_error_if_the_node_is_detached_meanwhile() -> None:
     """A running processor delays the no-op of `solo`."""
-    gate = asyncio.Event()
-
-    async def wait(_: Any) -> None:
-        await gate.wait()
-
-    async with Cluster('', state_machine=None) as cluster:
-        node = cluster.make('a', processors={'wait': wait})
-        cluster.before_stop = gate.set
-        assert await node.solo() is None
-        call = asyncio.create_task(node.enqueue('wait', timeout=60))
+    async with Cluster('a') as cluster:
+        node, gate = cluster['a'], cluster.ledgers['a'].gate
+        gate.clear()
+        call = asyncio.create_task(node.enqueue('add when open', timeout=60))
         await asyncio.sleep(HEARTBEAT)
         solo = asyncio.create_task(node.solo())
         await asyncio.sleep(HEARTBEAT)

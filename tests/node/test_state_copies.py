@@ -21,6 +21,7 @@ from consensual.raft import Node, communication
 from consensual.raft.driver import regular_verification, slices, state_copies
 from consensual.raft.driver.batches import Batches, Divided
 from consensual.raft.errors import SnapshotFailed
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
 
@@ -252,11 +253,8 @@ async def test_large_state_is_compared_every_day_if_commands_do_not_wait(
     machine = Words()
     async with open_node(machine, may_fork=may_fork) as node:
         verifying = asyncio.create_task(regular_verification.verify_regularly(node, None))
-        await asyncio.wait_for(machine.is_being_read.wait(), 10)
-        for _ in range(1000 if may_fork else 20):
-            if 'is the same on' in caplog.text:
-                break
-            await asyncio.sleep(0.01)
+        await asyncio.wait_for(machine.is_being_read.wait(), 60)
+        await (until(lambda: 'is the same on' in caplog.text) if may_fork else asyncio.sleep(0.2))
         assert ('is the same on' in caplog.text) is may_fork
         verifying.cancel()
 

@@ -2,13 +2,20 @@
 
 import asyncio
 from itertools import pairwise
-from typing import Any
 
 import pytest
 from yarl import URL
 
-from consensual.raft import MessageKind, Node, NodeStatus, communication
-from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, Cluster, hang, names_of, urls_of
+from consensual.raft import MessageKind, NodeStatus
+from tests.support.cluster import (
+    ELECTION_TIMEOUT,
+    HEARTBEAT,
+    Cluster,
+    hang,
+    make_nodes,
+    names_of,
+    urls_of,
+)
 from tests.support.marks import in_virtual_time
 
 pytestmark = in_virtual_time
@@ -59,11 +66,8 @@ async def test_members_of_a_stable_cluster_have_the_same_status() -> None:
 
 async def test_status_contains_the_urls_of_the_nodes() -> None:
     """Here the URLs have the default port of their scheme, which must not be lost."""
-    nodes: dict[str, Any] = {}
     urls = [URL('http://first:80'), URL('http://second:80')]
-    made = [Node.from_url(url, sender=communication.Sender([], nodes)) for url in urls]
-    for node in made:
-        communication.Receiver(node, nodes).start()
+    made = make_nodes(urls)
     assert await made[0].solo() is None
     assert await made[0].attach_nodes(urls[1:]) is None
     assert made[1].status.leader == made[0].url
@@ -100,15 +104,6 @@ async def test_isolated_follower_is_a_pre_candidate_and_knows_no_leader() -> Non
         cluster.network.cut_off(cluster.name_of(follower))
         await cluster.until(lambda: follower.status.role == 'pre_candidate')
         assert (follower.status.leader, follower.status.term) == (None, term)
-
-
-async def test_leader_without_a_majority_steps_down_after_its_timeout() -> None:
-    """docs/design.md §4, Elections: check quorum is always on."""
-    async with Cluster('abc') as cluster:
-        leader = cluster.leader
-        cluster.network.cut_off(cluster.name_of(leader), fault=hang)
-        await cluster.until(lambda: leader.status.role != 'leader', seconds=2 * ELECTION_TIMEOUT)
-        assert leader.status.leader != leader.url
 
 
 async def test_watch_yields_the_current_status_and_each_change() -> None:

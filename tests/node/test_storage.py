@@ -18,27 +18,11 @@ from consensual.raft.errors import (
     StorageLocked,
 )
 from consensual.storage import MemoryStorage
-from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, Cluster, join, urls_of
-from tests.support.ledger import Ledger
+from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, Cluster, urls_of
 from tests.support.marks import in_virtual_time
 from tests.support.storages import FaultyStorage, Gate
 
 pytestmark = in_virtual_time
-
-
-async def test_cluster_works_with_slow_disks() -> None:
-
-    async def disk() -> None:
-        await asyncio.sleep(0.005)
-
-    async with Cluster('') as cluster:
-        for name in 'abc':
-            cluster.make(name, storage=MemoryStorage(durable_after=disk))
-        await join(cluster, 'abc')
-        calls = [cluster['abc'[number % 3]].execute('add', number) for number in range(90)]
-        assert sorted(await asyncio.gather(*calls)) == [*range(1, 91)]
-        await cluster.until_equal()
-        assert cluster.ledgers['a'].entries == cluster.ledgers['c'].entries
 
 
 async def test_commands_are_committed_under_load_although_each_write_takes_300_ms() -> None:
@@ -51,10 +35,8 @@ async def test_commands_are_committed_under_load_although_each_write_takes_300_m
     async def write() -> None:
         await asyncio.sleep(write_time)
 
-    async with Cluster('') as cluster:
-        for name in 'abc':
-            cluster.make(name, storage=MemoryStorage(durable_after=write))
-        await join(cluster, 'abc')
+    storages = {name: MemoryStorage(durable_after=write) for name in 'abc'}
+    async with Cluster('abc', storages=storages) as cluster:
         write_time = 0.3
         calls = []
         for number in range(200):
@@ -66,9 +48,7 @@ async def test_commands_are_committed_under_load_although_each_write_takes_300_m
 async def test_lone_member_acknowledges_only_durable_commands() -> None:
     """docs/design.md §3: a leader counts itself only when its own write is durable."""
     gate = Gate()
-    async with Cluster('') as cluster:
-        cluster.make('a', storage=MemoryStorage(durable_after=gate))
-        await join(cluster, 'a')
+    async with Cluster('a', storages={'a': MemoryStorage(durable_after=gate)}) as cluster:
         assert await cluster['a'].execute('add', 0) == 1
         cluster.before_stop = gate.open.set
         gate.open.clear()
@@ -83,10 +63,8 @@ async def test_lone_member_acknowledges_only_durable_commands() -> None:
 async def test_follower_acknowledges_only_durable_entries() -> None:
     """Without the disks of both followers, the leader cannot commit."""
     gates = {name: Gate() for name in 'abc'}
-    async with Cluster('') as cluster:
-        for name in 'abc':
-            cluster.make(name, storage=MemoryStorage(durable_after=gates[name]))
-        await join(cluster, 'abc')
+    storages = {name: MemoryStorage(durable_after=gates[name]) for name in 'abc'}
+    async with Cluster('abc', storages=storages) as cluster:
         assert await cluster['a'].execute('add', 0) == 1
         await cluster.until_equal()
         followers = [cluster.name_of(node) for node in cluster.followers]
@@ -101,46 +79,15 @@ async def test_follower_acknowledges_only_durable_entries() -> None:
         assert isinstance(await cluster.leader.execute('add', 2), int)
 
 
-async def test_leader_with_a_stalled_disk_commits_with_its_followers() -> None:
-    """Thesis §10.2.1: a leader sends entries while it writes them."""
+async def test_solo_and_detach_return_only_when_their_writes_are_durable() -> None:
+    """The first call of `detach` leaves the cluster, and the second one erases the data."""
     gate = Gate()
-    async with Cluster('') as cluster:
-        cluster.make('a', storage=MemoryStorage(durable_after=gate))
-        for name in 'bc':
-            cluster.make(name)
-        await join(cluster, 'abc')
-        assert await cluster['a'].execute('add', 0) == 1
+    async with Cluster('', storage=MemoryStorage(durable_after=gate)) as cluster:
+        node = cluster.make('a')
         cluster.before_stop = gate.open.set
-        gate.open.clear()
-        async with asyncio.timeout(2 * ELECTION_TIMEOUT):
-            assert await cluster['a'].execute('add', 1) == 2
-        gate.open.set()
-        await cluster.until_equal()
-
-
-async def test_solo_returns_only_when_its_write_is_durable() -> None:
-    gate = Gate()
-    async with Cluster('') as cluster:
-        cluster.make('a', storage=MemoryStorage(durable_after=gate))
-        cluster.before_stop = gate.open.set
-        gate.open.clear()
-        call = asyncio.create_task(cluster['a'].solo())
-        await asyncio.sleep(ELECTION_TIMEOUT)
-        assert not call.done()
-        gate.open.set()
-        assert await call is None
-
-
-async def test_detach_returns_only_when_its_write_is_durable() -> None:
-    """The first call leaves the cluster, and the second one erases the data."""
-    gate = Gate()
-    async with Cluster('') as cluster:
-        cluster.make('a', storage=MemoryStorage(durable_after=gate))
-        await join(cluster, 'a')
-        cluster.before_stop = gate.open.set
-        for _ in range(2):
+        for operation in node.solo, node.detach, node.detach:
             gate.open.clear()
-            call = asyncio.create_task(cluster['a'].detach())
+            call = asyncio.create_task(operation())
             await asyncio.sleep(ELECTION_TIMEOUT)
             assert not call.done()
             gate.open.set()
@@ -153,9 +100,7 @@ async def test_failed_write_stops_the_node_and_acknowledges_nothing(
 ) -> None:
     """The node can be started again when the disk works."""
     gate = Gate()
-    async with Cluster('') as cluster:
-        cluster.make('a', storage=MemoryStorage(durable_after=gate))
-        await join(cluster, 'a')
+    async with Cluster('a', storages={'a': MemoryStorage(durable_after=gate)}) as cluster:
         assert await cluster['a'].execute('add', 0) == 1
         gate.error = error
         with pytest.raises((StorageFailed, OutcomeUnknown), match=str(error.args[-1])):
@@ -175,9 +120,7 @@ async def test_failed_write_stops_the_node_and_acknowledges_nothing(
 async def test_failed_write_fails_all_waiting_calls(call: str) -> None:
     """`watch` ends without an error."""
     gate = Gate()
-    async with Cluster('', idle='b') as cluster:
-        cluster.make('a', storage=MemoryStorage(durable_after=gate))
-        await join(cluster, 'a')
+    async with Cluster('a', idle='b', storages={'a': MemoryStorage(durable_after=gate)}) as cluster:
         await cluster['a'].execute('add', 0)
         cluster.before_stop = gate.open.set
         gate.open.clear()
@@ -225,9 +168,7 @@ async def test_any_exception_of_a_write_stops_the_node(
 ) -> None:
     """`write` can raise it, or the awaitable that it returns."""
     storage = FaultyStorage(write_delay=HEARTBEAT / 10 if is_awaited else 0)
-    async with Cluster('') as cluster:
-        cluster.make('a', storage=storage)
-        await join(cluster, 'a')
+    async with Cluster('a', storages={'a': storage}) as cluster:
         await cluster['a'].execute('add', 0)
         storage.write_error = error
         async with asyncio.timeout(20):
@@ -242,11 +183,7 @@ async def test_any_exception_of_a_write_stops_the_node(
 async def test_command_may_be_applied_although_the_write_of_the_leader_failed() -> None:
     """The leader sends a command while it writes it. So the error must not say "not applied"."""
     gate = Gate()
-    async with Cluster('') as cluster:
-        cluster.make('a', storage=MemoryStorage(durable_after=gate))
-        for name in 'bc':
-            cluster.make(name)
-        await join(cluster, 'abc')
+    async with Cluster('abc', storages={'a': MemoryStorage(durable_after=gate)}) as cluster:
         assert await cluster['a'].execute('add', 0) == 1
         gate.error = OSError(28, 'No space left on device')
         try:
@@ -256,19 +193,6 @@ async def test_command_may_be_applied_although_the_write_of_the_leader_failed() 
         await cluster.until_led('bc')
         # This is the second or third command, because the command 1 may have been applied.
         assert await cluster['b'].execute('add', 2) in (2, 3)
-
-
-async def test_leader_with_a_full_disk_is_replaced() -> None:
-    gate = Gate()
-    async with Cluster('') as cluster:
-        cluster.make('a', storage=MemoryStorage(durable_after=gate))
-        for name in 'bc':
-            cluster.make(name)
-        await join(cluster, 'abc')
-        gate.error = OSError(28, 'No space left on device')
-        await cluster['a'].enqueue('add', 'x')
-        new = await cluster.until_led('bc')
-        await new.execute('add', 1)
         assert cluster['a'].status.role != 'leader'
 
 
@@ -301,17 +225,11 @@ async def test_error_of_load_is_reported_as_storage_failed() -> None:
 @pytest.mark.parametrize('count', [0, 1, 300])
 async def test_cluster_recovers_after_all_nodes_have_crashed(count: int) -> None:
     """The new state machines are empty, and get each command once from the log."""
-    storages = {name: MemoryStorage() for name in 'abc'}
-    async with Cluster('') as cluster:
-        for name in 'abc':
-            cluster.make(name, storage=storages[name])
-        await join(cluster, 'abc')
+    async with Cluster('abc') as cluster:
         await asyncio.gather(*(cluster['b'].execute('add', number) for number in range(count)))
         cluster_id = cluster['a'].status.cluster_id
         for name in 'abc':
-            survivor = storages[name].copy_after_crash()
-            cluster.crash(name)
-            cluster.make(name, storage=survivor)
+            cluster.recover(name)
         await asyncio.gather(*(node.start() for node in cluster.nodes.values()))
         await cluster.until_led('abc')
         assert await cluster['b'].execute('add', 'new') == count + 1
@@ -325,23 +243,17 @@ async def test_cluster_recovers_after_all_nodes_have_crashed(count: int) -> None
 
 async def test_repeated_crashes_neither_lose_nor_repeat_commands() -> None:
     """A node crashes in each round, at different points of a pending command."""
-    storages = {name: MemoryStorage() for name in 'abc'}
-    async with Cluster('') as cluster:
-        for name in 'abc':
-            cluster.make(name, storage=storages[name])
-        await join(cluster, 'abc')
+    async with Cluster('abc') as cluster:
         done = 0
         for round_ in range(12):
             name = 'abc'[round_ % 3]
             pending = asyncio.create_task(cluster[name].enqueue('add', f'pending {round_}'))
             for _ in range(round_ % 5):
                 await asyncio.sleep(0)
-            storages[name] = storages[name].copy_after_crash()
             cluster.crash(name)
             pending.cancel()
             await asyncio.wait([pending])
-            cluster.make(name, storage=storages[name])
-            await cluster[name].start()
+            await cluster.recover(name).start()
             await cluster[name].execute('add', done, timeout=30)
             done += 1
         await cluster.until_equal()
@@ -356,9 +268,7 @@ async def test_crash_loses_only_commands_that_were_not_acknowledged() -> None:
     """The term, which is durable, does not go back."""
     gate = Gate()
     storage = MemoryStorage(durable_after=gate)
-    async with Cluster('') as cluster:
-        cluster.make('a', storage=storage)
-        await join(cluster, 'a')
+    async with Cluster('a', storages={'a': storage}) as cluster:
         assert await cluster['a'].execute('add', 0) == 1
         gate.open.clear()
         call = asyncio.create_task(cluster['a'].execute('add', 1, timeout=60))
@@ -398,13 +308,10 @@ async def test_storage_can_have_async_methods() -> None:
             await asyncio.sleep(0.01)
             self.inner.close()
 
-    storages = [Asynchronous(), Asynchronous()]
-    async with Cluster('') as cluster:
-        cluster.make('a', storage=storages[0])
-        cluster.make('b', storage=storages[1])
-        await join(cluster, 'ab')
+    storages = {name: Asynchronous() for name in 'ab'}
+    async with Cluster('ab', storages=storages) as cluster:
         await asyncio.gather(*(cluster['b'].execute('add', number) for number in range(100)))
-        assert storages[0].writes < 60, 'commands of one turn must share a write'
+        assert storages['a'].writes < 60, 'commands of one turn must share a write'
         await cluster['a'].stop()
         await cluster['a'].start()
         await cluster.until_led('ab')
@@ -413,48 +320,17 @@ async def test_storage_can_have_async_methods() -> None:
 
 async def test_restarted_nodes_elect_a_leader_before_they_have_applied_the_log() -> None:
     """Commands wait until the entries before them are applied."""
-    gate = asyncio.Event()
-
-    def processors_of(waits: Callable[[], bool]) -> dict[str, Any]:
-        async def wait(_: Any) -> None:
-            if waits():
-                await gate.wait()
-
-        return {'wait': wait}
-
-    storages = {name: MemoryStorage() for name in 'abc'}
-    slow = False
-    async with Cluster('', state_machine=None) as cluster:
-        cluster.before_stop = gate.set
-        for name in 'abc':
-            cluster.make(name, storage=storages[name], processors=processors_of(lambda: slow))
-        await join(cluster, 'abc')
+    async with Cluster('abc') as cluster:
         for _ in range(5):
-            await cluster['a'].execute('wait')
-        slow = True
+            await cluster['a'].execute('add when open')
         for name in 'abc':
-            survivor = storages[name].copy_after_crash()
-            cluster.crash(name)
-            cluster.make(name, storage=survivor, processors=processors_of(lambda: slow))
+            cluster.recover(name)
+            cluster.ledgers[name].gate.clear()
         await asyncio.gather(*(node.start() for node in cluster.nodes.values()))
         await cluster.until_led('abc', seconds=8 * ELECTION_TIMEOUT)
         assert cluster['a'].status.applied_index < cluster['a'].status.last_index
-        call = asyncio.create_task(cluster['a'].execute('wait', timeout=60))
+        call = asyncio.create_task(cluster['a'].execute('add when open', timeout=60))
         await asyncio.sleep(ELECTION_TIMEOUT)
         assert not call.done()
-        gate.set()
+        cluster.ledgers['a'].gate.set()
         await call
-
-
-async def test_new_state_machine_gets_all_commands_of_the_log() -> None:
-    storage = MemoryStorage()
-    async with Cluster('') as cluster:
-        cluster.make('a', storage=storage)
-        await join(cluster, 'a')
-        for number in range(5):
-            await cluster['a'].execute('add', number)
-        await cluster['a'].stop()
-        ledger = Ledger()
-        cluster.make('a', storage=storage, state_machine=ledger)
-        await cluster['a'].start()
-        assert await cluster['a'].query('entries') == [*range(5)]

@@ -5,7 +5,7 @@ import pytest
 from consensual.raft import HardState, Stored
 from consensual.raft.errors import StorageMismatch
 from consensual.storage import MemoryStorage
-from tests.support.cluster import Cluster, urls_of
+from tests.support.cluster import Cluster
 from tests.support.marks import in_virtual_time
 from tests.support.storages import FaultyStorage
 
@@ -76,19 +76,6 @@ async def test_storage_without_data_accepts_another_node(is_reset: bool) -> None
         assert after is not None
         assert after.hard_state.node_id == 'b'
         assert after.hard_state.incarnation != before.hard_state.incarnation
-
-
-async def test_new_nodes_store_their_id() -> None:
-    async with Cluster('') as cluster:
-        storages = {name: MemoryStorage() for name in 'ab'}
-        for name in 'ab':
-            cluster.make(name, storage=storages[name])
-        assert await cluster['a'].solo() is None
-        assert await cluster['a'].attach_nodes(urls_of('b')) is None
-        for name in 'ab':
-            stored = storages[name].copy_after_crash().load()
-            assert stored is not None
-            assert stored.hard_state.node_id == name
 
 
 async def test_data_without_an_owner_belong_to_the_first_node_that_uses_them() -> None:

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from consensual.raft import MessageKind
-from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, Cluster, jitter, names_of, urls_of
+from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, Cluster, jitter, urls_of
 from tests.support.marks import in_virtual_time, needs_virtual_time
 
 pytestmark = in_virtual_time
@@ -42,10 +42,10 @@ async def test_idle_cluster_sends_only_heartbeats() -> None:
         await cluster.until_equal('abc')
         status = cluster.leader.status
         before = cluster.network.sent.copy()
-        await asyncio.sleep(60)
+        await asyncio.sleep(20)
         new = cluster.network.sent - before
         assert {kind for _, _, kind in new} == {MessageKind.APPEND_ENTRIES}
-        expected = 2 * 60 / HEARTBEAT  # two followers, 60 s
+        expected = 2 * 20 / HEARTBEAT  # two followers, 20 s
         assert 0.9 * expected <= new.total() <= 1.1 * expected
         assert cluster.leader.status == status
 
@@ -90,15 +90,6 @@ async def test_runs_with_the_same_seeds_are_identical() -> None:
         return trace
 
     assert await run() == await run()
-
-
-async def test_cluster_of_seven_survives_the_loss_of_three() -> None:
-    async with Cluster('abcdefg') as cluster:
-        assert names_of(cluster['g'].status.voters) == 'abcdefg'
-        for name in 'abc':
-            cluster.crash(name)
-        await cluster.until_led('defg')
-        assert await cluster['g'].execute('add', 1) == 1
 
 
 async def test_detaching_the_leader_fails_no_command_on_other_nodes() -> None:

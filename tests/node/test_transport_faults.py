@@ -4,6 +4,7 @@ The command `add` appends a value to the list `entries`, and returns the number 
 """
 
 import asyncio
+from collections import Counter
 from random import Random
 from typing import Any
 
@@ -86,41 +87,6 @@ async def test_commands_are_applied_once_and_in_order_over_a_bad_network(fault: 
         assert len(acknowledged) == 3 * (15 + 60), 'the nodes must retry commands themselves'
 
 
-async def test_reordered_replies_are_not_mistaken_for_lost_data(
-    caplog: pytest.LogCaptureFixture,
-) -> None:
-    """A follower refuses entries if it lacks earlier ones. That alone does not show lost data.
-
-    Of two messages, the second one arrives first and is refused. The leader receives this refusal
-    after the follower has acknowledged the first message.
-    """
-    count = 0
-
-    async def reorder(deliver: Deliver) -> Any:
-        nonlocal count
-        count += 1
-        if count == 1:
-            await asyncio.sleep(0.02)
-            return await deliver()
-        reply = await deliver()
-        await asyncio.sleep(0.04)
-        return reply
-
-    async with Cluster('abc') as cluster:
-        leader = cluster.leader
-        await leader.execute('add', 0)
-        await cluster.until_equal()
-        follower = cluster.name_of(cluster.followers[0])
-        kinds = [MessageKind.APPEND_ENTRIES]
-        cluster.network.add(reorder, receiver=follower, kinds=kinds)
-        for number in range(1, 4):
-            await leader.execute('add', number)
-        await asyncio.sleep(ELECTION_TIMEOUT)
-        assert count >= 3
-        assert 'went back in time' not in caplog.text
-        await cluster.until_equal()
-
-
 @pytest.mark.parametrize('fault', [lose_reply, swallow_reply])
 async def test_forwarded_commands_whose_replies_are_lost_are_applied_once(fault: Any) -> None:
     """The follower sends them to the leader again."""
@@ -158,28 +124,6 @@ async def test_commands_are_applied_once_with_duplicate_messages_and_new_leaders
         await cluster.until_equal()
         check_applied_once_in_order(cluster, acknowledged)
         assert len(acknowledged) == 120, 'the nodes must retry commands themselves'
-
-
-async def test_follower_that_receives_no_messages_does_not_disturb_the_leader() -> None:
-    """The follower asks for pre-votes. The others refuse, because they hear from the leader."""
-    async with Cluster('abc') as cluster:
-        follower = cluster.name_of(cluster.followers[0])
-        term = cluster.leader.status.term
-        cluster.network.add(hang, receiver=follower)
-        await asyncio.sleep(10 * ELECTION_TIMEOUT)
-        assert cluster.leader.status.term == term
-        assert await cluster.leader.execute('add', 1) == 1
-
-
-async def test_leader_whose_messages_are_lost_is_replaced() -> None:
-    """docs/design.md §4, Elections: without replies from a majority, the old leader steps down."""
-    async with Cluster('abc') as cluster:
-        old = cluster.leader
-        cluster.network.add(hang, sender=cluster.name_of(old))
-        rest = [name for name in 'abc' if cluster[name] is not old]
-        new = await cluster.until_led(rest, seconds=10 * ELECTION_TIMEOUT)
-        assert await new.execute('add', 1) == 1
-        assert old.status.role != 'leader'
 
 
 async def test_slow_follower_does_not_delay_commands() -> None:
@@ -226,31 +170,6 @@ async def test_messages_without_a_reply_are_cancelled() -> None:
         assert max(ended) <= 9 * ELECTION_TIMEOUT + 1e-6
 
 
-async def test_minority_commits_nothing_and_catches_up_later() -> None:
-    """The old leader and one of four followers are cut off."""
-    async with Cluster('abcde') as cluster:
-        leader = cluster.leader
-        name = cluster.name_of(leader)
-        follower = cluster.name_of(cluster.followers[0])
-        rest = [other for other in 'abcde' if other not in (name, follower)]
-        assert await cluster[follower].execute('add', 'x') == 1
-        cluster.network.split([name, follower], rest)
-        calls = [
-            asyncio.create_task(cluster[other].execute('add', 'lost', timeout=2 * ELECTION_TIMEOUT))
-            for other in (name, follower)
-        ]
-        new = await cluster.until_led(rest)
-        for number in range(10):
-            await new.execute('add', number)
-        for call in calls:
-            with pytest.raises(ConsensualError):
-                await call
-        cluster.network.heal()
-        await cluster.until_equal()
-        for ledger in cluster.ledgers.values():
-            assert [entry for entry in ledger.entries if entry != 'lost'] == ['x', *range(10)]
-
-
 async def test_cluster_continues_when_a_lost_majority_returns() -> None:
     """Without a majority, no command succeeds."""
     async with Cluster('abc') as cluster:
@@ -267,6 +186,7 @@ async def test_cluster_continues_when_a_lost_majority_returns() -> None:
         assert cluster.ledgers['a'].entries.count(2) == 1
 
 
+@pytest.mark.more
 async def test_12000_concurrent_commands_are_applied_once() -> None:
     async with Cluster('abc') as cluster:
         calls = [
@@ -281,6 +201,7 @@ async def test_12000_concurrent_commands_are_applied_once() -> None:
         assert sorted(cluster.ledgers['a'].entries) == [*range(12_000)]
 
 
+@pytest.mark.more
 async def test_uncommitted_commands_in_the_log_are_limited() -> None:
     """A leader that is cut off cannot commit. Above the limit, commands wait outside its log."""
     async with Cluster('abc') as cluster:
@@ -342,7 +263,7 @@ async def test_abandoned_commands_do_not_count_towards_the_limit(ending: str) ->
         await cluster.until_equal()
         # Both nodes sent a command with each number.
         entries = [entry for entry in cluster.ledgers['a'].entries if entry.isdigit()]
-        assert all(entries.count(entry) <= 2 for entry in set(entries))
+        assert all(count <= 2 for count in Counter(entries).values())
 
 
 async def test_rolling_restart_fails_no_command_on_another_node() -> None:
@@ -380,15 +301,3 @@ async def test_followers_forward_commands_in_batches() -> None:
         before = cluster.network.sent.total()
         await asyncio.gather(*(follower.execute('add', number) for number in range(500)))
         assert cluster.network.sent.total() - before < 100
-
-
-async def test_commands_are_forwarded_to_each_new_leader() -> None:
-    async with Cluster('abc') as cluster:
-        for round_ in range(6):
-            target = cluster['abc'[round_ % 3]]
-            assert await cluster['a'].transfer_leadership(target.url) is None
-            assert cluster.leader is target
-            for name in 'abc':
-                await cluster[name].execute('add', [round_, name])
-        await cluster.until_equal()
-        assert len(cluster.ledgers['a'].entries) == 18

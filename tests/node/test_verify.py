@@ -7,8 +7,7 @@ import pytest
 
 from consensual.raft import Node, Verification
 from consensual.raft.errors import NotMember, SnapshotUnsupported
-from consensual.storage import MemoryStorage
-from tests.support.cluster import Cluster, names_of
+from tests.support.cluster import Cluster, join, names_of
 from tests.support.marks import in_virtual_time
 
 pytestmark = in_virtual_time
@@ -38,18 +37,6 @@ def found(result: Verification) -> tuple[str, str, str]:
     return names_of(result.agreeing), names_of(result.differing), names_of(missing)
 
 
-async def roll(seeds: dict[str, int], *, names: str = 'abc') -> Verification:
-    """Let nodes roll dice with these seeds, and verify them."""
-    async with Cluster('', idle=names) as cluster:
-        for name, seed in seeds.items():
-            cluster.make(name, state_machine=Dice(seed))
-        await cluster[names[0]].solo()
-        others = [cluster[name].url for name in names[1:]]
-        assert await cluster[names[0]].attach_nodes(others) is None
-        await cluster['a'].execute('roll')
-        return await cluster['b'].verify()
-
-
 async def test_equal_copies_agree() -> None:
     async with Cluster('abc') as cluster:
         await cluster['a'].execute('add', 1)
@@ -59,21 +46,27 @@ async def test_equal_copies_agree() -> None:
             assert result.index <= node.status.applied_index
 
 
-async def test_member_that_used_other_random_numbers_is_named() -> None:
-    result = await roll({'a': 1, 'b': 1, 'c': 2})
-    assert found(result) == ('ab', 'c', '')
-    assert 'The state of memory://c' in str(result)
-
-
-async def test_without_a_majority_no_copy_is_called_right() -> None:
-    result = await roll({'a': 1, 'b': 2, 'c': 3})
-    assert found(result) == ('', 'abc', '')
-    assert 'no state has a majority' in str(result)
-
-
-async def test_half_of_the_members_is_no_majority() -> None:
-    result = await roll({'a': 1, 'b': 1, 'c': 2, 'd': 2}, names='abcd')
-    assert found(result) == ('', 'abcd', '')
+@pytest.mark.parametrize(
+    ('seeds', 'expected', 'text'),
+    [
+        ([1, 1, 2], ('ab', 'c', ''), 'The state of memory://c'),
+        ([1, 2, 3], ('', 'abc', ''), 'no state has a majority'),
+        ([1, 1, 2, 2], ('', 'abcd', ''), 'no state has a majority'),
+    ],
+)
+async def test_only_the_state_of_a_majority_is_called_right(
+    seeds: list[int], expected: tuple[str, str, str], text: str
+) -> None:
+    """The nodes roll dice with these seeds. Those that used other random numbers are named."""
+    names = 'abcd'[: len(seeds)]
+    async with Cluster('') as cluster:
+        for name, seed in zip(names, seeds, strict=True):
+            cluster.make(name, state_machine=Dice(seed))
+        await join(cluster, names)
+        await cluster['a'].execute('roll')
+        result = await cluster['b'].verify()
+        assert found(result) == expected
+        assert text in str(result)
 
 
 async def test_difference_is_logged_and_reported(caplog: pytest.LogCaptureFixture) -> None:
@@ -127,14 +120,11 @@ async def test_commands_after_the_compared_entry_do_not_count() -> None:
 
 
 async def test_restarted_node_does_not_copy_its_state_for_earlier_markers() -> None:
-    storage = MemoryStorage()
-    async with Cluster('a', storage=storage) as cluster:
+    async with Cluster('a') as cluster:
         for _ in range(3):
             await cluster['a'].verify()
         assert cluster.ledgers['a'].snapshots == 3
-        cluster.crash('a')
-        restarted = cluster.make('a', storage=storage.copy_after_crash())
-        await restarted.execute('add', 1)
+        await cluster.recover('a').execute('add', 1)
         assert cluster.ledgers['a'].snapshots == 0
 
 

@@ -1,8 +1,10 @@
 """`BlockableLoop`: an event loop in virtual time that a callback can block."""
 
 import asyncio
+from collections.abc import Iterator
 
 import looptime
+import pytest
 
 
 class BlockableLoop(looptime.make_event_loop_class(asyncio.SelectorEventLoop)):  # type: ignore[misc]
@@ -21,3 +23,14 @@ class BlockableLoop(looptime.make_event_loop_class(asyncio.SelectorEventLoop)): 
     def block(self, seconds: float) -> None:
         """Let time pass while no other callback runs, as if the present callback took that long."""
         self.blocked_time += seconds
+
+
+def _make_loop() -> Iterator[BlockableLoop]:
+    """Yield a loop in virtual time, in which a test fails after 900 s."""
+    loop = BlockableLoop(end=900, idle_timeout=2, noop_cycles=0)
+    yield loop
+    loop.close()
+
+
+loop = pytest.fixture(name='loop')(_make_loop)
+second_loop = pytest.fixture(name='second_loop')(_make_loop)

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple, Optional, Self
 from yarl import URL
 
 from consensual.raft import MessageKind, Node, ReceiverUnavailable, communication
+from consensual.storage import MemoryStorage
 from consensual.testing.traces.recorder import Trace, save_failure_trace
 from tests.support.ledger import Ledger
 
@@ -116,11 +117,11 @@ def drop(random: Random, probability: float) -> Fault:
     return lossy
 
 
-def fail(error: Exception) -> Fault:
+def fail(error: BaseException) -> Fault:
     """Return a fault that loses messages; the sender gets this error."""
 
     async def broken(_: Deliver) -> Any:
-        raise error
+        raise error.with_traceback(None)  # otherwise, the traceback would grow with each message
 
     return broken
 
@@ -268,17 +269,28 @@ class Cluster:
 
     names: the one-letter names of the members.
     idle: the names of further nodes, which are not in the cluster.
+    storages: by node name, storages that the nodes get at first. The others get a `MemoryStorage`.
+        The attribute has the present storage of each node.
     options: keyword arguments of `Node.from_url` for all nodes.
     ledgers: by node name, the state machines of class `Ledger`.
     unhandled: the errors that asyncio reported because they were not handled.
-    before_stop: called before the nodes are stopped, for example to release a blocked command.
+    before_stop: called before the nodes are stopped, for example to release a blocked command. The
+        gates of the ledgers are opened anyway.
     trace: the inputs and outputs of each node's Raft algorithm. They are saved if the test fails.
 
     At the end, it checks that no task is left, and that asyncio reported no unhandled error.
     """
 
-    def __init__(self, names: str = 'abc', *, idle: str = '', **options: Any) -> None:
+    def __init__(
+        self,
+        names: str = 'abc',
+        *,
+        idle: str = '',
+        storages: Optional[dict[str, Any]] = None,
+        **options: Any,
+    ) -> None:
         self.names, self.idle = names, idle
+        self.storages = {**(storages or {})}
         self.options = {'heartbeat': HEARTBEAT, **options}
         self.network = Network()
         self.trace = Trace()
@@ -312,6 +324,9 @@ class Cluster:
             **self.options,
             **options,
         }
+        if chosen.get('storage') is None:
+            chosen['storage'] = MemoryStorage()
+        self.storages[name] = chosen['storage']
         if isinstance(chosen['state_machine'], Ledger):
             self.ledgers[name] = chosen['state_machine']
         node = Node.from_url(url_of(name), sender=self.network.sender(name), **chosen)
@@ -323,8 +338,7 @@ class Cluster:
     def crash(self, name: str) -> None:
         """Disconnect a node for ever: for the other nodes this is the same as `kill -9`.
 
-        The node keeps running, and still uses its storage. To restart it, call `make` with a copy
-        of the storage, from `MemoryStorage.copy_after_crash()`.
+        The node keeps running, and still uses its storage. See `recover`.
         """
         self.receivers.pop(name).stop()
         node = self.nodes.pop(name)
@@ -332,13 +346,22 @@ class Cluster:
         node.sender.is_severed = True
         self._crashed.append(node)
 
+    def recover(self, name: str, **options: Any) -> Node:
+        """Crash a node, unless it has crashed before, and create it again with its durable data.
+
+        The new node is not started. For `options`, see `make`.
+        """
+        if name in self.nodes:
+            self.crash(name)
+        return self.make(name, storage=self.storages[name].copy_after_crash(), **options)
+
     async def __aenter__(self) -> Self:
         self._earlier_tasks = asyncio.all_tasks()
         asyncio.get_running_loop().set_exception_handler(
             lambda _, context: self.unhandled.append(context)
         )
         for name in self.names + self.idle:
-            self.make(name)
+            self.make(name, storage=self.storages.get(name, self.options.get('storage')))
         if self.names:
             await join(self, self.names)
         return self
@@ -348,6 +371,8 @@ class Cluster:
             error.add_note(save_failure_trace(self.trace, f'cluster-{self.names}-{id(self):x}'))
         self.network.heal()
         self.before_stop()
+        for ledger in self.ledgers.values():
+            ledger.gate.set()
         nodes = [*self.nodes.values(), *self._crashed]
         async with asyncio.timeout(60):
             await asyncio.gather(*(node.stop() for node in nodes))
@@ -421,3 +446,17 @@ async def join(cluster: Cluster, names: str) -> None:
     assert await cluster[names[0]].solo() is None
     if names[1:]:
         assert await cluster[names[0]].attach_nodes(urls_of(names[1:])) is None
+
+
+def make_nodes(urls: Iterable[URL], **options: Any) -> list[Node]:
+    """Create nodes with any URLs, which reach each other through the plain in-memory transport.
+
+    options: keyword arguments of `Node.from_url`.
+    """
+    registry: dict[str, Any] = {}
+    nodes = [
+        Node.from_url(url, sender=communication.Sender([], registry), **options) for url in urls
+    ]
+    for node in nodes:
+        communication.Receiver(node, registry).start()
+    return nodes
