@@ -236,8 +236,8 @@ def test_node_of_a_founded_cluster_never_erases_its_data() -> None:
     assert history.cores['b'].state.incarnation == incarnation
 
 
-@pytest.mark.parametrize('is_disk_lost', [False, True])
-@pytest.mark.parametrize('name', 'abc')
+@pytest.mark.parametrize('is_disk_lost', [pytest.param(False, marks=pytest.mark.more), True])
+@pytest.mark.parametrize('name', ['a', *(pytest.param(it, marks=pytest.mark.more) for it in 'bc')])
 def test_founding_survives_a_crash_at_any_step(name: str, is_disk_lost: bool) -> None:
     """Each history kills the node one step later than the one before. Node a is the founder.
 

@@ -86,7 +86,12 @@ class Founding:
         return sound[0] if len(sound) == 1 and self.history.cores[sound[0]].state.is_open else None
 
 
-LOSSES = [('a', 3), ('a', 4), ('a', 5), ('a', 6), ('b', 1), ('b', 2), ('b', 3), ('b', 4), ('b', 5)]
+LOSSES = [
+    ('a', 4),
+    ('b', 2),
+    *(pytest.param('a', lost, marks=pytest.mark.more) for lost in (3, 5, 6)),
+    *(pytest.param('b', lost, marks=pytest.mark.more) for lost in (1, 3, 4, 5)),
+]
 """Which node loses how many entries. If the founder a loses fewer, b still has them as a voter, and
 is elected."""
 

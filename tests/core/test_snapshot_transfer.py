@@ -303,10 +303,9 @@ def test_reordered_chunks_cause_few_repetitions(seed):
     assert len(cluster.all_sent(InstallSnapshot, 'c')) <= 2 * chunk_count(cluster)
 
 
-@given(st.data())
-def test_follower_gets_the_snapshot_although_chunks_are_lost_and_reordered(data):
+@given(st.randoms(use_true_random=True))
+def test_follower_gets_the_snapshot_although_chunks_are_lost_and_reordered(random):
     """Chunks are also repeated, and replies are lost."""
-    random = data.draw(st.randoms(use_true_random=False))
 
     def shuffle_and_lose(requests: list[Request]) -> list[Request]:
         return [

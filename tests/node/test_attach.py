@@ -197,7 +197,7 @@ async def test_concurrent_attaches_succeed_or_return_an_error() -> None:
 
 async def test_node_attached_by_two_clusters_joins_only_one() -> None:
     """The other cluster gets an error, and the two clusters do not mix (design §4, Identity)."""
-    async with Cluster('ab', idle='xn') as cluster:
+    async with Cluster('ab', idle='xn', heartbeat=0.5) as cluster:
         assert await cluster['x'].solo() is None
         texts = await asyncio.gather(
             cluster['b'].attach_nodes(urls_of('n')), cluster['x'].attach_nodes(urls_of('n'))

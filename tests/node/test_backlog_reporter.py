@@ -100,7 +100,7 @@ async def test_node_reports_that_it_is_restoring_a_snapshot(
 async def test_new_member_reports_how_much_of_a_snapshot_it_has_received(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    async with SnapshottingCluster('a', idle='b') as cluster:
+    async with SnapshottingCluster('a', idle='b', heartbeat=0.5) as cluster:
         assert await (await attach_slowly(cluster)) is None
         await sleep(10)
         first, *_, last = reports(caplog)
@@ -111,7 +111,7 @@ async def test_new_member_reports_how_much_of_a_snapshot_it_has_received(
 async def test_member_is_not_said_to_have_caught_up_before_the_snapshot_is_restored(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    async with SnapshottingCluster('a', idle='b') as cluster:
+    async with SnapshottingCluster('a', idle='b', heartbeat=0.5) as cluster:
         attaching = await attach_slowly(cluster)
         cluster.executor.pause()
         await sleep(30)
@@ -128,7 +128,7 @@ async def test_member_that_has_lost_its_leader_reports_no_progress(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     """It has not caught up either, and does not repeat the same message for ever."""
-    async with SnapshottingCluster('a', idle='b') as cluster:
+    async with SnapshottingCluster('a', idle='b', heartbeat=0.5) as cluster:
         attaching = await attach_slowly(cluster)
         await sleep(6)
         cluster.network.cut_off('a')
@@ -213,7 +213,7 @@ async def test_short_time_without_a_leader_is_not_reported(
 
 
 async def test_each_outage_is_reported(caplog: pytest.LogCaptureFixture) -> None:
-    async with Cluster('abc') as cluster:
+    async with Cluster('abc', heartbeat=0.5) as cluster:
         for _ in range(2):
             caplog.clear()
             cluster.network.cut_off('a')

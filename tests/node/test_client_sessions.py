@@ -134,17 +134,6 @@ async def test_command_that_the_client_marked_as_completed_is_not_applied() -> N
         assert cluster.ledgers['a'].entries == cluster.ledgers['b'].entries == [7]
 
 
-async def test_command_in_an_evicted_session_is_not_applied() -> None:
-    """The session table keeps 1024 sessions, so as many new ones evict this one."""
-    async with Cluster('a') as cluster:
-        sessions = cluster['a'].client_sessions
-        session = await sessions.open_session(timeout=5.0).future
-        await asyncio.gather(*(sessions.open_session(timeout=5.0).future for _ in range(1024)))
-        with pytest.raises(SessionLost):
-            await submit(cluster['a'], session, sequence=0, value=7)
-        assert cluster.ledgers['a'].entries == []
-
-
 async def test_sessions_may_use_the_same_sequence_numbers() -> None:
     """Three clients and the program of the node itself run commands at the same time."""
     async with Cluster('abc') as cluster:

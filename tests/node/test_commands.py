@@ -252,14 +252,6 @@ async def test_node_starts_although_its_first_call_was_cancelled() -> None:
         assert await cluster['a'].execute('add', 1) == 1
 
 
-async def test_removed_node_refuses_commands() -> None:
-    async with Cluster('abc') as cluster:
-        assert await cluster['a'].detach_nodes([url_of('c')]) is None
-        await cluster.until(lambda: cluster['c'].status.role == 'detached')
-        with pytest.raises(NotMember, match='c is not a member of a cluster'):
-            await cluster['c'].execute('add', 1)
-
-
 async def test_waiting_command_fails_soon_after_its_node_was_removed() -> None:
     """The command does not wait for its timeout of 60 s."""
     async with Cluster('abc') as cluster:

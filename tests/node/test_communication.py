@@ -161,7 +161,7 @@ class TestUrls:
                 }
 
     async def test_urls_contain_a_new_node_while_it_is_being_attached(self) -> None:
-        async with Cluster('ab', idle='c') as cluster:
+        async with Cluster('ab', idle='c', heartbeat=0.5) as cluster:
             cluster.network.add(hang, receiver='c')
             call = asyncio.create_task(cluster['a'].attach_nodes(urls_of('c')))
             await asyncio.sleep(HEARTBEAT)

@@ -15,7 +15,9 @@ def warnings_in(log: pytest.LogCaptureFixture) -> list[str]:
     return [it.getMessage() for it in log.records if 'too late' in it.getMessage()]
 
 
-@pytest.mark.parametrize('seconds', [0.6, 0.8, 1.5])
+@pytest.mark.parametrize(
+    'seconds', [pytest.param(each, marks=pytest.mark.more) for each in (0.6, 0.8)] + [1.5]
+)
 async def test_cluster_forms_with_the_heartbeat_that_the_log_advises(
     seconds: float, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -12,7 +12,8 @@ import pytest
 from consensual.raft import Node
 from consensual.raft.driver.divergence import PAUSE
 from consensual.raft.errors import InvariantViolated, ProcessorFailed
-from tests.support.cluster import Cluster, delay_reply, join
+from tests.node.snapshotting_cluster import PausableExecutor
+from tests.support.cluster import HEARTBEAT, Cluster, delay_reply, join
 from tests.support.marks import in_virtual_time
 
 pytestmark = in_virtual_time
@@ -52,10 +53,11 @@ class Counter:
 
 
 class Counters(Cluster):
-    """A cluster of nodes with counters."""
+    """A cluster of nodes with counters. The long heartbeat makes the waits of the tests cheap."""
 
     def __init__(self, names: str = 'abc', **options: Any) -> None:
-        super().__init__('', idle=names, **options)
+        super().__init__('', idle=names, **{'heartbeat': 0.4, **options})
+        PausableExecutor()  # with threads, time would pass while they compute checksums
         self.counters: dict[str, Counter] = {}
 
     def make(self, name: str, **options: Any) -> Node:
@@ -200,7 +202,7 @@ async def test_two_processes_with_the_same_problem_are_both_noticed() -> None:
 
 async def test_checksums_are_written_although_the_leader_is_lost() -> None:
     """It has ended the interval, and is lost before it writes the checksums."""
-    async with Counters('abcde') as cluster:
+    async with Counters('abcde', heartbeat=HEARTBEAT) as cluster:
         cluster.counters['e'].value = 7
         await cluster['a'].execute('count')
         last_index = cluster['a'].status.last_index
@@ -312,7 +314,7 @@ async def test_snapshot_in_the_middle_of_an_interval_raises_no_alarm(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     """Node c has applied the first command of the interval. The snapshot replaces the others."""
-    async with Counters(snapshot_every=5) as cluster:
+    async with Counters(snapshot_every=5, heartbeat=HEARTBEAT) as cluster:
         await cluster['a'].execute('count')
         await asyncio.sleep(NOTICED)
         await cluster['a'].execute('count')

@@ -126,7 +126,7 @@ async def test_node_that_was_added_to_the_list_joins_the_cluster() -> None:
 
 
 async def test_detached_node_does_not_join_again_until_it_is_attached() -> None:
-    async with Cluster('', peers=urls_of('abc')) as cluster:
+    async with Cluster('', peers=urls_of('abc'), heartbeat=0.5) as cluster:
         await start(cluster, 'abc')
         assert await cluster['a'].execute('add', 'x') == 1
         assert await cluster['a'].detach_nodes(urls_of('c')) is None
@@ -161,7 +161,7 @@ async def test_nodes_that_an_operator_reset_found_no_second_cluster() -> None:
 
 async def test_detached_node_does_not_join_the_cluster_of_a_node_that_went_solo() -> None:
     """Node b is lost for ever, so a goes solo. That must not bring back c."""
-    async with Cluster('', peers=urls_of('abc')) as cluster:
+    async with Cluster('', peers=urls_of('abc'), heartbeat=0.5) as cluster:
         await start(cluster, 'abc')
         assert await cluster['a'].execute('add', 'x') == 1
         assert await cluster['a'].detach_nodes(urls_of('c')) is None

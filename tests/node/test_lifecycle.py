@@ -11,15 +11,7 @@ from typing import Any
 import pytest
 
 from consensual.raft import MessageKind, Node
-from consensual.raft.errors import (
-    ConsensualError,
-    NodeStopped,
-    NoLeader,
-    NotMember,
-    OutcomeUnknown,
-    StorageLocked,
-)
-from consensual.storage import MemoryStorage
+from consensual.raft.errors import ConsensualError, NodeStopped, NoLeader, NotMember, OutcomeUnknown
 from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, Cluster, hang, names_of, url_of
 from tests.support.marks import in_virtual_time, needs_virtual_time
 from tests.support.storages import FaultyStorage
@@ -291,18 +283,6 @@ async def test_watch_ends_when_the_node_stops() -> None:
         await cluster['a'].stop()
         async with asyncio.timeout(HEARTBEAT):
             assert (await watcher)[0] == 'leader'
-
-
-async def test_storage_of_a_running_node_is_locked() -> None:
-    """Another node can use it after the first one was stopped."""
-    storage = MemoryStorage()
-    async with Cluster('', idle='ab', storage=storage) as cluster:
-        assert await cluster['a'].solo() is None
-        with pytest.raises(StorageLocked, match='in use by a node: give each node its own'):
-            await cluster['b'].start()
-        assert 'in use' in str(await cluster['b'].solo())
-        await cluster['a'].stop()
-        await cluster.make('a', storage=storage).start()
 
 
 async def test_stop_during_start_leaves_the_node_stopped() -> None:

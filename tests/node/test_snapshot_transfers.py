@@ -231,7 +231,7 @@ async def test_sessions_survive_a_restart_of_the_whole_cluster() -> None:
 
 async def test_node_that_cannot_restore_a_snapshot_stops_when_it_receives_one() -> None:
     """All members need the same kind of state machine. The cluster drops the learner."""
-    async with SnapshottingCluster('abc') as cluster:
+    async with SnapshottingCluster('abc', heartbeat=0.5) as cluster:
         await cluster.fill('a', count=4 * SNAPSHOT_EVERY)
         cluster.make('d', state_machine=LedgerWithoutSnapshots())
         attaching = asyncio.create_task(cluster['a'].attach_nodes(urls_of('d'), timeout=120))

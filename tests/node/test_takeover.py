@@ -39,3 +39,4 @@ async def test_node_gives_up_if_its_files_stay_in_use() -> None:
             await cluster.make('b', storage=storage).start()
         waited = asyncio.get_running_loop().time() - began_at
         assert TAKEOVER_TIMEOUT <= waited < TAKEOVER_TIMEOUT + 1
+        assert 'in use' in str(await cluster['b'].solo())

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from consensual.raft import MessageKind
-from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, Cluster, jitter, urls_of
+from tests.support.cluster import HEARTBEAT, Cluster, jitter, urls_of
 from tests.support.marks import in_virtual_time, needs_virtual_time
 
 pytestmark = in_virtual_time
@@ -59,9 +59,9 @@ async def test_cluster_of_one_sends_no_messages() -> None:
 
 
 async def test_detached_node_sends_and_receives_no_messages() -> None:
-    async with Cluster('abc') as cluster:
+    async with Cluster('abc', heartbeat=0.5) as cluster:
         assert await cluster['c'].detach() is None
-        await asyncio.sleep(ELECTION_TIMEOUT)
+        await asyncio.sleep(2.5)  # an election timeout
         before = cluster.network.sent.copy()
         await asyncio.sleep(60)
         new = cluster.network.sent - before

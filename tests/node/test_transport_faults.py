@@ -100,6 +100,7 @@ async def test_forwarded_commands_whose_replies_are_lost_are_applied_once(fault:
             assert ledger.entries == [*range(10)]
 
 
+@pytest.mark.more
 async def test_commands_are_applied_once_with_duplicate_messages_and_new_leaders() -> None:
     async with Cluster('abc') as cluster:
         cluster.network.add(jitter(Random(3), HEARTBEAT / 4))
@@ -279,7 +280,7 @@ async def test_rolling_restart_fails_no_command_on_another_node() -> None:
                 await cluster['a'].execute('add', [task, number])
                 acknowledged.append([task, number])
                 number += 1
-                await asyncio.sleep(0.01)
+                await asyncio.sleep(0.04)
 
         workers = [asyncio.create_task(work(task)) for task in range(4)]
         for name in 'bcbcbc':

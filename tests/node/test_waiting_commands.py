@@ -18,6 +18,7 @@ LIMIT = 64 << 20
 """Maximum size of the commands that wait on a node, in bytes."""
 
 
+@pytest.mark.more
 async def test_commands_are_refused_at_once_when_too_many_bytes_wait() -> None:
     """There is no leader. The commands of the program and of clients share the limit."""
     async with Cluster('abc') as cluster:
@@ -60,7 +61,9 @@ async def test_each_call_times_out_at_its_own_deadline() -> None:
         assert 0 <= min(delays) <= max(delays) <= 0.05
 
 
-@pytest.mark.parametrize('end', ['timeout', 'cancellation', 'success'])
+@pytest.mark.parametrize(
+    'end', ['timeout', 'cancellation', pytest.param('success', marks=pytest.mark.more)]
+)
 async def test_finished_commands_do_not_count_towards_the_limit(end: str) -> None:
     """Each round almost reaches the limit. The next one fails if the old commands still count."""
     async with Cluster('a' if end == 'success' else 'abc') as cluster:
