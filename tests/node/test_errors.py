@@ -265,7 +265,10 @@ async def _(cluster: Cluster) -> Any:
 
 @raises(errors.StorageLocked, 'in use by a node: give each node its own storage')
 async def _(cluster: Cluster) -> Any:
-    await lone_node(storage=cluster.storages['b']).start()
+    for name in 'abc':  # without heartbeats, the wait for the storage takes no processor time
+        await cluster[name].stop()
+    await cluster['d'].start()
+    await lone_node(storage=cluster.storages['d']).start()
 
 
 @raises(errors.StorageMismatch, 'holds the data of b, not of z: .*storage readdress PATH memory')

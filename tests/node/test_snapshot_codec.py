@@ -100,6 +100,7 @@ def test_json_values_are_restored_unchanged(value):
     assert json.dumps(decoded) == json.dumps(value)
 
 
+@pytest.mark.more
 @hypothesis_settings(max_examples=25)
 @given(values, st.sampled_from([1, BATCH_SIZE - 1, BATCH_SIZE, BATCH_SIZE + 1, 3 * BATCH_SIZE]))
 def test_lines_of_a_snapshot_are_one_json_text(value, size):

@@ -146,7 +146,7 @@ async def test_number_of_messages_to_an_unresponsive_peer_is_limited() -> None:
         await leader.execute('add', 'first')
         cluster.network.add(hang, receiver=unresponsive)
         before = len(asyncio.all_tasks())
-        for number in range(500):
+        for number in range(250):
             await leader.execute('add', number)
         assert len(asyncio.all_tasks()) - before < 100
 

@@ -66,7 +66,7 @@ async def test_each_call_times_out_at_its_own_deadline() -> None:
 )
 async def test_finished_commands_do_not_count_towards_the_limit(end: str) -> None:
     """Each round almost reaches the limit. The next one fails if the old commands still count."""
-    async with Cluster('a' if end == 'success' else 'abc') as cluster:
+    async with Cluster('a' if end == 'success' else 'abc', heartbeat=0.5) as cluster:
         node = cluster['a']
         if end != 'success':
             cluster.network.cut_off(*'abc')
