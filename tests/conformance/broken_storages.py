@@ -5,13 +5,13 @@
 
 import asyncio
 import copy
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Optional
 
 from msgspec.structs import replace
 
 from consensual.raft.core.effects import HardState, Snapshot, Stored, Write
-from consensual.raft.core.log import Command, Entry, Reconfiguration
+from consensual.raft.core.log import Entry
 from consensual.raft.errors import StorageLocked
 
 
@@ -95,29 +95,28 @@ class ReturnsEmptyDataWhenNew(CorrectStorage):
         return super().stored() or Stored(HardState(''))
 
 
-class LosesTheVote(CorrectStorage):
-    def store_hard_state(self, write: Write) -> None:
-        super().store_hard_state(write)
-        if self.hard_state is not None:
-            self.hard_state = replace(self.hard_state, voted_for='')
+def changing_hard_states(change: Callable[[HardState, HardState], Any]) -> type[CorrectStorage]:
+    """Return a mutant that changes each hard state.
+
+    change: gets the old and the new one, and returns the fields to replace in the new one.
+    """
+
+    class ChangesHardStates(CorrectStorage):
+        def store_hard_state(self, write: Write) -> None:
+            if (new := write.hard_state) is not None:
+                self.hard_state = replace(new, **change(self.hard_state or new, new))
+
+    return ChangesHardStates
 
 
-class RoundsTheTerm(CorrectStorage):
-    """Stores the term as a float, which is exact only up to 2**53."""
-
-    def store_hard_state(self, write: Write) -> None:
-        super().store_hard_state(write)
-        if self.hard_state is not None:
-            term = int(float(self.hard_state.current_term))
-            self.hard_state = replace(self.hard_state, current_term=term)
-
-
-class NeverClearsTheVote(CorrectStorage):
-    def store_hard_state(self, write: Write) -> None:
-        old = self.hard_state
-        super().store_hard_state(write)
-        if old and self.hard_state and not self.hard_state.voted_for:
-            self.hard_state = replace(self.hard_state, voted_for=old.voted_for)
+LosesTheVote = changing_hard_states(lambda *_: {'voted_for': ''})
+LosesTheNodeId = changing_hard_states(lambda *_: {'node_id': ''})
+KeepsTheIncarnation = changing_hard_states(lambda old, _: {'incarnation': old.incarnation})
+KeepsTheFirstNodeId = changing_hard_states(lambda old, _: {'node_id': old.node_id})
+RoundsTheTerm = changing_hard_states(lambda _, new: {'current_term': int(float(new.current_term))})
+NeverClearsTheVote = changing_hard_states(
+    lambda old, new: {'voted_for': new.voted_for or old.voted_for}
+)
 
 
 class ErasesTheHardState(CorrectStorage):
@@ -125,56 +124,29 @@ class ErasesTheHardState(CorrectStorage):
         self.hard_state = write.hard_state or HardState('')
 
 
-class KeepsTheIncarnation(CorrectStorage):
-    def store_hard_state(self, write: Write) -> None:
-        old = self.hard_state
-        super().store_hard_state(write)
-        if old and self.hard_state:
-            self.hard_state = replace(self.hard_state, incarnation=old.incarnation)
+def changing_payloads(field: str, change: Callable[[Any], Any]) -> type[CorrectStorage]:
+    """Return a mutant that changes a field in all payloads of entries that have it."""
+
+    class ChangesPayloads(CorrectStorage):
+        def stored_entry(self, entry: Entry) -> Entry:
+            if not hasattr(entry.payload, field):
+                return entry
+            changed = {field: change(getattr(entry.payload, field))}
+            return replace(entry, payload=replace(entry.payload, **changed))
+
+    return ChangesPayloads
 
 
-class LosesTheNodeId(CorrectStorage):
-    def store_hard_state(self, write: Write) -> None:
-        super().store_hard_state(write)
-        if self.hard_state is not None:
-            self.hard_state = replace(self.hard_state, node_id='')
-
-
-class KeepsTheFirstNodeId(CorrectStorage):
-    def store_hard_state(self, write: Write) -> None:
-        old = self.hard_state
-        super().store_hard_state(write)
-        if old and self.hard_state:
-            self.hard_state = replace(self.hard_state, node_id=old.node_id)
-
-
-class LosesUnicode(CorrectStorage):
-    def stored_entry(self, entry: Entry) -> Entry:
-        if isinstance(entry.payload, Command):
-            text = entry.payload.parameters.encode('latin-1', 'replace').decode('latin-1')
-            return replace(entry, payload=replace(entry.payload, parameters=text))
-        return entry
+LosesUnicode = changing_payloads(
+    'parameters', lambda text: text.encode('latin-1', 'replace').decode('latin-1')
+)
+ShortensLongTexts = changing_payloads('parameters', lambda text: text[: 1 << 16])
+LosesOutgoingVoters = changing_payloads('configuration', lambda old: replace(old, outgoing=()))
 
 
 class RoundsTimes(CorrectStorage):
     def stored_entry(self, entry: Entry) -> Entry:
         return replace(entry, time=round(entry.time, 6))
-
-
-class LosesOutgoingVoters(CorrectStorage):
-    def stored_entry(self, entry: Entry) -> Entry:
-        if isinstance(entry.payload, Reconfiguration):
-            configuration = replace(entry.payload.configuration, outgoing=())
-            return replace(entry, payload=replace(entry.payload, configuration=configuration))
-        return entry
-
-
-class ShortensLongTexts(CorrectStorage):
-    def stored_entry(self, entry: Entry) -> Entry:
-        if isinstance(entry.payload, Command):
-            text = entry.payload.parameters[: 1 << 16]
-            return replace(entry, payload=replace(entry.payload, parameters=text))
-        return entry
 
 
 class ClearsTheLogInEachWrite(CorrectStorage):

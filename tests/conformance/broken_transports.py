@@ -33,65 +33,56 @@ class CorrectSender(communication.Sender):
         return await super().send(kind=kind, message=message, url=url)
 
 
-class RoundsFloats(CorrectSender):
-    async def carry(self, kind: MessageKind, message: Any, url: URL) -> Any:
-        text = json.dumps(message)
-        rounded = json.loads(text, parse_float=lambda digits: round(float(digits), 9))
-        await super().carry(kind, rounded, url)
-        return message
+def same(value: Any) -> Any:
+    return value
 
 
-class LosesKeysWhoseValueIsNone(CorrectSender):
-    async def carry(self, kind: MessageKind, message: Any, url: URL) -> Any:
-        kept = {key: value for key, value in message.items() if value is not None}
-        return await super().carry(kind, kept, url)
+def changing(
+    *, kinds: Any = same, messages: Any = same, replies: Any = same
+) -> type[CorrectSender]:
+    """Return a mutant that passes each kind, message or reply through a function."""
+
+    class Changes(CorrectSender):
+        async def carry(self, kind: MessageKind, message: Any, url: URL) -> Any:
+            return replies(await super().carry(kinds(kind), messages(message), url))
+
+    return Changes
 
 
-class TurnsIntsIntoFloats(CorrectSender):
-    async def carry(self, kind: MessageKind, message: Any, url: URL) -> Any:
-        reply = await super().carry(kind, message, url)
-        return json.loads(json.dumps(reply), parse_int=float)
+def refusing(is_refused: Callable[[MessageKind, Any], bool]) -> type[CorrectSender]:
+    """Return a mutant that refuses some messages, by their kind and content."""
+
+    class Refuses(CorrectSender):
+        async def carry(self, kind: MessageKind, message: Any, url: URL) -> Any:
+            if is_refused(kind, message):
+                raise ReceiverUnavailable('refused')
+            return await super().carry(kind, message, url)
+
+    return Refuses
+
+
+def rounded(value: Any) -> Any:
+    return json.loads(json.dumps(value), parse_float=lambda digits: round(float(digits), 9))
+
+
+VOTE, PRE_VOTE = MessageKind.REQUEST_VOTE, MessageKind.REQUEST_PRE_VOTE
+
+RoundsFloats = changing(messages=rounded)
+LosesKeysWhoseValueIsNone = changing(
+    messages=lambda message: {key: value for key, value in message.items() if value is not None}
+)
+TurnsIntsIntoFloats = changing(replies=lambda reply: json.loads(json.dumps(reply), parse_int=float))
+SendsKindsAsNumbers = changing(kinds=int)
+SwapsKinds = changing(kinds=lambda kind: {VOTE: PRE_VOTE, PRE_VOTE: VOTE}.get(kind, kind))
+LosesProposals = refusing(lambda kind, _: kind is MessageKind.PROPOSE)
+LosesVoteRequests = refusing(lambda kind, _: kind is VOTE)
+RefusesMoreThanOneMegabyte = refusing(lambda _, message: len(json.dumps(message)) > 1 << 20)
 
 
 class RepliesWithTheMessage(CorrectSender):
     async def carry(self, kind: MessageKind, message: Any, url: URL) -> Any:
         await super().carry(kind, message, url)
         return message
-
-
-class SendsKindsAsNumbers(CorrectSender):
-    async def carry(self, kind: MessageKind, message: Any, url: URL) -> Any:
-        return await super().carry(int(kind), message, url)  # type: ignore[arg-type]
-
-
-class SwapsKinds(CorrectSender):
-    async def carry(self, kind: MessageKind, message: Any, url: URL) -> Any:
-        swapped = {
-            MessageKind.REQUEST_VOTE: MessageKind.REQUEST_PRE_VOTE,
-            MessageKind.REQUEST_PRE_VOTE: MessageKind.REQUEST_VOTE,
-        }
-        return await super().carry(swapped.get(kind, kind), message, url)
-
-
-class LosesProposals(CorrectSender):
-    async def carry(self, kind: MessageKind, message: Any, url: URL) -> Any:
-        if kind is MessageKind.PROPOSE:
-            raise ReceiverUnavailable('no proposals')
-        return await super().carry(kind, message, url)
-
-
-class LosesVoteRequests(CorrectSender):
-    async def carry(self, kind: MessageKind, message: Any, url: URL) -> Any:
-        if kind is MessageKind.REQUEST_VOTE:
-            raise ReceiverUnavailable('no votes')
-        return await super().carry(kind, message, url)
-
-
-class RefusesMoreThanOneMegabyte(CorrectSender):
-    async def carry(self, kind: MessageKind, message: Any, url: URL) -> Any:
-        if len(json.dumps(message)) > 1 << 20:
-            raise ReceiverUnavailable('413 Request Entity Too Large')
-        return await super().carry(kind, message, url)
 
 
 class MixesUpReplies(CorrectSender):
@@ -240,35 +231,9 @@ class CorrectDirectSender(CorrectSender):
             on_reply(msgspec.msgpack.encode(reply))
 
 
-class PostsOtherKinds(CorrectDirectSender):
-    async def exchange(self, kind: MessageKind, data: bytes, url: URL, on_reply: OnReply) -> None:
-        await super().exchange(MessageKind(kind % 5 + 1), data, url, on_reply)
-
-
-class MixesUpRepliesToPosts(CorrectDirectSender):
-    """Returns the latest reply, which may belong to another message."""
-
-    latest: Any = None
-
-    async def carry(self, kind: MessageKind, message: Any, url: URL) -> Any:
-        self.latest = await super().carry(kind, message, url)
-        await asyncio.sleep(0)
-        return self.latest
-
-
-class PostsAtMostOneMegabyte(CorrectDirectSender):
-    async def exchange(self, kind: MessageKind, data: bytes, url: URL, on_reply: OnReply) -> None:
-        if len(data) > 1 << 20:
-            return on_reply(ReceiverUnavailable('too large'))
-        return await super().exchange(kind, data, url, on_reply)
-
-
-class PostsToAnyUrl(CorrectDirectSender):
-    def post(
-        self, *, kind: MessageKind, data: bytes, url: URL, on_reply: OnReply
-    ) -> Callable[[], Any]:
-        sender = CorrectDirectSender([url], self.nodes)
-        return sender.post(kind=kind, data=data, url=url, on_reply=on_reply)
+def posting(mutant: type[CorrectSender]) -> type[CorrectSender]:
+    """Return a sender with the method `post`, which has the error of another mutant."""
+    return type(f'Posting{mutant.__name__}', (CorrectDirectSender, mutant), {})
 
 
 class RefusesBeforePostReturns(CorrectDirectSender):
@@ -295,10 +260,6 @@ class IgnoresTheCancellationOfPosts(CorrectDirectSender):
         return lambda: None
 
 
-class PostsReadLateReplies(CorrectDirectSender, ReadsLateReplies):
-    pass
-
-
 class LosesErrorsOfPosts(CorrectDirectSender):
     async def exchange(self, kind: MessageKind, data: bytes, url: URL, on_reply: OnReply) -> None:
         def ignore_errors(reply: Any) -> None:
@@ -314,16 +275,6 @@ class PostsErrorsAsReplies(CorrectDirectSender):
             on_reply(reply if isinstance(reply, bytes) else msgspec.msgpack.encode(str(reply)))
 
         await super().exchange(kind, data, url, encode_errors)
-
-
-class PostsOneAtATimeToEachNode(CorrectDirectSender, SendsOneAtATimeToEachNode):
-    pass
-
-
-class PostsOneAtATime(CorrectDirectSender):
-    async def exchange(self, kind: MessageKind, data: bytes, url: URL, on_reply: OnReply) -> None:
-        async with self.lock:
-            await super().exchange(kind, data, url, on_reply)
 
 
 class CorrectReceiver(communication.Receiver):

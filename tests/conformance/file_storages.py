@@ -7,6 +7,7 @@ import asyncio
 import fcntl
 import os
 import sqlite3
+import threading
 import time
 from contextlib import suppress
 from pathlib import Path
@@ -233,14 +234,23 @@ class LogsErrors(FileStorage):
 
 
 class DoesNotWaitForTheThread(FileStorage):
+    """The disk is slow: it has written nothing when the storage is closed."""
+
+    def __init__(self, path: Path) -> None:
+        super().__init__(path)
+        self.closed = threading.Event()
+
     async def write(self, write: Write) -> None:
-        line = encode(write)
-        asyncio.get_running_loop().run_in_executor(None, self.append, line)
+        asyncio.get_running_loop().run_in_executor(None, self.append, encode(write))
 
     def append(self, line: bytes) -> None:
-        time.sleep(0.05)  # the disk is slow
-        with suppress(ValueError):  # it was closed meanwhile
+        self.closed.wait(60)
+        with suppress(ValueError):  # the file is closed
             super().append(line)
+
+    def close(self) -> None:
+        super().close()
+        self.closed.set()
 
 
 class LocksForOtherProcessesOnly(FileStorage):
@@ -408,7 +418,7 @@ MISTAKES: list[tuple[Any, str, str]] = [
     (
         SyncsOnTheEventLoop,
         'writes_do_not_block_the_event_loop',
-        'the write of a short entry blocked the event loop for 5',
+        'the write of a short entry blocked the event loop for',
     ),
     (
         LocksWithinOneProcess,

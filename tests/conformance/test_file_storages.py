@@ -32,6 +32,7 @@ class TestFileStorage(StorageConformance):
                 shutil.copyfile(f'{source}{end}', f'{self.paths[name]}{end}')
 
 
+@pytest.mark.more
 class TestDatabaseStorage(TestFileStorage):
     """A correct storage in an SQLite database."""
 

@@ -36,6 +36,7 @@ class TestHTTPTransport(HTTPConformance):
         return Receiver(endpoint, peer_token=TOKEN)
 
 
+@pytest.mark.more
 class TestHTTPTransportWithMutualTLS(HTTPConformance):
     """Both ends have a certificate of the same authority."""
 

@@ -18,6 +18,7 @@ from consensual.testing.conformance import StorageConformance, TransportConforma
 from tests.conformance import broken_storages as storages
 from tests.conformance import broken_transports as transports
 from tests.conformance import file_storages, socket_transports
+from tests.conformance.broken_transports import posting
 from tests.support.marks import in_virtual_time
 
 pytestmark = in_virtual_time
@@ -100,10 +101,7 @@ BROKEN_STORAGES: list[tuple[Any, str]] = [
     (storages.CompactsWithinTheLogOnly, 'installed_snapshot_replaces_the_log'),
     (storages.CompactsUpToTheSnapshot, 'one_write_can_change_everything'),
     (storages.KeepsTheSnapshotAfterAReset, 'reset_removes_the_snapshot'),
-    (
-        storages.CompactsBeforeItWritesTheSnapshot,
-        'compaction_is_atomic_in_a_crash',
-    ),
+    (storages.CompactsBeforeItWritesTheSnapshot, 'compaction_is_atomic_in_a_crash'),
     (storages.ReturnsTrue, 'write_returns_none_or_an_awaitable'),
     (storages.DelaysEachWrite, 'completed_write_survives_a_crash'),
     (storages.DelaysEachWrite, 'acknowledged_commands_survive_a_crash'),
@@ -160,19 +158,19 @@ BROKEN_TRANSPORTS: list[tuple[Any, str]] = [
     (transports.ReadsLateReplies, 'cancelled_send_does_not_affect_later_ones'),
     (transports.SendsOneAtATime, 'unanswered_sends_do_not_delay_others'),
     (transports.SendsOneAtATimeToEachNode, 'unanswered_sends_do_not_delay_others'),
-    (transports.PostsOtherKinds, 'posted_message_gets_its_reply'),
-    (transports.MixesUpRepliesToPosts, 'posted_message_gets_its_reply'),
-    (transports.PostsAtMostOneMegabyte, 'large_posted_message_gets_its_reply'),
+    (posting(transports.SwapsKinds), 'posted_message_gets_its_reply'),
+    (posting(transports.MixesUpReplies), 'posted_message_gets_its_reply'),
+    (posting(transports.RefusesMoreThanOneMegabyte), 'large_posted_message_gets_its_reply'),
     (transports.RefusesBeforePostReturns, 'post_calls_on_reply_once'),
     (transports.RepliesTwice, 'post_calls_on_reply_once'),
     (transports.IgnoresTheCancellationOfPosts, 'cancelled_post_gets_no_reply'),
     (transports.IgnoresTheCancellationOfPosts, 'post_can_be_cancelled_at_every_step'),
-    (transports.PostsReadLateReplies, 'cancelled_post_gets_no_reply'),
+    (posting(transports.ReadsLateReplies), 'cancelled_post_gets_no_reply'),
     (transports.LosesErrorsOfPosts, 'failed_post_gets_an_error'),
     (transports.PostsErrorsAsReplies, 'failed_post_gets_an_error'),
-    (transports.PostsToAnyUrl, 'failed_post_gets_an_error'),
-    (transports.PostsOneAtATime, 'unanswered_posts_do_not_delay_others'),
-    (transports.PostsOneAtATimeToEachNode, 'unanswered_posts_do_not_delay_others'),
+    (posting(transports.IgnoresUrls), 'failed_post_gets_an_error'),
+    (posting(transports.SendsOneAtATime), 'unanswered_posts_do_not_delay_others'),
+    (posting(transports.SendsOneAtATimeToEachNode), 'unanswered_posts_do_not_delay_others'),
     (transports.LosesProposals, 'nodes_form_a_cluster_and_apply_the_same_commands'),
     (transports.LosesVoteRequests, 'nodes_elect_a_new_leader_when_the_leader_stops'),
 ]

@@ -102,3 +102,8 @@ class Ledgers(Simulation):
         for node in self:
             if node.is_up:
                 node.pause(seconds)
+
+
+def broken_invariants(simulation: Simulation) -> set[str]:
+    """Return the names of the invariants that were violated so far."""
+    return {broken.invariant for broken in simulation.broken}

@@ -1,11 +1,11 @@
 """For each invariant, a deliberate error in the library, which the simulation must find.
 
-Each scenario also runs without the error, and must break no invariant then.
+Each scenario also runs without the error, and must break no invariant then. For the invariants of
+`settle`, see `testing/test_liveness`.
 """
 
-from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing
 from types import SimpleNamespace
 from typing import Any
 
@@ -13,7 +13,6 @@ import pytest
 
 from consensual.raft.core import (
     commitment,
-    departure,
     durability,
     election,
     joint,
@@ -31,7 +30,7 @@ from consensual.raft.driver import membership_requests
 from consensual.raft.errors import InvariantViolated
 from consensual.testing.invariants.liveness import settle
 from consensual.testing.simulation.network import LinkConditions
-from tests.simulation.ledger import FIVE, THREE, Ledgers
+from tests.simulation.ledger import FIVE, THREE, Ledgers, broken_invariants
 
 Patch = pytest.MonkeyPatch
 
@@ -184,13 +183,6 @@ def learners_decide(patch: Patch) -> None:
     )
 
 
-def ignores_the_election_timeout(patch: Patch) -> None:
-    def handle_election_timeout(waiting: Any) -> None:
-        waiting.role.election_deadline = waiting.draw_election_deadline()
-
-    patch.setattr(prevote, 'handle_election_timeout', handle_election_timeout)
-
-
 def raises_invariant_violated(patch: Patch) -> None:
     def observe_term(_state: Any, _term: int) -> None:
         raise InvariantViolated('on purpose')
@@ -235,10 +227,6 @@ def ignores_appended_configurations(patch: Patch) -> None:
         self.durability.log_changed(self.log.last_index + 1 - len(entries))
 
     patch.setattr(state.State, 'append', append)
-
-
-def removed_nodes_stay_attached(patch: Patch) -> None:
-    patch.setattr(departure, 'detach', lambda _state, **_: None)
 
 
 # Scenarios in which the errors show.
@@ -306,11 +294,6 @@ def node_is_attached(simulation: Ledgers) -> None:
     simulation.finish(simulation['n1'].attach_nodes('n4'))
 
 
-def node_is_detached(simulation: Ledgers) -> None:
-    simulation.finish(simulation['n1'].detach_nodes('n3'))
-    settle(simulation)
-
-
 def leaders_change(simulation: Ledgers) -> None:
     for name in 'n2', 'n3', 'n1':
         simulation.finish(simulation['n1'].transfer_leadership(name))
@@ -319,6 +302,16 @@ def leaders_change(simulation: Ledgers) -> None:
 def leader_crashes(simulation: Ledgers) -> None:
     simulation['n1'].crash()
     settle(simulation)
+
+
+def commands_on_slow_disks(simulation: Ledgers) -> None:
+    _set_write_time(simulation, 0.05, THREE)
+    commands_without_faults(simulation)
+
+
+def election_on_slow_disks(simulation: Ledgers) -> None:
+    _set_write_time(simulation, 0.05, THREE)
+    leader_crashes(simulation)
 
 
 def figure_8(simulation: Ledgers) -> None:
@@ -352,8 +345,10 @@ def figure_8(simulation: Ledgers) -> None:
     simulation.run(1.0)
 
 
-def _set_write_time(simulation: Ledgers, seconds: float) -> None:
-    for name in 'n1', 'n2':
+def _set_write_time(
+    simulation: Ledgers, seconds: float, names: Iterable[str] = ('n1', 'n2')
+) -> None:
+    for name in names:
         simulation[name].disk.write_time = seconds
 
 
@@ -368,133 +363,94 @@ def _await_leader(simulation: Ledgers, names: list[str], least_term: int) -> str
     return leader() or ''
 
 
-@dataclass(frozen=True)
-class Case:
-    """An error, a scenario in which it shows, and the invariant that must find it.
-
-    write_time: the longest duration of a disk write, in seconds.
-    seeds: how many seeds are tried, because the error does not show with each of them.
-    """
-
-    error: Callable[[Patch], None]
-    scenario: Callable[[Ledgers], None]
-    invariant: str
-    names: tuple[str, ...] = THREE
-    write_time: float = 0.0
-    seeds: int = 1
-
-
-CASES = [
+CASES: list[tuple[Callable[[Patch], None], Callable[[Ledgers], None], str]] = [
     # elections
-    Case(grants_every_vote, two_candidates_at_once, 'election_safety', seeds=10),
-    Case(wins_with_any_vote, two_candidates_at_once, 'election_safety'),
-    Case(wins_with_any_vote, two_candidates_at_once, 'leader_has_a_majority_of_votes'),
-    Case(votes_again, two_candidates_at_once, 'one_vote_per_term', seeds=10),
-    Case(
-        ignores_how_complete_logs_are,
-        nodes_with_short_logs_campaign,
-        'leader_completeness',
-        FIVE,
-        seeds=5,
-    ),
-    Case(term_goes_back, leaders_change, 'terms_never_go_back'),
-    Case(ignores_the_election_timeout, leader_crashes, 'a_majority_makes_progress'),
+    (grants_every_vote, two_candidates_at_once, 'election_safety'),
+    (wins_with_any_vote, two_candidates_at_once, 'election_safety leader_has_a_majority_of_votes'),
+    (votes_again, two_candidates_at_once, 'one_vote_per_term'),
+    (ignores_how_complete_logs_are, nodes_with_short_logs_campaign, 'leader_completeness'),
+    (term_goes_back, leaders_change, 'terms_never_go_back'),
     # the log
-    Case(leader_truncates_its_log, leader_is_cut_off_with_commands, 'leader_append_only'),
-    Case(skips_the_consistency_check, leader_is_cut_off_with_commands, 'log_matching'),
-    Case(truncates_one_entry_too_many, commands_without_faults, 'committed_entries_stay'),
-    # commitment
-    Case(commits_without_majority, leader_is_cut_off_with_commands, 'state_machine_safety'),
-    Case(commits_without_majority, leader_is_cut_off_with_commands, 'leader_completeness'),
-    Case(commits_without_majority, commands_without_faults, 'committed_is_durable_on_a_quorum'),
-    Case(
-        commits_earlier_terms_by_counting, figure_8, 'state_machine_safety', FIVE, write_time=0.01
-    ),
-    Case(
-        commits_earlier_terms_by_counting,
-        figure_8,
-        'committed_is_durable_on_a_quorum',
-        FIVE,
-        write_time=0.01,
-    ),
-    Case(commit_index_goes_back, commands_without_faults, 'commit_index_never_goes_back'),
-    # durability
-    Case(
-        reveals_before_durable,
-        commands_without_faults,
-        'nothing_is_revealed_before_it_is_durable',
-        write_time=0.05,
-    ),
-    Case(
-        reveals_before_durable,
-        commands_without_faults,
-        'match_index_is_on_the_peers_disk',
-        write_time=0.05,
-    ),
-    Case(
-        sends_requests_before_durable,
-        leader_crashes,
-        'nothing_is_revealed_before_it_is_durable',
-        write_time=0.05,
-    ),
-    Case(
-        counts_itself_before_durable,
-        commands_without_faults,
-        'durable_index_is_on_disk',
-        write_time=0.05,
-    ),
-    # applying
-    Case(applies_again, commands_without_faults, 'applied_index_never_goes_back'),
-    Case(clock_runs_backwards, commands_without_faults, 'applied_in_order'),
-    Case(skips_the_consistency_check, leader_is_cut_off_with_commands, 'applied_is_committed'),
-    Case(
+    (leader_truncates_its_log, leader_is_cut_off_with_commands, 'leader_append_only'),
+    (
         skips_the_consistency_check,
         leader_is_cut_off_with_commands,
-        'applied_is_the_same_everywhere',
+        'log_matching applied_is_committed applied_is_the_same_everywhere',
     ),
-    Case(forgets_applied_commands, messages_are_duplicated_and_late, 'applied_once'),
-    Case(
-        forgets_applied_commands, messages_are_duplicated_and_late, 'applied_as_often_as_submitted'
+    (truncates_one_entry_too_many, commands_without_faults, 'committed_entries_stay'),
+    # commitment
+    (
+        commits_without_majority,
+        leader_is_cut_off_with_commands,
+        'state_machine_safety leader_completeness',
     ),
-    Case(treats_every_command_as_applied, commands_without_faults, 'acknowledged_is_applied'),
+    (commits_without_majority, commands_without_faults, 'committed_is_durable_on_a_quorum'),
+    (
+        commits_earlier_terms_by_counting,
+        figure_8,
+        'state_machine_safety committed_is_durable_on_a_quorum',
+    ),
+    (commit_index_goes_back, commands_without_faults, 'commit_index_never_goes_back'),
+    # durability
+    (
+        reveals_before_durable,
+        commands_on_slow_disks,
+        'nothing_is_revealed_before_it_is_durable match_index_is_on_the_peers_disk',
+    ),
+    (
+        sends_requests_before_durable,
+        election_on_slow_disks,
+        'nothing_is_revealed_before_it_is_durable',
+    ),
+    (counts_itself_before_durable, commands_on_slow_disks, 'durable_index_is_on_disk'),
+    # applying
+    (applies_again, commands_without_faults, 'applied_index_never_goes_back'),
+    (clock_runs_backwards, commands_without_faults, 'applied_in_order'),
+    (
+        forgets_applied_commands,
+        messages_are_duplicated_and_late,
+        'applied_once applied_as_often_as_submitted',
+    ),
+    (treats_every_command_as_applied, commands_without_faults, 'acknowledged_is_applied'),
     # reads and membership
-    Case(reads_without_quorum, old_leader_is_read, 'read_sees_what_was_acknowledged'),
-    Case(ignores_appended_configurations, node_is_attached, 'configuration_is_from_the_log'),
-    Case(changes_are_reported_at_once, node_is_attached, 'change_reported_done_is_in_the_log'),
-    Case(voters_change_directly, node_is_attached, 'voters_change_by_joint_consensus'),
-    Case(learners_decide, node_is_attached, 'electorate_is_from_the_configuration'),
-    Case(removed_nodes_stay_attached, node_is_detached, 'removed_node_is_informed'),
+    (reads_without_quorum, old_leader_is_read, 'read_sees_what_was_acknowledged'),
+    (ignores_appended_configurations, node_is_attached, 'configuration_is_from_the_log'),
+    (changes_are_reported_at_once, node_is_attached, 'change_reported_done_is_in_the_log'),
+    (voters_change_directly, node_is_attached, 'voters_change_by_joint_consensus'),
+    (learners_decide, node_is_attached, 'electorate_is_from_the_configuration'),
     # failures
-    Case(raises_invariant_violated, leader_crashes, 'no_node_fails'),
+    (raises_invariant_violated, leader_crashes, 'no_node_fails'),
 ]
+"""An error, a scenario in which it shows, and the names of the invariants that must find it."""
+
+SEEDS = {two_candidates_at_once: 10, nodes_with_short_logs_campaign: 5}
+"""How many seeds are tried, for scenarios in which an error does not show with each of them."""
 
 
-def name_of(case: Case) -> str:
-    return f'{case.error.__name__}-{case.invariant}'
+def clusters_for(scenario: Callable[[Ledgers], None]) -> Iterator[Ledgers]:
+    """Yield a new cluster for each seed of a scenario."""
+    names = FIVE if scenario in (nodes_with_short_logs_campaign, figure_8) else THREE
+    for seed in range(SEEDS.get(scenario, 1)):
+        with closing(Ledgers(seed, write_time=0.01 if scenario is figure_8 else 0.0)) as simulation:
+            simulation.start_cluster(names)
+            yield simulation
 
 
-@pytest.mark.parametrize('case', CASES, ids=name_of)
-def test_invariant_finds_the_error(case: Case, monkeypatch: Patch) -> None:
-    found: set[str] = set()
-    for seed in range(case.seeds):
-        with started_cluster(case, seed) as simulation:
-            with monkeypatch.context() as patch:
-                case.error(patch)
-                case.scenario(simulation)
-            found |= {broken.invariant for broken in simulation.broken}
-    assert case.invariant in found
+@pytest.mark.parametrize(('error', 'scenario', 'invariants'), CASES)
+def test_invariant_finds_the_error(error: Any, scenario: Any, invariants: str) -> None:
+    missing = {*invariants.split()}
+    for simulation in clusters_for(scenario):
+        with Patch.context() as patch:
+            error(patch)
+            scenario(simulation)
+        missing -= broken_invariants(simulation)
+        if not missing:
+            break
+    assert missing == set()
 
 
-@pytest.mark.parametrize('case', CASES, ids=name_of)
-def test_scenario_without_the_error_breaks_no_invariant(case: Case) -> None:
-    for seed in range(case.seeds):
-        with started_cluster(case, seed) as simulation:
-            case.scenario(simulation)
-            simulation.check()
-
-
-@contextmanager
-def started_cluster(case: Case, seed: int) -> Iterator[Ledgers]:
-    with closing(Ledgers(seed, write_time=case.write_time)) as simulation:
-        simulation.start_cluster(case.names)
-        yield simulation
+@pytest.mark.parametrize('scenario', dict.fromkeys(scenario for _, scenario, _ in CASES))
+def test_scenario_without_the_error_breaks_no_invariant(scenario: Any) -> None:
+    for simulation in clusters_for(scenario):
+        scenario(simulation)
+        simulation.check()

@@ -44,5 +44,5 @@ def test_result_that_differs_is_found(differing: list[list[str]], monkeypatch: P
         return next(numbers)
 
     monkeypatch.setattr(Store, '_put', put)
-    run_plan(draw_plan(0, 3.0))
+    run_plan(draw_plan(0, 1.0))
     assert ['put'] in differing

@@ -11,7 +11,9 @@ from consensual.raft.driver.retained_results import KeptSize
 from consensual.testing.soak import draw_plan, run_plan
 
 
-@pytest.mark.parametrize('seed', range(4))
+@pytest.mark.parametrize(
+    'seed', [1, 3, *(pytest.param(seed, marks=pytest.mark.more) for seed in (0, 2))]
+)
 def test_commands_are_applied_once_while_results_are_given_up(
     monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:

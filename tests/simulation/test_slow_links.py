@@ -4,13 +4,13 @@ The bandwidth of a link applies to the messages as JSON, which has about the siz
 """
 
 from collections.abc import Iterator
-from typing import Any
 
 import pytest
 
 from consensual.testing.simulation.network import LinkConditions
 from consensual.testing.simulation.simulated_node import SimulatedNode
 from consensual.testing.simulation.simulation import Simulation
+from tests.support.ledger import Ledger
 
 MBIT = 125_000
 """Bytes per second."""
@@ -18,46 +18,25 @@ MBIT = 125_000
 SLOW = LinkConditions(bandwidth=5 * MBIT)
 
 
-class Texts:
-    """Keeps all texts that were added."""
-
-    def __init__(self) -> None:
-        self.texts: list[str] = []
-        self.processors: dict[str, Any] = {'add': self.add}
-
-    def add(self, text: str) -> int:
-        self.texts.append(text)
-        return len(self.texts)
-
-    def snapshot(self) -> Any:
-        return [*self.texts]
-
-    def restore(self, value: Any) -> None:
-        self.texts = value
-
-    def reset(self) -> None:
-        self.texts = []
-
-
 @pytest.fixture(name='simulation')
-def make_simulation() -> Iterator[Simulation[Texts]]:
-    with Simulation(Texts, seed=7, is_traced=False, is_watched=False) as simulation:
+def make_simulation() -> Iterator[Simulation[Ledger]]:
+    with Simulation(Ledger, seed=7, is_traced=False, is_watched=False) as simulation:
         simulation.start_cluster(3)
         simulation.run(2.0)
         yield simulation
 
 
-def leader_of(simulation: Simulation[Texts]) -> SimulatedNode[Texts]:
+def leader_of(simulation: Simulation[Ledger]) -> SimulatedNode[Ledger]:
     leader = simulation.leader
     assert leader is not None
     return leader
 
 
-def follower_of(simulation: Simulation[Texts]) -> SimulatedNode[Texts]:
+def follower_of(simulation: Simulation[Ledger]) -> SimulatedNode[Ledger]:
     return next(node for node in simulation if node is not simulation.leader)
 
 
-def add_texts(simulation: Simulation[Texts], count: int, size: int) -> None:
+def add_texts(simulation: Simulation[Ledger], count: int, size: int) -> None:
     """Let the leader commit commands of that size in bytes."""
     leader = leader_of(simulation)
     calls = [leader.execute('add', 'x' * size, timeout=60.0) for _ in range(count)]
@@ -65,7 +44,7 @@ def add_texts(simulation: Simulation[Texts], count: int, size: int) -> None:
         call.result()
 
 
-def slow_down(simulation: Simulation[Texts], name: str, conditions: LinkConditions = SLOW) -> None:
+def slow_down(simulation: Simulation[Ledger], name: str, conditions: LinkConditions = SLOW) -> None:
     """Make all links from and to a node slow."""
     for other in simulation.names:
         if other != name:
@@ -73,7 +52,7 @@ def slow_down(simulation: Simulation[Texts], name: str, conditions: LinkConditio
             simulation.network.disturb(conditions, other, name)
 
 
-def seconds_until_equal(simulation: Simulation[Texts], node: SimulatedNode[Texts]) -> float:
+def seconds_until_equal(simulation: Simulation[Ledger], node: SimulatedNode[Ledger]) -> float:
     """Wait until a node has applied what the leader has, and return how long that took."""
     begun = simulation.now
     leader = leader_of(simulation)
@@ -85,7 +64,7 @@ def seconds_until_equal(simulation: Simulation[Texts], node: SimulatedNode[Texts
 
 @pytest.mark.parametrize(('count', 'size'), [(1000, 1000), (8, 125_000), (1, 1_000_000)])
 def test_follower_behind_a_slow_link_catches_up(
-    simulation: Simulation[Texts], count: int, size: int
+    simulation: Simulation[Ledger], count: int, size: int
 ) -> None:
     """One megabyte needs 1.6 s. Nothing is sent twice."""
     follower, term = follower_of(simulation), leader_of(simulation).status.term
@@ -101,7 +80,7 @@ def test_follower_behind_a_slow_link_catches_up(
 
 
 def test_large_command_over_a_slow_uplink_does_not_depose_the_leader(
-    simulation: Simulation[Texts],
+    simulation: Simulation[Ledger],
 ) -> None:
     """Two followers share 10 Mbit/s, so one megabyte needs 1.6 s for each."""
     leader = leader_of(simulation)
@@ -117,7 +96,7 @@ def test_large_command_over_a_slow_uplink_does_not_depose_the_leader(
 
 
 def test_large_command_from_a_follower_behind_a_slow_link_is_sent_once(
-    simulation: Simulation[Texts],
+    simulation: Simulation[Ledger],
 ) -> None:
     """The follower sends it to the leader, which sends it back."""
     follower = follower_of(simulation)
@@ -133,7 +112,7 @@ def test_new_node_behind_a_slow_link_gets_the_snapshot(mbit: int) -> None:
     """The snapshot has half a megabyte, which is a third more in the JSON of the simulation."""
     size, slow = 680_000, LinkConditions(bandwidth=mbit * MBIT)
     with Simulation(
-        Texts, seed=7, snapshot_every=5, is_traced=False, is_watched=False
+        Ledger, seed=7, snapshot_every=5, is_traced=False, is_watched=False
     ) as simulation:
         simulation.start_cluster(3)
         add_texts(simulation, 50, 10_000)

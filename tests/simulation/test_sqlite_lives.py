@@ -154,6 +154,7 @@ def test_many_clusters_on_files_break_no_invariant(tmp_path: Path) -> None:
     run_many_on_files(tmp_path, range(12, 400))
 
 
+@pytest.mark.more
 def test_same_seed_gives_the_same_run(tmp_path: Path) -> None:
     """So a failure can be repeated with its seed."""
     (report, files), (again, files_again) = (
@@ -259,6 +260,7 @@ class HidesFailures(File):
             super().write_with_little_space(write)
 
 
+@pytest.mark.more
 @pytest.mark.parametrize('connection', [SyncsAtCheckpointsOnly, SyncsNothingItReads])
 def test_missing_sync_is_found(
     tmp_path: Path, connections: Use, connection: type[Connection]
@@ -269,6 +271,7 @@ def test_missing_sync_is_found(
         write_and_crash_many(tmp_path)
 
 
+@pytest.mark.more
 @pytest.mark.parametrize(
     ('connection', 'file'),
     [(SyncsAtCheckpointsOnly, File), (Connection, CommitsHalves), (Connection, HidesFailures)],

@@ -9,9 +9,10 @@ from consensual.raft.errors import NotInUse
 from tests.simulation.installations import VERSIONS, Version
 from tests.simulation.mixed_cluster import MixedCluster
 from tests.simulation.upgrade_histories import run
+from tests.support.marks import seeds
 
 
-@pytest.mark.parametrize('seed', range(24))
+@pytest.mark.parametrize('seed', seeds(quick=2, total=24))
 def test_nodes_of_three_releases_stay_equal_and_can_be_upgraded(seed: int) -> None:
     run(seed, steps=8)
 

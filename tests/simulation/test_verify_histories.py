@@ -93,7 +93,7 @@ def run_with_faults(
         settle(simulation)
 
 
-@pytest.mark.parametrize('seed', seeds(quick=6, total=60))
+@pytest.mark.parametrize('seed', seeds(quick=1, total=60))
 def test_there_is_no_false_alarm_under_faults(seed: int) -> None:
     """Snapshots, restarts, re-admissions and changes of the membership make no copy differ."""
     auditor = Auditor()
@@ -109,6 +109,7 @@ class ForgetfulStore(KeyValueStore):
         super().restore({**value, 'records': dict([*value['records'].items()][1:])})
 
 
+@pytest.mark.more
 def test_alarm_is_raised_if_a_snapshot_is_restored_wrongly() -> None:
     auditor, difference = Auditor(), None
     for seed in range(10):

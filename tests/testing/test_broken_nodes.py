@@ -1,37 +1,26 @@
 """The simulator finds errors in the code of a node, also if all commands are equal.
 
-`simulation/test_mutants` checks many more errors, with commands that all differ.
+`simulation/test_mutants` checks many more errors in the core, with commands that all differ.
 """
 
 import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from itertools import count
 from typing import Any
 
 import pytest
 
+from consensual.raft import Node
 from consensual.raft.core import reads, replication
 from consensual.raft.core.state import State
 from consensual.raft.driver.entry_commands import EntryCommands
 from consensual.raft.driver.processors import Outcome
-from consensual.raft.errors import StorageCorrupted
+from consensual.raft.errors import NoLeader, StorageCorrupted
 from consensual.testing import Simulation, settle
 from consensual.testing.simulation.disk import Disk
-from tests.testing.adder import Adder
+from tests.simulation.ledger import broken_invariants
 
 Patch = pytest.MonkeyPatch
-
-
-@pytest.fixture(name='simulation')
-def make_simulation() -> Iterator[Simulation]:
-    simulation = Simulation(Adder, seed=3)
-    simulation.start_cluster(3)
-    yield simulation
-    simulation.close()
-
-
-def broken_invariants(simulation: Simulation) -> set[str]:
-    return {broken.invariant for broken in simulation.broken}
 
 
 def test_node_that_stops_applying_commands_is_found(
@@ -108,3 +97,55 @@ def test_different_results_are_found_even_if_json_cannot_represent_them() -> Non
         simulation.run(1.0)
         assert broken_invariants(simulation) == {'applied_is_the_same_everywhere'}
         simulation.broken.clear()  # otherwise, the end of the `with` block raises an error
+
+
+# Wrong variants of `Node.execute`.
+
+execute = Node.execute
+
+
+async def refuses_after_it_has_applied(node: Node, *command: Any, **options: Any) -> None:
+    await execute(node, *command, **options)
+    raise NoLeader('it is applied all the same')
+
+
+async def acknowledges_without_applying(*_: Any, **__: Any) -> int:
+    return 1
+
+
+async def raises_an_undocumented_error(*_: Any, **__: Any) -> None:
+    raise KeyError('add')
+
+
+@pytest.mark.parametrize(
+    ('wrong', 'invariant'),
+    [
+        (refuses_after_it_has_applied, 'refused_is_never_applied'),
+        (acknowledges_without_applying, 'acknowledged_is_applied'),
+        (raises_an_undocumented_error, 'calls_end_as_documented'),
+    ],
+)
+def test_wrong_outcome_of_a_call_is_found(
+    simulation: Simulation, monkeypatch: Patch, wrong: Any, invariant: str
+) -> None:
+    monkeypatch.setattr(Node, 'execute', wrong)
+    call = simulation['n1'].execute('add', 1)
+    assert simulation.run_until(lambda: call.is_done)
+    assert broken_invariants(simulation) == {invariant}
+
+
+def test_command_that_is_applied_after_its_refusal_is_found(
+    simulation: Simulation, monkeypatch: Patch
+) -> None:
+    tasks = []
+
+    async def refuse(node: Any, *command: Any, **options: Any) -> None:
+        tasks.append(node.loop.create_task(execute(node, *command, **options)))
+        raise NoLeader('it will be applied all the same')
+
+    monkeypatch.setattr(Node, 'execute', refuse)
+    with pytest.raises(NoLeader):
+        simulation['n1'].execute('add', 1).result()
+    assert broken_invariants(simulation) == set()
+    simulation.run(1.0)
+    assert broken_invariants(simulation) == {'refused_is_never_applied'}

@@ -1,12 +1,9 @@
 """`check_commands` finds commands that differ between nodes, and has no false alarms."""
 
 import logging
-import os
 import random
 import re
 import socket
-import subprocess
-import sys
 from dataclasses import dataclass, field
 from datetime import date
 from functools import cache
@@ -22,6 +19,7 @@ from consensual.testing.copies.definitions import dumps
 from consensual.testing.copies.hosts import Host
 from consensual.testing.copies.process import Call, Request
 from tests.testing.careless_state import CASES
+from tests.testing.programs import run_python
 
 QUICK = 'AgeOfMembers', 'TagsInOneText', 'InvoiceNumbers', 'HistoryOutside', 'IsForRecords'
 """Classes that are checked in each run. Together, the others take longer."""
@@ -186,27 +184,17 @@ def main():
 """
 
 
-def run_python(folder: Path, *arguments: str) -> 'subprocess.CompletedProcess[str]':
-    return subprocess.run(
-        [sys.executable, '-W', 'error', *arguments],
-        cwd=folder,
-        env=os.environ | {'PYTHONPATH': str(Path(__file__).parents[2])},
-        capture_output=True,
-        text=True,
-        timeout=60,
-        check=False,
-    )
-
-
+@pytest.mark.more
 @pytest.mark.parametrize('end', ['main()', "if __name__ == '__main__':\n    main()"])
 def test_script_can_check_its_own_class(end: str, tmp_path: Path) -> None:
     """The other processes run it only up to the check."""
     (tmp_path / 'script.py').write_text(SCRIPT + end, encoding='utf-8')
-    done = run_python(tmp_path, 'script.py')
+    done = run_python('-W', 'error', 'script.py', folder=tmp_path)
     assert done.stdout == 'checked\n', done.stderr
     assert 'Does it use the order of a set?' in done.stderr.splitlines()[-1]
 
 
+@pytest.mark.more
 def test_module_can_be_run_by_its_name(tmp_path: Path) -> None:
     """With `python -m`, its relative imports work in the other processes, too."""
     (tmp_path / 'app').mkdir()
@@ -214,15 +202,17 @@ def test_module_can_be_run_by_its_name(tmp_path: Path) -> None:
     (tmp_path / 'app' / 'names.py').write_text(
         f'from .amounts import Amount{SCRIPT}main()', 'utf-8'
     )
-    done = run_python(tmp_path, '-m', 'app.names')
+    done = run_python('-W', 'error', '-m', 'app.names', folder=tmp_path)
     assert done.stdout == 'checked\n', done.stderr
 
 
+@pytest.mark.more
 def test_class_that_is_not_in_a_file_is_refused(tmp_path: Path) -> None:
-    done = run_python(tmp_path, '-c', f'{SCRIPT}main()')
+    done = run_python('-W', 'error', '-c', f'{SCRIPT}main()', folder=tmp_path)
     assert 'ValueError: Names is not in a file' in done.stderr.splitlines()[-1]
 
 
+@pytest.mark.more
 def test_answer_that_was_not_read_is_discarded() -> None:
     """Example: Ctrl-C during a check, in a notebook."""
     host = Host(3)

@@ -1,56 +1,36 @@
 """The example `examples/test_my_counter.py` passes, and finds the error that it demonstrates."""
 
-import os
 import re
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).parents[2]
+from tests.testing.programs import NO_PLUGINS, ROOT, run_python
+
 EXAMPLE = ROOT / 'examples' / 'test_my_counter.py'
+PYTEST = '-m', 'pytest', '-p', 'no:cacheprovider'
+
+pytestmark = pytest.mark.more
 
 
-NO_PLUGINS = {
-    'PYTHONPATH': str(ROOT),
-    'PYTEST_ADDOPTS': '-W error',
-    'PYTEST_DISABLE_PLUGIN_AUTOLOAD': '1',
-}
-"""Environment variables for a run without the plugins that are installed here."""
-
-
-def run_tests(path: Path, folder: Path, **environment: str) -> 'subprocess.CompletedProcess[str]':
-    return subprocess.run(
-        [sys.executable, '-m', 'pytest', '-p', 'no:cacheprovider', str(path)],
-        cwd=folder,
-        env=os.environ | environment,
-        capture_output=True,
-        text=True,
-        timeout=60,
-        check=False,
-    )
-
-
-@pytest.mark.more
 def test_example_passes(tmp_path: Path) -> None:
     """The first line of the example gives this command."""
-    done = run_tests(EXAMPLE, ROOT, CONSENSUAL_TRACES=str(tmp_path))
+    done = run_python(*PYTEST, EXAMPLE, CONSENSUAL_TRACES=str(tmp_path))
     assert done.returncode == 0, done.stdout
     assert '2 passed' in done.stdout
 
 
-@pytest.mark.more
 def test_copy_of_the_example_passes_in_another_folder(tmp_path: Path) -> None:
     """Users copy the file, and may not have the same plugins and configuration."""
     example = tmp_path / EXAMPLE.name
     example.write_text(EXAMPLE.read_text(encoding='utf-8'), encoding='utf-8')
-    done = run_tests(example, tmp_path, CONSENSUAL_TRACES=str(tmp_path), **NO_PLUGINS)
+    done = run_python(
+        *PYTEST, example, folder=tmp_path, CONSENSUAL_TRACES=str(tmp_path), **NO_PLUGINS
+    )
     assert done.returncode == 0, done.stdout
     assert ' 2 passed' in done.stdout
 
 
-@pytest.mark.more
 def test_wrong_counter_fails_its_test_with_the_reason_and_a_trace(tmp_path: Path) -> None:
     """The example expects the error with `pytest.raises`. This test removes that line."""
     text = EXAMPLE.read_text(encoding='utf-8')
@@ -59,7 +39,9 @@ def test_wrong_counter_fails_its_test_with_the_reason_and_a_trace(tmp_path: Path
     example = tmp_path / EXAMPLE.name
     example.write_text(changed, encoding='utf-8')
     traces = tmp_path / 'traces'
-    done = run_tests(example, tmp_path, CONSENSUAL_TRACES=str(traces), **NO_PLUGINS)
+    done = run_python(
+        *PYTEST, example, folder=tmp_path, CONSENSUAL_TRACES=str(traces), **NO_PLUGINS
+    )
     assert done.returncode == 1
     assert ' 1 failed, 1 passed' in done.stdout
     assert re.search(

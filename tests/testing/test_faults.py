@@ -10,7 +10,8 @@ import msgspec
 import pytest
 
 from consensual.raft.driver.ports import Write
-from consensual.testing import faults
+from consensual.raft.errors import StorageError
+from consensual.testing import ProcessCrashed, faults
 from consensual.testing.faults import (
     LEADER,
     AnyFault,
@@ -127,6 +128,7 @@ def test_fault_does_nothing_in_a_simulation_without_nodes(fault: AnyFault) -> No
         assert [node.name for node in simulation.running] == []
 
 
+@pytest.mark.more
 @pytest.mark.parametrize('fault', EXAMPLES, ids=lambda fault: type(fault).__name__)
 def test_fault_breaks_no_invariant(simulation: Ledgers, fault: AnyFault) -> None:
     fault.inject(simulation)
@@ -141,21 +143,21 @@ def test_fault_breaks_no_invariant(simulation: Ledgers, fault: AnyFault) -> None
 
 def test_partition_separates_its_groups_until_it_ends(simulation: Ledgers) -> None:
     """n2 is in both groups, and still reaches them."""
-    Partition((('n1', 'n2'), ('n2', 'n3')), seconds=10.0).inject(simulation)
+    Partition((('n1', 'n2'), ('n2', 'n3')), seconds=8.0).inject(simulation)
     assert not reaches(simulation, 'n1', 'n3')
     assert reaches(simulation, 'n1', 'n2')
     assert not reaches(simulation, 'n3', 'n1')
     assert reaches(simulation, 'n3', 'n2') or reaches(simulation, 'n2', 'n3')
-    simulation.run(10.0)
+    simulation.run(4.0)
     lost = simulation.network.lost
-    simulation.run(5.0)
+    simulation.run(2.0)
     assert simulation.network.lost == lost
 
 
 @pytest.mark.parametrize('ways', ['both', 'in', 'out'])
 def test_isolated_leader_is_replaced_and_later_follows(simulation: Ledgers, ways: str) -> None:
     """With `ways='out'` the old leader still receives the messages of the new one."""
-    Isolate(LEADER, seconds=60.0, ways=ways).inject(simulation)
+    Isolate(LEADER, seconds=5.0, ways=ways).inject(simulation)
     simulation.run(3.0)
     assert simulation.leader is not None
     assert simulation.leader.name in ('n2', 'n3')
@@ -163,7 +165,7 @@ def test_isolated_leader_is_replaced_and_later_follows(simulation: Ledgers, ways
     assert reaches(simulation, leader, 'n1') is (ways == 'out')
     before = simulation.now
     assert simulation.run_until(lambda: simulation['n1'].status.leader == simulation[leader].url)
-    assert simulation.now <= before + 61.0
+    assert simulation.now <= before + 2.0
 
 
 def test_cut_in_one_direction_ends(simulation: Ledgers) -> None:
@@ -229,8 +231,8 @@ def test_slow_process_becomes_fast_again(simulation: Ledgers) -> None:
 def test_clock_rate_stays_changed(simulation: Ledgers) -> None:
     SetClockRate('n2', rate=1.5).inject(simulation)
     before = simulation['n2'].life.process.time()
-    simulation.run(10.0)
-    assert simulation['n2'].life.process.time() - before == pytest.approx(15.0)
+    simulation.run(2.0)
+    assert simulation['n2'].life.process.time() - before == pytest.approx(3.0)
 
 
 @pytest.mark.parametrize('with_disk', [True, False])
@@ -270,9 +272,9 @@ def test_node_that_crashes_at_a_write_is_restarted(simulation: Ledgers, is_durab
     node = simulation['n1']
     CrashAtWrite('n1', number=2, is_durable=is_durable, seconds=5.0).inject(simulation)
     before = node.disk.contents.last_index
-    calls = [simulation.submit('n1')]
+    call = simulation.submit('n1')
     simulation.run(1.0)
-    assert (node.is_up, calls[0].is_done) == (False, True)
+    assert (node.is_up, type(call.error)) == (False, ProcessCrashed)
     session = 1  # the first write opens the session of n1, the second has the command
     assert node.disk.contents.last_index == before + session + is_durable
     simulation.run(4.1)
@@ -316,8 +318,11 @@ def test_full_disk_gets_space_again_and_its_node_restarts(simulation: Ledgers) -
     node = simulation['n1']
     before = node.disk.contents.last_index
     FillDisk('n1', seconds=3.0).inject(simulation)
-    simulation.submit('n1')
+    call = simulation.submit('n1')
     simulation.run(2.9)
+    with pytest.raises(StorageError, match='No space left'):
+        call.result()
+    assert simulation['n2'].status.leader not in (None, node.url)
     assert (node.disk.is_full, node.disk.has_failed) == (True, True)
     assert node.disk.contents.last_index == before
     simulation.run(3.0)
@@ -394,7 +399,7 @@ def test_majority_loses_its_data_only_if_the_test_allows_it(
     simulation.may_lose_majority = may_lose_majority
     for name in 'n1', 'n2':
         Crash(name, seconds=0.1, with_disk=False).inject(simulation)
-    simulation.run(10.0)
+    simulation.run(4.0)
     assert (simulation.leader is None) is may_lose_majority
 
 
@@ -405,7 +410,7 @@ def test_node_that_lost_entries_is_readmitted(simulation: Ledgers) -> None:
     lost = next(node for node in simulation if node is not simulation.leader)
     incarnation = lost.disk.incarnation
     LoseEntries(lost.name, count=2, seconds=0.5).inject(simulation)
-    simulation.run(10.0)
+    simulation.run(4.0)
     assert lost.disk.incarnation != incarnation
     assert simulation.leader is not None
     assert len(simulation.leader.status.voters) == 3

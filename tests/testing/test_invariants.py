@@ -13,6 +13,7 @@ from functools import partial
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from consensual.raft.core.effects import HardState, Write
 from consensual.raft.core.log import Command, Entry, NoOp
@@ -360,13 +361,7 @@ def make_application() -> Application:
 
 def sets_result(**changes: Any) -> Callable[[Application], None]:
     """Return a function that replaces fields of the result on n1."""
-
-    def change(application: Application) -> None:
-        known = application.applied
-        fields = {name: getattr(known, name) for name in known.__struct_fields__}
-        application.applied = Applied(**{**fields, **changes})
-
-    return change
+    return lambda item: setattr(item, 'applied', replace(item.applied, **changes))
 
 
 def committed(payload: Any) -> Callable[[Application], None]:
@@ -448,11 +443,9 @@ def name_of(case: tuple[Any, ...]) -> str:
 
 
 @pytest.mark.parametrize(('_', 'make'), VALID_TURNS, ids=[name for name, _ in VALID_TURNS])
-@pytest.mark.parametrize('invariant', raft_invariants.AFTER_EVERY_TURN)
-def test_valid_turn_violates_no_invariant(
-    _: str, make: Callable[[], Turn], invariant: Callable[[Turn], str | None]
-) -> None:
-    assert invariant(make()) is None
+def test_valid_turn_violates_no_invariant(_: str, make: Callable[[], Turn]) -> None:
+    for invariant in raft_invariants.AFTER_EVERY_TURN:
+        assert invariant(make()) is None, invariant.__name__
 
 
 @pytest.mark.parametrize(
@@ -469,11 +462,9 @@ def test_invalid_turn_is_reported(
     assert text in (invariant(turn) or '')
 
 
-@pytest.mark.parametrize('invariant', command_invariants.AFTER_EVERY_COMMAND)
-def test_valid_application_violates_no_invariant(
-    invariant: Callable[[Application], str | None],
-) -> None:
-    assert invariant(make_application()) is None
+def test_valid_application_violates_no_invariant() -> None:
+    for invariant in command_invariants.AFTER_EVERY_COMMAND:
+        assert invariant(make_application()) is None, invariant.__name__
 
 
 @pytest.mark.parametrize(

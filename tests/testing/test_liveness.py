@@ -6,29 +6,29 @@ from math import inf
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from consensual.raft import Node
 from consensual.raft.errors import NoLeader
+from consensual.testing.invariants import liveness
 from consensual.testing.invariants.liveness import settle, state_of
-from consensual.testing.invariants.records import Applied
 from consensual.testing.simulation.network import LinkConditions
 from consensual.testing.simulation.simulation import Simulation
-from tests.simulation.ledger import THREE, Ledgers
+from tests.simulation.ledger import THREE, Ledgers, broken_invariants
 from tests.support.ledger import Ledger
 
 Patch = pytest.MonkeyPatch
 
 
 @pytest.fixture(name='simulation')
-def make_simulation() -> Iterator[Ledgers]:
+def make_simulation(monkeypatch: Patch) -> Iterator[Ledgers]:
+    # Shorter than usual, because several tests wait until these times are over.
+    monkeypatch.setattr(liveness, 'CALL_TIMEOUT', 10.0)
+    monkeypatch.setattr(liveness, 'REST_TIMEOUT', 5.0)
     simulation = Ledgers(seed=11)
     simulation.start_cluster(THREE)
     yield simulation
     simulation.close()
-
-
-def broken_invariants(simulation: Ledgers) -> set[str]:
-    return {broken.invariant for broken in simulation.broken}
 
 
 def cluster_id_of(simulation: Ledgers, name: str) -> str:
@@ -75,18 +75,15 @@ def test_settle_waits_for_unfinished_calls(simulation: Ledgers) -> None:
 
 
 def test_cluster_without_a_majority_need_not_recover(simulation: Ledgers) -> None:
-    """Two of three nodes have lost their disks, so the cluster must not elect a leader."""
+    """Two of three nodes have lost their disks, so the cluster must not elect a leader.
+
+    If the test then fails, its error says so.
+    """
     for name in 'n2', 'n3':
         simulation[name].restart(with_disk=False)
     settle(simulation)
     assert simulation.leader is None
     simulation.check()
-
-
-def test_error_of_a_test_whose_cluster_was_lost_says_so(simulation: Ledgers) -> None:
-    for name in 'n2', 'n3':
-        simulation[name].restart(with_disk=False)
-    settle(simulation)
     error = AssertionError('there is no leader')
     simulation.explain(error)
     assert error.__notes__[0].endswith('of n1, n2, n3, these have lost their data: n2, n3')
@@ -167,15 +164,13 @@ def test_acknowledged_command_that_a_member_lacks_is_reported(simulation: Ledger
     simulation.run(1.0)
     history = simulation.world.checker.world_history.clusters[cluster_id_of(simulation, 'n1')]
     index = history.acknowledged_index
-    known = history.applied[index]
-    history.applied[index] = Applied(
-        known.term - 1, known.time, known.key, known.outcome, known.state
-    )
+    history.applied[index] = replace(history.applied[index], term=0)
     settle(simulation)
     assert broken_invariants(simulation) == {'no_acknowledged_command_is_lost'}
     assert len(simulation.broken) == len(THREE)
 
 
+@pytest.mark.more
 def test_command_submitted_during_settle_is_not_reported_as_lost() -> None:
     """A command acknowledged during the last checks need not be on every member yet.
 

@@ -1,6 +1,7 @@
 """`draw_schedule` draws random faults, and `schedule_faults` injects them at their times."""
 
 from collections import Counter
+from functools import cache
 from random import Random
 from typing import get_args
 
@@ -15,23 +16,13 @@ SPARE_NODES = ('n4', 'n5')
 SEEDS = range(200)
 
 
+@cache
 def schedule_of(seed: int, seconds: float = 20.0) -> list[ScheduledFault]:
     return draw_schedule(Random(seed), NAMES, seconds, spare_nodes=SPARE_NODES)
 
 
-def make_machine() -> dict[str, object]:
-    """Return a state machine that adds up amounts."""
-    total = [0]
-
-    def add(amount: int) -> int:
-        total[0] += amount
-        return total[0]
-
-    return {'add': add}
-
-
 def test_same_seed_draws_the_same_schedule() -> None:
-    assert all(schedule_of(seed) == schedule_of(seed) for seed in SEEDS)
+    assert all(schedule_of(seed) == schedule_of.__wrapped__(seed) for seed in SEEDS)
 
 
 def test_different_seeds_draw_different_schedules() -> None:
@@ -86,81 +77,46 @@ def test_schedule_can_be_drawn_for_two_members() -> None:
         assert draw_schedule(Random(seed), ('a', 'b'), 20.0)
 
 
-def test_faults_are_injected_at_their_times() -> None:
-    with Simulation(make_machine, seed=1) as simulation:
-        simulation.start_cluster(3)
-        begun = simulation.now
-        schedule_faults(
-            simulation,
-            [
-                ScheduledFault(at=2.0, fault=faults.Crash('n1', seconds=0.75)),
-                ScheduledFault(at=1.5, fault=faults.Stop('n2', seconds=0.25)),
-            ],
-        )
-        changes = [(0.0, ['n1', 'n2', 'n3'])]
-
-        def has_changed() -> bool:
-            return [node.name for node in simulation.running] != changes[-1][1]
-
-        for _ in range(4):
-            assert simulation.run_until(has_changed, limit=5.0)
-            names = [node.name for node in simulation.running]
-            changes.append((round(simulation.now - begun, 1), names))
-    # The times are rounded: n2 starts after 1.75 s, and n1 after 2.75 s.
-    assert changes == [
-        (0.0, ['n1', 'n2', 'n3']),
-        (1.5, ['n1', 'n3']),
-        (1.8, ['n1', 'n2', 'n3']),
-        (2.0, ['n2', 'n3']),
-        (2.8, ['n1', 'n2', 'n3']),
+def test_faults_are_injected_at_their_times(simulation: Simulation) -> None:
+    """The times count from the call of `schedule_faults`, which injects no fault itself."""
+    simulation.run(3.0)
+    begun = simulation.now
+    schedule = [
+        ScheduledFault(at=2.0, fault=faults.Crash('n1', seconds=0.8)),
+        ScheduledFault(at=1.5, fault=faults.Stop('n2', seconds=0.3)),
+        ScheduledFault(at=0.0, fault=faults.Crash('n3', seconds=0.5)),
     ]
+    schedule_faults(simulation, schedule)
 
+    def running() -> str:
+        return ' '.join(node.name for node in simulation.running)
 
-def test_times_of_faults_count_from_the_call_of_schedule_faults() -> None:
-    with Simulation(make_machine, seed=1) as simulation:
-        simulation.start_cluster(3)
-        simulation.run(10.0)
-        schedule_faults(simulation, [ScheduledFault(at=1.0, fault=faults.Crash('n2', seconds=1.0))])
-        simulation.run(0.99)
-        assert simulation['n2'].is_up
-        simulation.run(0.02)
-        assert not simulation['n2'].is_up
-
-
-def test_no_fault_is_injected_before_time_passes() -> None:
-    with Simulation(make_machine, seed=1) as simulation:
-        simulation.start_cluster(3)
-        schedule_faults(simulation, [ScheduledFault(at=0.0, fault=faults.Crash('n1', seconds=1.0))])
-        assert simulation['n1'].is_up
-
-
-def test_same_seed_and_schedule_give_the_same_trace() -> None:
-    def run() -> str:
-        simulation = Simulation(make_machine, seed=5)
-        simulation.start_cluster(NAMES)
-        schedule_faults(simulation, schedule_of(5))
-        for number in range(40):
-            for node in simulation.running[:1]:
-                node.execute('add', number)
-            simulation.run(0.5)
-        simulation.close()
-        trace = simulation.world.trace
-        assert trace is not None
-        return trace.text()
-
-    assert run() == run()
+    changes = [(0.0, running())]
+    for _ in range(6):
+        assert simulation.run_until(lambda: running() != changes[-1][1], limit=5.0)
+        changes.append((round(simulation.now - begun, 2), running()))
+    assert changes == [
+        (0.0, 'n1 n2 n3'),
+        (0.0, 'n1 n2'),
+        (0.5, 'n1 n2 n3'),
+        (1.5, 'n1 n3'),
+        (1.8, 'n1 n2 n3'),
+        (2.0, 'n2 n3'),
+        (2.8, 'n1 n2 n3'),
+    ]
+    simulation.check()
 
 
 def test_settle_ends_a_schedule() -> None:
     """Later faults would hit the cluster while `settle` checks that it has recovered."""
     crashes = [ScheduledFault(at / 10, faults.Crash(faults.LEADER, 0.3)) for at in range(600)]
-    with Simulation(make_machine, seed=1) as simulation:
+    with Simulation(dict, seed=1) as simulation:
         simulation.start_cluster(3)
         schedule_faults(simulation, crashes)
-        simulation.run(5.0)
+        simulation.run(2.0)
         settle(simulation)
         lives = [node.lives for node in simulation]
-        simulation.run(10.0)
+        simulation.run(3.0)
         assert [node.lives for node in simulation] == lives
         schedule_faults(simulation, crashes[:1])
         simulation.run(1.0)

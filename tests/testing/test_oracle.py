@@ -60,10 +60,11 @@ def replace_outputs(operations, random, share):
 
 @models
 @pytest.mark.parametrize('share', [0.0, 0.2, 0.5])
-def test_checker_agrees_with_brute_force_on_nearly_correct_histories(model, share):
+@pytest.mark.parametrize('seeds', [range(20), pytest.param(range(20, 120), marks=pytest.mark.more)])
+def test_checker_agrees_with_brute_force_on_nearly_correct_histories(model, share, seeds):
     """In these histories, the search goes deeper than in random ones."""
     verdicts = set()
-    for seed in range(120):
+    for seed in seeds:
         random = Random(seed)
         correct = simulate(model, random, count=6, clients=3, keys=2, loss=0.3)
         operations = replace_outputs(correct, random, share)
@@ -75,9 +76,10 @@ def test_checker_agrees_with_brute_force_on_nearly_correct_histories(model, shar
 
 @models
 @pytest.mark.parametrize('loss', [0.0, 0.1])
-def test_history_of_a_correct_implementation_is_accepted(model, loss):
+@pytest.mark.parametrize('seeds', [range(2), pytest.param(range(2, 20), marks=pytest.mark.more)])
+def test_history_of_a_correct_implementation_is_accepted(model, loss, seeds):
     """Each operation takes effect at one time between its call and its return, see `simulate`."""
-    for seed in range(20):
+    for seed in seeds:
         operations = simulate(model, Random(seed), count=60, keys=3, loss=loss)
         result = check(operations, model)
         assert result.is_linearizable, result
@@ -108,6 +110,7 @@ def test_impossible_output_is_always_rejected(model):
         assert 'nonsense' in str(result)
 
 
+@pytest.mark.more
 @pytest.mark.parametrize('keys', [10, 100])
 @pytest.mark.parametrize('loss', [0.0, 0.02])
 def test_10000_operations_are_checked_in_few_steps(keys, loss):
@@ -118,6 +121,7 @@ def test_10000_operations_are_checked_in_few_steps(keys, loss):
     assert result.steps < 20 * len(operations)
 
 
+@pytest.mark.more
 def test_violation_among_10000_operations_is_found():
     """One read near the end returned a wrong value. The result names its key."""
     operations = simulate(KeyValue(), Random(2), count=10_000, clients=10, keys=50)

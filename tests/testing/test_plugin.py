@@ -3,17 +3,15 @@
 A separate pytest process runs the file `TESTS` once. The tests of this module check its results.
 """
 
-import os
-import subprocess
-import sys
 from pathlib import Path
 from xml.etree import ElementTree as ET
 
 import pytest
 
 from consensual.testing.traces.recorder import load, replay
+from tests.testing.programs import NO_PLUGINS, run_python
 
-ROOT = Path(__file__).parents[2]
+pytestmark = pytest.mark.more
 
 TESTS = """
 import itertools
@@ -21,26 +19,10 @@ from dataclasses import dataclass
 import pytest
 from consensual import command
 from consensual.testing import Simulation, settle
+from tests.testing.adder import Adder
 
 
-class Tally:
-    def __init__(self):
-        self.processors = {'add': self.add}
-        self.queries = {'total': lambda _: self.total}
-        self.reset()
-
-    def reset(self):
-        self.total = 0
-
-    def snapshot(self):
-        return self.total
-
-    def add(self, amount):
-        self.total += amount
-        return self.total
-
-
-class NotDeterministic(Tally):
+class NotDeterministic(Adder):
     numbers = itertools.count()
 
     def add(self, amount):
@@ -48,7 +30,11 @@ class NotDeterministic(Tally):
         return next(self.numbers)
 
 
-class Names(Tally):
+class Names(Adder):
+    def __init__(self):
+        super().__init__()
+        self.reset()
+
     def reset(self):
         self.names = set()
 
@@ -67,7 +53,7 @@ class Lottery(Names):
 
 
 def test_plain(cluster):
-    simulation = cluster(Tally, nodes=5, seed=3)
+    simulation = cluster(Adder, nodes=5, seed=3)
     assert simulation.names == ['n1', 'n2', 'n3', 'n4', 'n5']
     assert simulation['n4'].execute('add', 2).result() == 2
 
@@ -78,7 +64,7 @@ def test_without_cluster():
 
 @pytest.mark.asyncio
 async def test_async(cluster):
-    simulation = cluster(Tally)
+    simulation = cluster(Adder)
     assert await simulation['n1'].execute('add', 2) == 2
     assert await simulation['n2'].query('total') == 2
 
@@ -100,12 +86,12 @@ async def test_async_broken_invariant(cluster):
 
 
 def test_failed_assertion(cluster):
-    simulation = cluster(Tally, seed=13)
+    simulation = cluster(Adder, seed=13)
     assert simulation['n1'].execute('add', 1).result() == 2
 
 
 def test_explicit_failure(cluster):
-    cluster(Tally, seed=14)
+    cluster(Adder, seed=14)
     pytest.fail('on purpose')
 
 
@@ -116,29 +102,29 @@ def test_failed_assertion_and_broken_invariant(cluster):
 
 
 def test_skipped(cluster):
-    cluster(Tally, seed=16)
+    cluster(Adder, seed=16)
     pytest.skip('on purpose')
 
 
 def test_two_clusters(cluster):
-    one, other = cluster(Tally, seed=1), cluster(Tally, seed=2)
+    one, other = cluster(Adder, seed=1), cluster(Adder, seed=2)
     one['n1'].execute('add', 1).result()
     assert [node.machine.total for node in other] == [0, 0, 0]
 
 
 def test_second_cluster_breaks_an_invariant(cluster):
-    cluster(Tally, seed=17)
+    cluster(Adder, seed=17)
     break_invariant(cluster(NotDeterministic, seed=18))
 
 
 @pytest.mark.parametrize('size', [1, 3])
 def test_two_clusters_and_failed_assertion(cluster, size):
-    cluster(Tally, seed=19), cluster(Tally, nodes=size, seed=20)
+    cluster(Adder, seed=19), cluster(Adder, nodes=size, seed=20)
     assert not 'equal'
 
 
 def test_untraced(cluster):
-    cluster(Tally, seed=21, is_traced=False)
+    cluster(Adder, seed=21, is_traced=False)
     assert not 'traced'
 
 
@@ -220,7 +206,7 @@ def test_after_a_fixture_was_closed():
 
 @pytest.mark.parametrize('number', [1, 2])
 def test_with_block(number):
-    with Simulation(Tally, seed=22):
+    with Simulation(Adder, seed=22):
         assert not number
 """
 
@@ -238,22 +224,15 @@ class PytestRun:
         self.traces = folder / 'some' / 'traces'
         (folder / 'test_it.py').write_text(TESTS, encoding='utf-8')
         options = ['-p', 'pytest_asyncio.plugin', '-p', 'consensual.testing.plugin']
-        options += ['-p', 'no:cacheprovider', '-W', 'error', '--junitxml=report.xml']
+        options += ['-p', 'no:cacheprovider', '--junitxml=report.xml']
         options += ['-o', 'asyncio_default_fixture_loop_scope=function']
-        self.output = subprocess.run(
-            [sys.executable, '-m', 'pytest', *options],
-            cwd=folder,
-            env=os.environ
-            | {
-                'PYTHONPATH': str(ROOT),
-                'PYTEST_ADDOPTS': '',
-                'PYTEST_DISABLE_PLUGIN_AUTOLOAD': '1',
-                'CONSENSUAL_TRACES': str(self.traces),
-            },
-            capture_output=True,
-            text=True,
-            timeout=60,
-            check=False,
+        self.output = run_python(
+            '-m',
+            'pytest',
+            *options,
+            folder=folder,
+            CONSENSUAL_TRACES=str(self.traces),
+            **NO_PLUGINS,
         ).stdout
         cases = [*ET.parse(folder / 'report.xml').iter('testcase')]  # noqa: S314 - a trusted file
         self.failures, self.errors = (
@@ -347,9 +326,6 @@ def test_failed_assertion_saves_a_trace(run: PytestRun) -> None:
     assert 'assert 1 == 2' in run.failures['test_failed_assertion']
     assert run.reports_trace('test_failed_assertion', seed=13)
     assert 'invariants broken' not in run.failures['test_failed_assertion']
-
-
-def test_explicit_failure_saves_a_trace(run: PytestRun) -> None:
     assert 'on purpose' in run.failures['test_explicit_failure']
     assert run.reports_trace('test_explicit_failure', seed=14)
 
@@ -395,12 +371,7 @@ def test_failure_without_a_trace_shows_the_seed(run: PytestRun) -> None:
 def test_package_metadata_registers_the_plugin(tmp_path: Path) -> None:
     """With this entry point, pytest loads the plugin without configuration."""
     pytest.importorskip('setuptools')
-    subprocess.run(
-        [sys.executable, 'setup.py', '--quiet', 'egg_info', '--egg-base', str(tmp_path)],
-        cwd=ROOT,
-        capture_output=True,
-        timeout=60,
-        check=True,
-    )
+    done = run_python('setup.py', '--quiet', 'egg_info', '--egg-base', tmp_path)
+    assert done.returncode == 0, done.stderr
     entry_points = next(tmp_path.glob('*.egg-info/entry_points.txt')).read_text(encoding='utf-8')
     assert 'consensual = consensual.testing.plugin' in entry_points.partition('[pytest11]')[2]

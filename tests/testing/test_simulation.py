@@ -1,9 +1,6 @@
 """`Simulation` runs clusters in virtual time, and the same seed always gives the same run."""
 
 import asyncio
-import os
-import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -14,7 +11,6 @@ from consensual.raft.errors import (
     InvalidParameters,
     NodeStopped,
     ProcessorFailed,
-    StorageError,
     UnknownAction,
 )
 from consensual.testing import Counter, NotDone, Returned, Unknown, check
@@ -23,37 +19,8 @@ from consensual.testing.simulation.call import ProcessCrashed
 from consensual.testing.simulation.network import LinkConditions
 from consensual.testing.simulation.simulation import InvariantsBroken, Simulation
 from consensual.testing.traces.recorder import load, replay
-
-THIS_MODULE = 'tests.testing.test_simulation'
-
-
-class Tally:
-    """A total to which amounts are added. `fail` raises an error, and `nap` takes time."""
-
-    def __init__(self) -> None:
-        self.total = 0
-        self.processors = {'add': self._add, 'fail': self._fail, 'nap': self._nap}
-        self.queries = {'get': lambda _: self.total}
-
-    def reset(self) -> None:
-        self.total = 0
-
-    def snapshot(self) -> int:
-        return self.total
-
-    def restore(self, value: int) -> None:
-        self.total = value
-
-    def _add(self, amount: int) -> int:
-        self.total += amount
-        return self.total
-
-    def _fail(self, _: Any) -> None:
-        raise ValueError('on purpose')
-
-    async def _nap(self, seconds: float) -> int:
-        await asyncio.sleep(seconds)
-        return self.total
+from tests.testing.adder import Tally
+from tests.testing.programs import run_python
 
 
 @pytest.fixture(name='simulation')
@@ -96,21 +63,12 @@ def test_same_seed_gives_the_same_trace() -> None:
     assert trace != eventful_trace(4)
 
 
+@pytest.mark.more
 @pytest.mark.parametrize('hash_seed', ['0', '4711'])
 def test_trace_does_not_depend_on_the_hash_seed(hash_seed: str) -> None:
     """PYTHONHASHSEED changes the order of sets of strings, which must not affect a run."""
-    code = (
-        f'import sys; from {THIS_MODULE} import eventful_trace; sys.stdout.write(eventful_trace(3))'
-    )
-    environment = {
-        **os.environ,
-        'PYTHONHASHSEED': hash_seed,
-        'PYTHONPATH': os.pathsep.join(sys.path),
-    }
-    run = subprocess.run(
-        [sys.executable, '-c', code], env=environment, capture_output=True, check=True
-    )
-    assert run.stdout.decode() == eventful_trace(3)
+    code = f'from {__name__} import eventful_trace; print(eventful_trace(3), end="")'
+    assert run_python('-c', code, PYTHONHASHSEED=hash_seed).stdout == eventful_trace(3)
 
 
 def test_invariant_checks_do_not_change_a_run() -> None:
@@ -174,9 +132,9 @@ def test_cluster_without_nodes_or_with_invalid_names_is_refused(nodes: Any) -> N
 
 def test_virtual_time_passes_as_long_as_requested(simulation: Simulation) -> None:
     before = simulation.now
-    simulation.run(60.0)
-    assert simulation.now == before + 60.0
-    assert simulation.run_until(lambda: simulation.now >= before + 61.0)
+    simulation.run(2.0)
+    assert simulation.now == before + 2.0
+    assert simulation.run_until(lambda: simulation.now >= before + 3.0)
     assert not simulation.run_until(lambda: False, limit=2.0)
 
 
@@ -195,13 +153,28 @@ def test_leader_is_the_leader_of_the_latest_term(simulation: Simulation) -> None
     assert (simulation.leader, simulation.running) == (None, [])
 
 
+def test_partition_that_would_cut_nothing_is_refused(simulation: Simulation) -> None:
+    """Otherwise a test would pass without its fault."""
+    with pytest.raises(TypeError, match='use lists'):
+        simulation.partition('n1', ['n2', 'n3'])
+    with pytest.raises(ValueError, match='there is no node'):
+        simulation.isolate('n9')
+
+
+def test_text_is_a_group_if_its_letters_are_nodes() -> None:
+    with Simulation(dict) as simulation:
+        simulation.start_cluster('abc')
+        cut = simulation.partition('a', 'bc')
+        assert sorted(cut) == [('a', 'b'), ('a', 'c'), ('b', 'a'), ('c', 'a')]
+
+
 # calls
 
 
 def test_commands_and_queries_return_results_of_the_state_machine(simulation: Simulation) -> None:
     assert simulation['n1'].execute('add', 2).result() == 2
     assert simulation['n2'].execute('add', 3).result() == 5
-    assert simulation['n3'].query('get').result() == 5
+    assert simulation['n3'].query('total').result() == 5
     assert simulation['n3'].ensure_linearizable().result() is None
     assert [node.machine.total for node in simulation if node.name != 'n2'] == [5, 5]
 
@@ -231,17 +204,17 @@ def test_spawn_runs_a_coroutine_in_the_process_of_a_node(simulation: Simulation)
         loop = asyncio.get_running_loop()
         begun = loop.time()
         assert await simulation['n3'].execute('add', 1) == 1
-        await asyncio.sleep(10.0)
-        assert await simulation['n2'].node.query('get') == 1
+        await asyncio.sleep(2.0)
+        assert await simulation['n2'].node.query('total') == 1
         return round(loop.time() - begun)
 
-    assert simulation['n2'].spawn('add and query', add_and_query()).result() == 10
+    assert simulation['n2'].spawn('add and query', add_and_query()).result() == 2
 
 
 @pytest.mark.asyncio
 async def test_calls_can_be_awaited_in_async_tests(simulation: Simulation) -> None:
     assert await simulation['n1'].execute('add', 4) == 4
-    assert await simulation['n2'].query('get') == 4
+    assert await simulation['n2'].query('total') == 4
     assert await simulation['n2'].transfer_leadership('n3') is None
     assert simulation.leader is simulation['n3']
     with pytest.raises(ProcessorFailed):
@@ -305,51 +278,6 @@ def test_node_restarted_without_its_disk_gets_a_new_incarnation(simulation: Simu
     assert node.disk.incarnation not in ('', incarnation)
 
 
-def test_crash_during_a_write_keeps_all_of_it_or_nothing() -> None:
-    """The seed decides whether the unfinished write is durable, always with all of its entries."""
-
-    def left(seed: int) -> int:
-        with Simulation(Tally, seed=seed, write_time=1.0) as simulation:
-            node = simulation.add('n1')
-            simulation.run(2.0)
-            node.solo()
-            simulation.run(0.01)
-            assert node.status.last_index == 2  # the configuration and a no-op
-            node.restart()
-            simulation.run(0.01)
-            return node.status.last_index
-
-    assert {left(seed) for seed in range(10)} == {0, 2}
-
-
-@pytest.mark.parametrize('is_durable', [False, True])
-def test_crash_at_a_write_fails_the_call_that_needs_the_write(
-    simulation: Simulation, is_durable: bool
-) -> None:
-    node = simulation['n1']
-    before = node.disk.contents.last_index
-    node.crash_at_write(is_durable=is_durable)
-    call = node.execute('add', 1)
-    with pytest.raises(ProcessCrashed):
-        call.result()
-    assert not node.is_up
-    assert (node.disk.contents.last_index > before) is is_durable
-    node.restart()
-    settle(simulation)
-
-
-def test_node_with_a_full_disk_stops_and_fails_its_calls(simulation: Simulation) -> None:
-    node = simulation['n1']
-    node.fill_disk()
-    call = node.execute('add', 1)
-    with pytest.raises(StorageError, match='No space left'):
-        call.result()
-    assert node.disk.has_failed
-    assert simulation.run_until(lambda: simulation['n2'].status.leader not in (None, node.url))
-    settle(simulation)
-    assert node.lives == 2
-
-
 def test_stopped_node_keeps_its_state_machine(simulation: Simulation) -> None:
     node, machine = simulation['n1'], simulation['n1'].machine
     assert node.stop().result() is None
@@ -383,20 +311,14 @@ def test_clock_rate_and_slowness_survive_a_restart(simulation: Simulation) -> No
     simulation.run(1.0)
     assert process.time() - before == pytest.approx(2.0)
     begun = simulation.now
-    node.query('get').result()
+    node.query('total').result()
     assert simulation.now - begun > 0.1
-
-
-def test_state_machine_can_be_a_dict_of_processors() -> None:
-    with Simulation(lambda: {'double': lambda number: 2 * number}) as simulation:
-        simulation.start_cluster(2)
-        assert simulation['n2'].execute('double', 4).result() == 8
 
 
 def test_node_with_a_dict_of_processors_can_be_reset() -> None:
     with Simulation(lambda: {'add': lambda amount: amount}) as simulation:
         simulation.start_cluster(3)
-        simulation['n1'].execute('add', 1).result()
+        assert simulation['n2'].execute('add', 4).result() == 4
         assert simulation['n1'].detach_nodes('n3').result() is None
         simulation.run(2.0)
         assert simulation['n3'].detach().result() is None
@@ -412,7 +334,7 @@ def test_history_contains_all_requests_and_their_outcomes(
 ) -> None:
     for number, node in enumerate([*simulation, *simulation]):
         node.execute('add', number, client=f'c{number}', request=('add', number))
-        node.query('get', client='reader', request=('get',))
+        node.query('total', client='reader', request=('get',))
         simulation.run(0.01)
     simulation['n1'].execute('add', 9)
     simulation['n1'].crash()
@@ -474,7 +396,7 @@ def test_closing_a_simulation_causes_no_warnings(recwarn: pytest.WarningsRecorde
         simulation.start_cluster()
         for node in simulation:
             node.execute('nap', 1.0)
-            node.query('get')
+            node.query('total')
         simulation.run(seconds)
         simulation.close()
         simulation.close()

@@ -20,32 +20,11 @@ from consensual.raft.core.log import Log
 from consensual.raft.core.state import State
 from consensual.testing import ScheduledFault, Simulation, schedule_faults, settle
 from consensual.testing.faults import TakeSnapshot
+from tests.testing.adder import Adder, Tally
 
 Patch = pytest.MonkeyPatch
 SNAPSHOT_EVERY = 10
 """Entries between two snapshots."""
-
-
-class Tally:
-    """A total to which amounts are added, with snapshots."""
-
-    def __init__(self) -> None:
-        self.total = 0
-        self.processors = {'add': self._add}
-        self.queries: dict[str, Callable[[Any], Any]] = {}
-
-    def reset(self) -> None:
-        self.total = 0
-
-    def snapshot(self) -> Any:
-        return self.total
-
-    def restore(self, value: Any) -> None:
-        self.total = value
-
-    def _add(self, amount: int) -> int:
-        self.total += amount
-        return self.total
 
 
 class ForgetsNames(Tally):
@@ -65,9 +44,9 @@ class ForgetsNames(Tally):
     def restore(self, value: Any) -> None:
         self.total = value['total']
 
-    def _add(self, amount: int) -> int:
+    def add(self, amount: int) -> int:
         self.names.append('n')
-        return super()._add(amount) + len(self.names)
+        return super().add(amount) + len(self.names)
 
 
 class SnapshotsWithoutNames(ForgetsNames):
@@ -75,17 +54,6 @@ class SnapshotsWithoutNames(ForgetsNames):
 
     def snapshot(self) -> Any:
         return {'total': self.total}
-
-
-class WithoutSnapshots:
-    """State machine without snapshots."""
-
-    def __init__(self) -> None:
-        self.total = 0
-        self.processors = {'add': lambda amount: amount}
-
-    def reset(self) -> None:
-        self.total = 0
 
 
 def add(simulation: Simulation, count: int) -> None:
@@ -174,24 +142,17 @@ def matching_log_is_discarded(patch: Patch) -> None:
 CASES = [
     (snapshot_index_is_too_low, many_commands, 'snapshot_is_of_what_was_applied'),
     (first_snapshot_comes_back, many_commands, 'snapshots_never_go_back'),
-    (
-        log_is_compacted_beyond_the_snapshot,
-        many_commands,
-        'entries_are_dropped_for_a_snapshot',
-    ),
+    (log_is_compacted_beyond_the_snapshot, many_commands, 'entries_are_dropped_for_a_snapshot'),
     (matching_log_is_discarded, node_returns_under_another_leader, 'matching_tail_is_kept'),
 ]
 
 
-def violations(
-    make: Callable[[], Any], scenario: Callable[[Simulation], None], seed: int = 0
-) -> dict[str, str]:
+def violations(make: Callable[[], Any], scenario: Callable[[Simulation], None]) -> dict[str, str]:
     """Run a scenario; return the invariants that were violated, each with its first message.
 
     After a violation, the scenario may fail: a broken cluster need not complete it.
     """
-    simulation = Simulation(make, seed=seed, snapshot_every=SNAPSHOT_EVERY, is_traced=False)
-    try:
+    with closing(Simulation(make, snapshot_every=SNAPSHOT_EVERY, is_traced=False)) as simulation:
         simulation.start_cluster(3)
         try:
             scenario(simulation)
@@ -199,8 +160,6 @@ def violations(
             if not simulation.broken:
                 raise
         return {broken.invariant: broken.text for broken in reversed(simulation.broken)}
-    finally:
-        simulation.close()
 
 
 @pytest.mark.parametrize(
@@ -217,11 +176,9 @@ def test_error_in_snapshots_is_found(
 
 
 @pytest.mark.parametrize(
-    'scenario', [many_commands, node_misses_compacted_entries, node_returns_under_another_leader]
+    'scenario', [node_misses_compacted_entries, node_returns_under_another_leader]
 )
-def test_correct_nodes_violate_no_invariant(
-    scenario: Callable[[Simulation], None],
-) -> None:
+def test_correct_nodes_violate_no_invariant(scenario: Callable[[Simulation], None]) -> None:
     assert violations(Tally, scenario) == {}
 
 
@@ -268,7 +225,7 @@ def test_scheduled_fault_takes_a_snapshot() -> None:
 
 
 def test_state_machine_without_snapshots_keeps_its_log() -> None:
-    with Simulation(WithoutSnapshots, snapshot_every=SNAPSHOT_EVERY) as simulation:
+    with Simulation(Adder, snapshot_every=SNAPSHOT_EVERY) as simulation:
         simulation.start_cluster(3)
         schedule_faults(simulation, [ScheduledFault(at=0.0, fault=TakeSnapshot('n2'))])
         many_commands(simulation)

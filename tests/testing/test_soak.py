@@ -1,10 +1,7 @@
 """`python -m consensual.testing soak` runs random clusters, and reports violations of the rules."""
 
 import itertools
-import os
 import re
-import subprocess
-import sys
 from pathlib import Path
 from typing import Any
 
@@ -13,21 +10,9 @@ import pytest
 from consensual.testing import Simulation, __main__, soak
 from consensual.testing.__main__ import main
 from consensual.testing.soak import Plan, Report, Store
+from tests.testing.programs import run_python
 
-ROOT = Path(__file__).parents[2]
 Output = pytest.CaptureFixture[str]
-
-
-def run(*arguments: str, cwd: Path = ROOT) -> 'subprocess.CompletedProcess[str]':
-    return subprocess.run(
-        [sys.executable, *arguments],
-        cwd=cwd,
-        env=os.environ | {'PYTHONPATH': str(ROOT)},
-        capture_output=True,
-        text=True,
-        timeout=60,
-        check=False,
-    )
 
 
 def counts_in(output: str) -> dict[str, int]:
@@ -60,8 +45,9 @@ def test_60_random_clusters_violate_no_rule(capsys: Output, tmp_path: Path) -> N
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.more
 def test_command_prints_a_report_and_exits_with_0() -> None:
-    done = run('-m', 'consensual.testing', 'soak', '--seeds', '2', '--seconds', '3')
+    done = run_python('-m', 'consensual.testing', 'soak', '--seeds', '2', '--seconds', '3')
     assert done.returncode == 0, done.stderr
     assert re.fullmatch(r'(… \d of 2: .*\n)*', done.stderr)  # the progress, on a slow machine
     report, speed, end = done.stdout.splitlines()
@@ -72,7 +58,7 @@ def test_command_prints_a_report_and_exits_with_0() -> None:
 
 def test_soak_runs_commands_faults_and_membership_changes(capsys: Output) -> None:
     """If the clusters did nothing, the soak would not find violations."""
-    assert main(['soak', '--seeds', '5', '--seconds', '10']) == 0
+    assert main(['soak', '--from-seed', '1', '--seeds', '3', '--seconds', '5']) == 0
     done = counts_in(capsys.readouterr().out)
     counted = 'steps', 'messages', 'faults', 'membership changes', 'commands acknowledged', 'reads'
     assert {name for name in counted if done[name] < 10} == set()
@@ -107,11 +93,12 @@ def test_violation_is_reported_with_commands_to_replay_and_repeat_it(
         repeat
         == 'to repeat it: python -m consensual.testing soak --from-seed 0 --seeds 1 --seconds 5'
     )
-    replayed = run(*replay.partition('python ')[2].split())
+    replayed = run_python(*replay.partition('python ')[2].split())
     assert replayed.returncode == 0, replayed.stderr
     assert replayed.stdout.endswith('all outputs match the trace\n')
 
 
+@pytest.mark.more
 @pytest.mark.usefixtures('broken_store')
 def test_printed_command_repeats_the_run(capsys: Output, tmp_path: Path) -> None:
     main(['soak', '--from-seed', '3', '--seconds', '5', '--traces', str(tmp_path)])

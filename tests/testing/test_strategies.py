@@ -18,6 +18,7 @@ from consensual.testing.strategies import (
     commands,
     schedules,
 )
+from tests.testing.adder import Adder
 
 PHASES = [Phase.generate, Phase.shrink]
 few = settings(
@@ -30,29 +31,7 @@ few = settings(
 many = settings(max_examples=400, derandomize=True, database=None, deadline=None, phases=PHASES)
 
 
-class Tally:
-    """A total to which amounts are added."""
-
-    def __init__(self) -> None:
-        self.total = 0
-        self.processors = {'add': self._add, 'clear': self._clear}
-        self.queries = {'total': lambda _: self.total}
-
-    def reset(self) -> None:
-        self.total = 0
-
-    def snapshot(self) -> int:
-        return self.total
-
-    def _add(self, amount: int) -> int:
-        self.total += amount
-        return self.total
-
-    def _clear(self, _: None) -> None:
-        self.total = 0
-
-
-class WrongAfterRestart(Tally):
+class WrongAfterRestart(Adder):
     """Wrong state machine: after a restart, it adds each amount twice.
 
     instances: how many were made. The first ones belong to the first start of each node.
@@ -65,19 +44,20 @@ class WrongAfterRestart(Tally):
         type(self).instances += 1
         self.is_first_start = self.instances <= len(NAMES)
 
-    def _add(self, amount: int) -> int:
-        return super()._add(amount if self.is_first_start else 2 * amount)
+    def add(self, amount: int) -> int:
+        return super().add(amount if self.is_first_start else 2 * amount)
 
 
-some_commands = commands({'add': st.integers(0, 9), 'clear': None})
+some_commands = commands({'add': st.integers(0, 9), 'fail': None})
 
 
+@pytest.mark.more
 @few
 @given(clusters(), schedules(spare_nodes=('n4',)), st.lists(some_commands, max_size=20))
 def test_drawn_faults_and_commands_violate_no_invariant(
     cluster: Setup, schedule: list[ScheduledFault], requests: list[tuple[str, Any]]
 ) -> None:
-    with cluster.simulate(Tally) as simulation:
+    with cluster.simulate(Adder) as simulation:
         schedule_faults(simulation, schedule)
         for number, (action, parameters) in enumerate(requests):
             if simulation.running:
@@ -104,18 +84,23 @@ def test_faults_name_only_the_given_nodes(fault: AnyFault) -> None:
     assert {name for group in getattr(fault, 'groups', ()) for name in group} <= known
 
 
-@pytest.mark.parametrize('kind', get_args(AnyFault))
-def test_every_kind_of_fault_is_drawn(kind: type[AnyFault]) -> None:
-    assert isinstance(
-        find(any_faults(), lambda fault: isinstance(fault, kind), settings=many), kind
-    )
+def test_every_kind_of_fault_is_drawn() -> None:
+    kinds = set()
+
+    @many
+    @given(any_faults())
+    def draw(fault: AnyFault) -> None:
+        kinds.add(type(fault))
+
+    draw()
+    assert kinds == {*get_args(AnyFault)}
 
 
 def test_fault_of_the_leader_affects_the_present_leader() -> None:
     """`LEADER` is the node that leads when the fault begins, not when the schedule is drawn."""
     crash = find(any_faults(), lambda _: True, settings=many)  # the simplest fault
     assert getattr(crash, 'name', None) == LEADER
-    with Simulation(Tally, seed=1) as simulation:
+    with Simulation(Adder, seed=1) as simulation:
         simulation.start_cluster(3)
         simulation['n1'].transfer_leadership('n3').result()
         assert simulation.leader is simulation['n3']
@@ -130,7 +115,7 @@ def test_commands_have_the_given_actions_and_parameters(command: tuple[str, Any]
         case 'add', int(amount):
             assert 0 <= amount <= 9
         case _:
-            assert command == ('clear', None)
+            assert command == ('fail', None)
 
 
 @given(clusters([2, 4]))
@@ -150,6 +135,7 @@ def shrunk(is_broken: Callable[[list[ScheduledFault]], bool]) -> list[ScheduledF
     return find(schedules(seconds=1.0, most=6), is_broken, settings=many)
 
 
+@pytest.mark.more
 def test_schedule_that_reveals_an_error_after_restarts_shrinks_to_one_fault() -> None:
     def is_broken(schedule: list[ScheduledFault]) -> bool:
         WrongAfterRestart.instances = 0
@@ -165,6 +151,7 @@ def test_schedule_that_reveals_an_error_after_restarts_shrinks_to_one_fault() ->
     assert type(scheduled.fault).__name__ in {'Crash', 'CrashAtWrite', 'FailWrite', 'FillDisk'}
 
 
+@pytest.mark.more
 def test_schedule_that_reveals_a_repeated_command_shrinks_to_at_most_two_faults() -> None:
     """A client must not repeat a command after a crash: it may have been applied (thesis §6.3)."""
 
@@ -177,7 +164,7 @@ def test_schedule_that_reveals_a_repeated_command_shrinks_to_at_most_two_faults(
             return
 
     def is_broken(schedule: list[ScheduledFault]) -> bool:
-        simulation = Simulation(Tally, is_traced=False, is_watched=False)
+        simulation = Simulation(Adder, is_traced=False, is_watched=False)
         simulation.start_cluster(NAMES)
         schedule_faults(simulation, schedule)
         for _ in range(30):

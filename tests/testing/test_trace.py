@@ -4,13 +4,11 @@ Each start of a node begins another *life*. Lives are numbered from 1.
 """
 
 import asyncio
-import os
-import subprocess
-import sys
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Optional, get_args
 
+import looptime
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -49,12 +47,15 @@ from consensual.testing.traces.recorder import (
     replay,
 )
 from tests.support.cluster import Cluster
+from tests.testing.programs import run_python
 from tests.testing.traces import (
+    Run,
     begin_core,
     examples_of,
     lone_leader,
     run_in_real_time,
     run_in_virtual_time,
+    run_on,
 )
 
 INITIAL_STATE = InitialState(
@@ -64,7 +65,7 @@ INITIAL_STATE = InitialState(
     stored=None,
     now=0.0,
 )
-EVENTS = get_args(Event)
+EVENTS = [type_ for type_ in get_args(Event) if 'request' not in type_.__struct_fields__]
 HEADER = f'{{"format":"consensual-trace","version":2,"library":"{__version__}"}}'
 
 
@@ -81,6 +82,7 @@ def saved(trace: Trace, directory: Path) -> Path:
 @pytest.mark.parametrize('type_', EVENTS, ids=lambda type_: type_.__name__)
 @given(data=st.data())
 def test_every_event_can_be_encoded_and_decoded(type_: type, data: st.DataObject) -> None:
+    """The next test has the events with a request."""
     step = Step('a', life=1, now=0.1, event=data.draw(examples_of(type_)))
     decoded = decode_record(encode_record(step))
     assert decoded == step
@@ -126,15 +128,27 @@ def test_digests_are_equal_only_for_equal_effects(effects: Effects, others: Effe
 # replays that match their trace
 
 
-@pytest.mark.parametrize('source', ['from memory', 'from a file'])
-def test_replay_of_a_cluster_ends_in_the_same_states(source: str, tmp_path: Path) -> None:
+@pytest.fixture(name='recorded', scope='module')
+def record_cluster() -> tuple[Trace, Run]:
     """The run has membership changes, a crash with a restart, and changes of leaders."""
     trace = Trace()
-    run = run_in_virtual_time(trace)
-    path = saved(trace, tmp_path)
-    replayed = replay(
-        run.records if source == 'from memory' else load(path).records[: len(run.records)]
-    )
+    return trace, run_in_virtual_time(trace)
+
+
+def test_saved_trace_is_loaded_and_replayed_to_its_end(
+    recorded: tuple[Trace, Run], tmp_path: Path
+) -> None:
+    """It includes the shutdown of the nodes."""
+    trace, _ = recorded
+    loaded = load(saved(trace, tmp_path))
+    assert list(loaded) == list(trace)
+    assert (loaded.library, loaded.remarks) == (__version__, ())
+    assert len(list(replay(loaded))) == len(trace) == len(loaded)
+
+
+def test_replay_of_a_cluster_ends_in_the_same_states(recorded: tuple[Trace, Run]) -> None:
+    _, run = recorded
+    replayed = replay(run.records)
     moments = list(replayed)
     assert [moment.record for moment in moments] == run.records
     assert replayed.inputs == sum(isinstance(record, Step) for record in run.records) > 100
@@ -148,37 +162,18 @@ def test_replay_of_a_cluster_ends_in_the_same_states(source: str, tmp_path: Path
     assert {status.role for status in run.nodes.values()} == {'leader', 'follower', 'detached'}
 
 
-def test_replay_includes_the_shutdown_of_the_nodes(tmp_path: Path) -> None:
-    """The trace of the previous test is cut before the nodes stop. This one is complete."""
-    trace = Trace()
-    run_in_virtual_time(trace)
-    loaded = load(saved(trace, tmp_path))
-    assert list(loaded) == list(trace)
-    assert (loaded.library, loaded.remarks) == (__version__, ())
-    assert len(list(replay(loaded))) == len(trace) == len(loaded)
-
-
-def test_same_seed_gives_the_same_trace() -> None:
+@pytest.mark.more
+def test_same_seed_gives_the_same_trace(recorded: tuple[Trace, Run]) -> None:
     """The trace is the same in another process, in which strings have other hashes."""
-    first, second = Trace(), Trace()
-    run_in_virtual_time(first)
-    run_in_virtual_time(second)
-    assert first.text() == second.text()
     program = (
-        'import sys; from consensual.testing.traces.recorder import Trace; '
-        'from tests.testing.traces import run_in_virtual_time; '
-        'trace = Trace(); run_in_virtual_time(trace); sys.stdout.write(trace.text())'
+        'from tests.testing.traces import Trace, run_in_virtual_time; '
+        'trace = Trace(); run_in_virtual_time(trace); print(trace.text(), end="")'
     )
-    done = subprocess.run(
-        [sys.executable, '-c', program],
-        capture_output=True,
-        text=True,
-        check=True,
-        timeout=60,
-        cwd=Path(__file__).parents[2],
-        env={**os.environ, 'PYTHONHASHSEED': '7', 'PYTHONIOENCODING': 'utf-8'},
+    again = Trace()
+    run_in_virtual_time(again)
+    assert (
+        recorded[0].text() == again.text() == run_python('-c', program, PYTHONHASHSEED='7').stdout
     )
-    assert done.stdout == first.text()
 
 
 def test_recorded_initial_state_does_not_change_later() -> None:
@@ -267,10 +262,11 @@ def test_replay_shows_an_invariant_violated_while_effects_were_taken(
 # replays that fail
 
 
-def test_replay_with_changed_code_diverges(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_replay_with_changed_code_diverges(
+    recorded: tuple[Trace, Run], monkeypatch: pytest.MonkeyPatch
+) -> None:
     """In the changed code, elections time out a little later."""
-    trace = Trace()
-    run_in_virtual_time(trace)
+    trace, _ = recorded
     draw = State.draw_election_deadline
     monkeypatch.setattr(State, 'draw_election_deadline', lambda self: draw(self) + 1e-9)
     with pytest.raises(Divergence) as caught:
@@ -356,8 +352,8 @@ async def record_in_files(directory: Path) -> Mapping[str, Any]:
 
 
 def test_trace_files_of_real_nodes_can_be_replayed(tmp_path: Path) -> None:
-    """The nodes run in real time. c was stopped and started again, so it has two lives."""
-    nodes = run_in_real_time(record_in_files(tmp_path))
+    """C was stopped and started again, so it has two lives."""
+    nodes = run_on(looptime.new_event_loop(noop_cycles=0), record_in_files(tmp_path))
     for name, status in nodes.items():
         replayed = replay(load(tmp_path / f'{name}.trace'))
         assert all(moment.error is None for moment in replayed)

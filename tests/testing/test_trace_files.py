@@ -13,7 +13,8 @@ HEADER = f'{{"format":"consensual-trace","version":2,"library":"{__version__}"}}
 
 def test_incomplete_last_line_is_ignored_with_a_remark(tmp_path: Path) -> None:
     """The recorded process may have crashed at any byte. The earlier lines can be replayed."""
-    whole = lone_leader().text().encode()
+    trace = lone_leader()
+    whole, expected = trace.text().encode(), list(trace)
     lines = whole.splitlines(keepends=True)
     path = tmp_path / 'cut.trace'
     for cut in range(len(lines[0]), len(whole)):
@@ -22,7 +23,7 @@ def test_incomplete_last_line_is_ignored_with_a_remark(tmp_path: Path) -> None:
         complete, rest = whole[:cut].count(b'\n'), whole[:cut].rpartition(b'\n')[2]
         is_whole = whole[cut : cut + 1] == b'\n'  # only the end of the line is missing
         records = complete - 1 + is_whole  # the first line is the header
-        assert list(loaded) == list(lone_leader())[:records]
+        assert list(loaded) == expected[:records]
         assert list(loaded.remarks) == [
             f'line {complete + 1} is incomplete and was ignored: '
             'the recording ended while it was being written'

@@ -4,7 +4,6 @@ import asyncio
 import logging
 import time
 from collections import defaultdict
-from collections.abc import Iterator
 from datetime import date
 from itertools import count
 from typing import Any
@@ -12,19 +11,8 @@ from typing import Any
 import pytest
 
 from consensual.testing import Simulation, settle
+from tests.simulation.ledger import broken_invariants
 from tests.testing.adder import Adder
-
-
-@pytest.fixture(name='simulation')
-def make_simulation() -> Iterator[Simulation]:
-    simulation = Simulation(Adder, seed=3)
-    simulation.start_cluster(3)
-    yield simulation
-    simulation.close()
-
-
-def broken_invariants(simulation: Simulation) -> set[str]:
-    return {broken.invariant for broken in simulation.broken}
 
 
 def test_query_may_raise_any_error(simulation: Simulation) -> None:

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Collection, Coroutine, Mapping, Sequence
+from functools import cache
 from types import UnionType
 from typing import Annotated, Any, NamedTuple, TypeVar, Union, get_args, get_origin, get_type_hints
 
@@ -32,6 +33,7 @@ ATOMS: Mapping[Any, st.SearchStrategy[Any]] = {
 }
 
 
+@cache
 def examples_of(type_: Any) -> st.SearchStrategy[Any]:
     """Return a strategy for a type: a struct of the library, a collection, or a simple type."""
     if type_ in ATOMS:
