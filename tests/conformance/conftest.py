@@ -6,7 +6,7 @@ import pytest
 
 SLOW = re.compile(
     r'process|damaged_record'  # they start other processes
-    r'|(SQLite|File)Storage::test_(staged|random|compaction_is_atomic)'  # many or large writes
+    r'|(SQLite|File)Storage::test_(staged|random|many|compaction_is_atomic)'  # many or large writes
 )
 """Matches the ids of inherited tests that run only with --more."""
 

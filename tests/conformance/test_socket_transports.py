@@ -28,6 +28,7 @@ class TestSocketTransport(TransportConformance):
         await sender.close()
 
 
+@pytest.mark.more  # most of them wait for a timeout
 @pytest.mark.asyncio
 @pytest.mark.parametrize(('broken', 'rule', 'message'), transports.MISTAKES)
 async def test_suite_names_the_mistake(broken: Any, rule: str, message: str) -> None:

@@ -170,6 +170,8 @@ class Installation:
             Program(),
             hold=hold,
         )
+        logger = logging.Logger('upgrades', logging.ERROR)  # noqa: LOG001 - not shared
+        logger.addFilter(lambda record: on_error(record.getMessage()))
         node = Node(
             url_of(self.name),
             sender=NetworkSender(self._network, self.name, process),
@@ -178,7 +180,7 @@ class Installation:
             storage=self.disk.mount(process),
             recorder=None,
             settings=replace(settings, program=VERSIONS[version]),
-            logger=_make_logger(on_error),
+            logger=logger,
             loop=None,
             random=random,
         )
@@ -206,21 +208,3 @@ def _new_command(release: int) -> Any:
 
     apply.release = release  # type: ignore[attr-defined]
     return apply
-
-
-class _Handler(logging.Handler):
-    """Reports the errors that a node logs."""
-
-    def __init__(self, on_error: Callable[[str], None]) -> None:
-        super().__init__(logging.ERROR)
-        self._on_error = on_error
-
-    def emit(self, record: logging.LogRecord) -> None:
-        """See `logging.Handler`."""
-        self._on_error(record.getMessage())
-
-
-def _make_logger(on_error: Callable[[str], None]) -> logging.Logger:
-    logger = logging.Logger('upgrades', logging.ERROR)  # noqa: LOG001 - not shared
-    logger.addHandler(_Handler(on_error))
-    return logger

@@ -287,13 +287,12 @@ class FileSimulation(Simulation):
         directory: Path,
         *,
         make_file: Callable[[Path, Random], File] = File,
-        make_disk: Callable[..., FileDisk] = FileDisk,
         **options: Any,
     ) -> None:
         super().__init__(Store, **options)
         self.files: list[File] = []
         self._directory = directory
-        self._make_file, self._make_disk = make_file, make_disk
+        self._make_file = make_file
         self.world.make_disk = self._make
 
     def _make(self, *arguments: Any, **options: Any) -> FileDisk:
@@ -304,7 +303,7 @@ class FileSimulation(Simulation):
         def report(text: str) -> None:
             self.world.checker.report('file_gives_back_what_was_stored', f'{name}: {text}')
 
-        return self._make_disk(*arguments, file=file, report=report, **options)
+        return FileDisk(*arguments, file=file, report=report, **options)
 
 
 @contextmanager

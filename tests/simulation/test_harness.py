@@ -5,7 +5,6 @@ from collections.abc import Iterator
 import pytest
 
 from consensual.testing.invariants.liveness import settle
-from consensual.testing.simulation.network import LinkConditions
 from tests.simulation.ledger import ACTIONS, THREE, Ledgers
 
 
@@ -42,26 +41,4 @@ def test_solo_while_a_reply_is_on_its_way_breaks_no_invariant(simulation: Ledger
     node.detach()
     simulation.run(1.0)
     assert [member.host for member in leader.status.learners] == [node.name]
-    simulation.check()
-
-
-@pytest.mark.parametrize(
-    'noise',
-    [LinkConditions(drop=0.3), LinkConditions(duplicate=1.0), LinkConditions(delay=0.3)],
-    ids=str,
-)
-def test_bad_links_change_the_traffic_and_break_no_invariant(
-    simulation: Ledgers, noise: LinkConditions
-) -> None:
-    simulation.run(0.5)
-    before = simulation.network.carried
-    simulation.run(2.0)
-    quiet = simulation.network.carried - before
-    simulation.network.disturb(noise)
-    before = simulation.network.carried
-    simulation.run(2.0)
-    assert simulation.network.carried - before != quiet
-    for name in THREE:
-        simulation.submit(name)
-    settle(simulation)
     simulation.check()

@@ -28,6 +28,7 @@ from consensual.raft.core import (
 from consensual.raft.core.configuration import Configuration
 from consensual.raft.driver import membership_requests
 from consensual.raft.errors import InvariantViolated
+from consensual.testing.invariants import liveness
 from consensual.testing.invariants.liveness import settle
 from consensual.testing.simulation.network import LinkConditions
 from tests.simulation.ledger import FIVE, THREE, Ledgers, broken_invariants
@@ -291,7 +292,7 @@ def old_leader_is_read(simulation: Ledgers) -> None:
 
 def node_is_attached(simulation: Ledgers) -> None:
     simulation.add('n4')
-    simulation.finish(simulation['n1'].attach_nodes('n4'))
+    simulation.finish(simulation['n1'].attach_nodes('n4', timeout=2.0))
 
 
 def leaders_change(simulation: Ledgers) -> None:
@@ -441,6 +442,9 @@ def test_invariant_finds_the_error(error: Any, scenario: Any, invariants: str) -
     missing = {*invariants.split()}
     for simulation in clusters_for(scenario):
         with Patch.context() as patch:
+            # `settle` need not wait long for a cluster that is broken.
+            patch.setattr(liveness, 'CALL_TIMEOUT', 1.0)
+            patch.setattr(liveness, 'REST_TIMEOUT', 1.0)
             error(patch)
             scenario(simulation)
         missing -= broken_invariants(simulation)

@@ -8,7 +8,6 @@ import pytest
 from consensual.raft.driver import divergence
 from consensual.raft.driver.outcome_checksums import Interval, OutcomeChecksums
 from consensual.testing.soak import Store, draw_plan, run_plan
-from tests.support.marks import seeds
 
 Patch = pytest.MonkeyPatch
 
@@ -28,7 +27,9 @@ def make_differing(monkeypatch: Patch) -> list[list[str]]:
     return found
 
 
-@pytest.mark.parametrize('seed', seeds(quick=1, total=8))
+@pytest.mark.parametrize(
+    'seed', [1, *(pytest.param(seed, marks=pytest.mark.more) for seed in (0, *range(2, 8)))]
+)
 def test_faults_raise_no_alarm(seed: int, differing: list[list[str]]) -> None:
     report = run_plan(draw_plan(seed, 3.0))
     assert report.broken == []

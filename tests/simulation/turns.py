@@ -193,6 +193,11 @@ def sets(path: str, value: Any) -> Callable[[Turn], None]:
     return set_
 
 
+def loses_entry_5(turn: Turn) -> None:
+    """Remove the last entry of `LOG` from the disk of a turn."""
+    turn.disk.contents.apply(Write(2, first_index=5))
+
+
 def compacted(base: int = 2) -> Turn:
     """Return a turn of a leader with a snapshot up to entry 3, whose log begins after `base`."""
     return turn_of(snapshot=snapshot_of(), base=base)

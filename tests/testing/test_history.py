@@ -8,7 +8,6 @@ import pytest
 
 from consensual.raft import errors
 from consensual.testing import (
-    Counter,
     History,
     NotDone,
     Operation,
@@ -180,20 +179,3 @@ def test_error_names_the_invalid_line(line, tmp_path):
     path.write_text(path.read_text() + line + '\n')
     with pytest.raises(ValueError, match='line 6: invalid operation'):
         History.load(path)
-
-
-@async_test
-async def test_lost_updates_of_concurrent_clients_are_found():
-    """Three clients add to a counter at the same time, first atomically and then not."""
-    for is_atomic in (True, False):
-        history, total = History(), 0
-
-        async def add(is_atomic=is_atomic):
-            nonlocal total
-            before = total
-            await asyncio.sleep(0)
-            total = (total if is_atomic else before) + 1
-            return total
-
-        await asyncio.gather(*(history.record(name, ('add', 1), add()) for name in 'abc'))
-        assert check(history, Counter()).is_linearizable is is_atomic

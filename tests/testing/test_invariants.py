@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from consensual.raft.core.effects import HardState, Write
+from consensual.raft.core.effects import HardState
 from consensual.raft.core.log import Command, Entry, NoOp
 from consensual.testing.invariants import (
     command_invariants,
@@ -49,11 +49,12 @@ from tests.simulation.turns import (
     entry,
     follows,
     leads,
+    loses_entry_5,
     sets,
     turn_of,
     votes,
 )
-from tests.testing.broken_snapshots import INVALID_SNAPSHOT_TURNS, VALID_SNAPSHOT_TURNS, Case
+from tests.testing.broken_snapshots import INVALID_SNAPSHOT_TURNS, VALID_SNAPSHOT_TURNS, Cases
 
 
 def removes_n4() -> Turn:
@@ -87,264 +88,237 @@ VALID_TURNS: list[tuple[str, Callable[[], Turn]]] = [
 
 VOTED_FOR_N3 = HardState('i1', current_term=2, voted_for='n3', voted_incarnation='i3')
 
-INVALID_TURNS: list[Case] = [
-    (
-        raft_invariants.election_safety,
-        turn_of,
-        lambda turn: turn.cluster_history.leaders.update({2: 'i2'}),
-        'is leader of term 2, which already had the leader i2',
-    ),
-    (
-        raft_invariants.leader_append_only,
-        turn_of,
-        sets('changed_from', 5),
-        'changed existing entries of its log from index 5 on, as leader of term 2',
-    ),
-    (
-        raft_invariants.log_matching,
-        partial(changed, first=5, log=LOG),
-        lambda turn: turn.cluster_history.entries.update({(5, 2): (OTHER, 2)}),
-        'at index 5 after an entry of term 2, but another log has',
-    ),
-    (
-        raft_invariants.log_matching,
-        turn_of,
-        lambda turn: (
-            setattr(turn, 'is_new_cluster', True),
-            turn.cluster_history.entries.update({(4, 2): (LOG[3], 2)}),
+INVALID_TURNS: Cases = {
+    raft_invariants.election_safety: [
+        (
+            turn_of,
+            lambda turn: turn.cluster_history.leaders.update({2: 'i2'}),
+            'is leader of term 2, which already had the leader i2',
+        )
+    ],
+    raft_invariants.leader_append_only: [
+        (
+            turn_of,
+            sets('changed_from', 5),
+            'changed existing entries of its log from index 5 on, as leader of term 2',
+        )
+    ],
+    raft_invariants.log_matching: [
+        (
+            partial(changed, first=5, log=LOG),
+            lambda turn: turn.cluster_history.entries.update({(5, 2): (OTHER, 2)}),
+            'at index 5 after an entry of term 2, but another log has',
         ),
-        'at index 4 after an entry of term 1, but another log has',
-    ),
-    (
-        raft_invariants.leader_completeness,
-        partial(elected, 'i2'),
-        lambda turn: turn.cluster_history.committed.update({6: (entry(1), 1)}),
-        'which is committed at index 6',
-    ),
-    (
-        raft_invariants.leader_completeness,
-        partial(elected, 'i2'),
-        lambda turn: turn.cluster_history.committed.update({3: (OTHER, 1)}),
-        'which is committed at index 3',
-    ),
-    (
-        raft_invariants.state_machine_safety,
-        partial(committing, first=5),
-        lambda turn: turn.cluster_history.committed.update({5: (OTHER, 2)}),
-        'is already committed',
-    ),
-    (
-        raft_invariants.state_machine_safety,
-        partial(committing, first=5),
-        lambda turn: turn.cluster_history.leader_logs.update({3: (0, LOG[:4])}),
-        'at index 5, but the leader of the later term 3 does not have it',
-    ),
-    (
-        raft_invariants.one_vote_per_term,
-        turn_of,
-        sets('previous.vote', ('n2', 'i2')),
-        'in term 2, after',
-    ),
-    (
-        raft_invariants.one_vote_per_term,
-        partial(asks, term=2),
-        lambda turn: turn.world_history.votes.update({('i1', 2): 'i2'}),
-        'voted for the incarnation i1 in term 2, after a vote for i2',
-    ),
-    (
-        raft_invariants.one_vote_per_term,
-        votes,
-        lambda turn: turn.world_history.votes.update({('i1', 2): 'i3'}),
-        'voted for the incarnation i2 in term 2, after a vote for i3',
-    ),
-    (
-        raft_invariants.leader_has_a_majority_of_votes,
-        elected,
-        lambda _: None,
-        'is leader of term 2 without a majority of votes',
-    ),
-    (
-        raft_invariants.leader_has_a_majority_of_votes,
-        partial(elected, 'i2'),
-        sets('state.voter_groups', (MEMBERS, (N1, N3))),
-        'without a majority',
-    ),
-    (
-        raft_invariants.match_index_is_on_the_peers_disk,
-        partial(leads, match_index=6),
-        lambda _: None,
-        'but its own log ends at index 5',
-    ),
-    (
-        raft_invariants.match_index_is_on_the_peers_disk,
-        partial(leads, match_index=5),
-        lambda turn: turn.world_history.lost.update({'i2': [contents_of(LOG[:4])]}),
-        'whose disk does not have that entry',
-    ),
-    (
-        raft_invariants.nothing_is_revealed_before_it_is_durable,
-        partial(asks, term=3, kind='append'),
-        lambda _: None,
-        'revealed term 3 before it was durable, by sending AppendEntries',
-    ),
-    (
-        raft_invariants.nothing_is_revealed_before_it_is_durable,
-        partial(asks, term=4, kind='pre-vote'),
-        lambda _: None,
-        'revealed term 3 before it was durable, by sending RequestPreVote',
-    ),
-    (
-        membership_invariants.only_empty_nodes_join,
-        partial(leads, match_index=4),
-        sets('disk.contents.hard_state', HardState('i1', cluster_id='c', is_attached=False)),
-        'is a member of its old cluster again, without a reset',
-    ),
-    (
-        membership_invariants.only_empty_nodes_join,
-        partial(changed, first=5, log=[*LOG[:4], entry(2, LEARNING)]),
-        lambda turn: turn.world_history.reported_empty.clear(),
-        'which has not replied that it is empty',
-    ),
-    (
-        raft_invariants.nothing_is_revealed_before_it_is_durable,
-        partial(asks, term=2),
-        sets('disk.contents.hard_state', HardState('i1', current_term=2)),
-        'requested votes for term 2 before its vote for itself was durable',
-    ),
-    (
-        raft_invariants.nothing_is_revealed_before_it_is_durable,
-        votes,
-        sets('disk.contents.hard_state', VOTED_FOR_N3),
-        'granted a vote in term 2 before it was durable',
-    ),
-    (
-        raft_invariants.nothing_is_revealed_before_it_is_durable,
-        votes,
-        sets('disk.contents.hard_state', HardState('i1', current_term=1)),
-        'revealed term 2 before it was durable, by sending VoteReply',
-    ),
-    (
-        raft_invariants.nothing_is_revealed_before_it_is_durable,
-        partial(acknowledges, *LOG[3:]),
-        lambda turn: turn.disk.contents.apply(Write(2, first_index=5)),  # removes entry 5
-        'acknowledged the entry at index 5 before it was durable',
-    ),
-    (
-        raft_invariants.durable_index_is_on_disk,
-        partial(changed, first=5, log=LOG),
-        lambda turn: turn.disk.contents.apply(Write(2, first_index=5)),  # removes entry 5
-        'has durable index 5, but that entry is not on its disk',
-    ),
-    (
-        raft_invariants.committed_is_durable_on_a_quorum,
-        partial(committing, first=5),
-        lambda turn: turn.world_history.lost.clear(),
-        'committed index 5, which is not on the disks of a majority',
-    ),
-    (
-        raft_invariants.committed_is_durable_on_a_quorum,
-        partial(committing, first=5),
-        sets('is_leader', False),
-        'has commit index 5, which no leader has committed yet',
-    ),
-    (
-        raft_invariants.committed_is_durable_on_a_quorum,
-        partial(committing, first=3, last=3),
-        lambda _: None,
-        'committed index 3 of term 1 by counting replicas, as leader of term 2',
-    ),
-    (
-        raft_invariants.terms_never_go_back,
-        turn_of,
-        sets('previous.term', 3),
-        'is in term 2, after term 3',
-    ),
-    (
-        raft_invariants.terms_never_go_back,
-        turn_of,
-        lambda turn: turn.world_history.revealed_terms.update({'i1': 4}),
-        'is in term 2, after term 4',
-    ),
-    (
-        raft_invariants.commit_index_never_goes_back,
-        turn_of,
-        sets('previous.commit_index', 5),
-        'has commit index 4, after 5',
-    ),
-    (
-        raft_invariants.commit_index_never_goes_back,
-        turn_of,
-        sets('state.commit_index', 6),
-        'has commit index 6, but its log ends at index 5',
-    ),
-    (
-        raft_invariants.committed_entries_stay,
-        turn_of,
-        sets('changed_from', 4),
-        'changed its log from index 4 on, but entries up to index 4 are committed',
-    ),
-    (
-        raft_invariants.applied_index_never_goes_back,
-        partial(applies, first=3, last=4, emitted=3),
-        lambda _: None,
-        'applies entries from index 3 on, after index 3',
-    ),
-    (
-        raft_invariants.applied_index_never_goes_back,
-        partial(applies, first=3, last=5, emitted=2),
-        lambda _: None,
-        'applies entries up to index 5, but its commit index is 4',
-    ),
-    (
-        membership_invariants.configuration_is_from_the_log,
-        turn_of,
-        sets('configurations', [1, 3]),
-        'uses the configuration of index 1, but the latest one in its log is at index 3',
-    ),
-    (
-        membership_invariants.configuration_is_from_the_log,
-        turn_of,
-        lambda turn: turn.state.log.truncate(1) or turn.state.log.append([entry(1, LESS)]),
-        'uses another configuration than the one in its log at index 1',
-    ),
-    (
-        membership_invariants.electorate_is_from_the_configuration,
-        turn_of,
-        sets('state.voter_groups', ((N1, N2),)),
-        'counts the votes of',
-    ),
-    (
-        membership_invariants.one_change_at_a_time,
-        partial(changed, first=5, log=[*LOG[:3], entry(2, JOINT), entry(2, LESS)], commit_index=3),
-        lambda _: None,
-        'changed the membership at index 5 before the change at index 4 was committed',
-    ),
-    (
-        membership_invariants.one_change_at_a_time,
-        partial(changed, first=5, log=[*LOG[:4], entry(2, JOINT)], commit_index=3),
-        lambda _: None,
-        'changed the membership at index 5 before it had committed an entry of its own term',
-    ),
-    (
-        membership_invariants.voters_change_by_joint_consensus,
-        partial(changed, first=5, log=[*LOG[:4], entry(2, LESS)]),
-        lambda _: None,
-        'at index 5, right after',
-    ),
-    (
-        membership_invariants.voters_change_by_joint_consensus,
-        partial(changed, first=5, log=[*LOG[:3], entry(2, JOINT), entry(2, JOINT)]),
-        lambda _: None,
-        'at index 5, right after',
-    ),
-    (
-        membership_invariants.learners_that_answer_stay,
-        removes_n4,
-        lambda turn: turn.last_replies.update({'i4': 99.0}),
-        'at index 5, although it has just replied',
-    ),
-    *INVALID_SNAPSHOT_TURNS,
-]
+        (
+            turn_of,
+            lambda turn: (
+                setattr(turn, 'is_new_cluster', True),
+                turn.cluster_history.entries.update({(4, 2): (LOG[3], 2)}),
+            ),
+            'at index 4 after an entry of term 1, but another log has',
+        ),
+    ],
+    raft_invariants.leader_completeness: [
+        (
+            partial(elected, 'i2'),
+            lambda turn: turn.cluster_history.committed.update({6: (entry(1), 1)}),
+            'which is committed at index 6',
+        ),
+        (
+            partial(elected, 'i2'),
+            lambda turn: turn.cluster_history.committed.update({3: (OTHER, 1)}),
+            'which is committed at index 3',
+        ),
+    ],
+    raft_invariants.state_machine_safety: [
+        (
+            partial(committing, first=5),
+            lambda turn: turn.cluster_history.committed.update({5: (OTHER, 2)}),
+            'is already committed',
+        ),
+        (
+            partial(committing, first=5),
+            lambda turn: turn.cluster_history.leader_logs.update({3: (0, LOG[:4])}),
+            'at index 5, but the leader of the later term 3 does not have it',
+        ),
+    ],
+    raft_invariants.one_vote_per_term: [
+        (turn_of, sets('previous.vote', ('n2', 'i2')), 'in term 2, after'),
+        (
+            partial(asks, term=2),
+            lambda turn: turn.world_history.votes.update({('i1', 2): 'i2'}),
+            'voted for the incarnation i1 in term 2, after a vote for i2',
+        ),
+        (
+            votes,
+            lambda turn: turn.world_history.votes.update({('i1', 2): 'i3'}),
+            'voted for the incarnation i2 in term 2, after a vote for i3',
+        ),
+    ],
+    raft_invariants.leader_has_a_majority_of_votes: [
+        (elected, None, 'is leader of term 2 without a majority of votes'),
+        (
+            partial(elected, 'i2'),
+            sets('state.voter_groups', (MEMBERS, (N1, N3))),
+            'without a majority',
+        ),
+    ],
+    raft_invariants.match_index_is_on_the_peers_disk: [
+        (partial(leads, match_index=6), None, 'but its own log ends at index 5'),
+        (
+            partial(leads, match_index=5),
+            lambda turn: turn.world_history.lost.update({'i2': [contents_of(LOG[:4])]}),
+            'whose disk does not have that entry',
+        ),
+    ],
+    raft_invariants.nothing_is_revealed_before_it_is_durable: [
+        (
+            partial(asks, term=3, kind='append'),
+            None,
+            'revealed term 3 before it was durable, by sending AppendEntries',
+        ),
+        (
+            partial(asks, term=4, kind='pre-vote'),
+            None,
+            'revealed term 3 before it was durable, by sending RequestPreVote',
+        ),
+        (
+            partial(asks, term=2),
+            sets('disk.contents.hard_state', HardState('i1', current_term=2)),
+            'requested votes for term 2 before its vote for itself was durable',
+        ),
+        (
+            votes,
+            sets('disk.contents.hard_state', VOTED_FOR_N3),
+            'granted a vote in term 2 before it was durable',
+        ),
+        (
+            votes,
+            sets('disk.contents.hard_state', HardState('i1', current_term=1)),
+            'revealed term 2 before it was durable, by sending VoteReply',
+        ),
+        (
+            partial(acknowledges, *LOG[3:]),
+            loses_entry_5,
+            'acknowledged the entry at index 5 before it was durable',
+        ),
+    ],
+    membership_invariants.only_empty_nodes_join: [
+        (
+            partial(leads, match_index=4),
+            sets('disk.contents.hard_state', HardState('i1', cluster_id='c', is_attached=False)),
+            'is a member of its old cluster again, without a reset',
+        ),
+        (
+            partial(changed, first=5, log=[*LOG[:4], entry(2, LEARNING)]),
+            lambda turn: turn.world_history.reported_empty.clear(),
+            'which has not replied that it is empty',
+        ),
+    ],
+    raft_invariants.durable_index_is_on_disk: [
+        (
+            partial(changed, first=5, log=LOG),
+            loses_entry_5,
+            'has durable index 5, but that entry is not on its disk',
+        )
+    ],
+    raft_invariants.committed_is_durable_on_a_quorum: [
+        (
+            partial(committing, first=5),
+            lambda turn: turn.world_history.lost.clear(),
+            'committed index 5, which is not on the disks of a majority',
+        ),
+        (
+            partial(committing, first=5),
+            sets('is_leader', False),
+            'has commit index 5, which no leader has committed yet',
+        ),
+        (
+            partial(committing, first=3, last=3),
+            None,
+            'committed index 3 of term 1 by counting replicas, as leader of term 2',
+        ),
+    ],
+    raft_invariants.terms_never_go_back: [
+        (turn_of, sets('previous.term', 3), 'is in term 2, after term 3'),
+        (
+            turn_of,
+            lambda turn: turn.world_history.revealed_terms.update({'i1': 4}),
+            'is in term 2, after term 4',
+        ),
+    ],
+    raft_invariants.commit_index_never_goes_back: [
+        (turn_of, sets('previous.commit_index', 5), 'has commit index 4, after 5'),
+        (turn_of, sets('state.commit_index', 6), 'has commit index 6, but its log ends at index 5'),
+    ],
+    raft_invariants.committed_entries_stay: [
+        (
+            turn_of,
+            sets('changed_from', 4),
+            'changed its log from index 4 on, but entries up to index 4 are committed',
+        )
+    ],
+    raft_invariants.applied_index_never_goes_back: [
+        (
+            partial(applies, first=3, last=4, emitted=3),
+            None,
+            'applies entries from index 3 on, after index 3',
+        ),
+        (
+            partial(applies, first=3, last=5, emitted=2),
+            None,
+            'applies entries up to index 5, but its commit index is 4',
+        ),
+    ],
+    membership_invariants.configuration_is_from_the_log: [
+        (
+            turn_of,
+            sets('configurations', [1, 3]),
+            'uses the configuration of index 1, but the latest one in its log is at index 3',
+        ),
+        (
+            turn_of,
+            lambda turn: turn.state.log.truncate(1) or turn.state.log.append([entry(1, LESS)]),
+            'uses another configuration than the one in its log at index 1',
+        ),
+    ],
+    membership_invariants.electorate_is_from_the_configuration: [
+        (turn_of, sets('state.voter_groups', ((N1, N2),)), 'counts the votes of')
+    ],
+    membership_invariants.one_change_at_a_time: [
+        (
+            partial(
+                changed, first=5, log=[*LOG[:3], entry(2, JOINT), entry(2, LESS)], commit_index=3
+            ),
+            None,
+            'changed the membership at index 5 before the change at index 4 was committed',
+        ),
+        (
+            partial(changed, first=5, log=[*LOG[:4], entry(2, JOINT)], commit_index=3),
+            None,
+            'changed the membership at index 5 before it had committed an entry of its own term',
+        ),
+    ],
+    membership_invariants.voters_change_by_joint_consensus: [
+        (
+            partial(changed, first=5, log=[*LOG[:4], entry(2, LESS)]),
+            None,
+            'at index 5, right after',
+        ),
+        (
+            partial(changed, first=5, log=[*LOG[:3], entry(2, JOINT), entry(2, JOINT)]),
+            None,
+            'at index 5, right after',
+        ),
+    ],
+    membership_invariants.learners_that_answer_stay: [
+        (
+            removes_n4,
+            lambda turn: turn.last_replies.update({'i4': 99.0}),
+            'at index 5, although it has just replied',
+        )
+    ],
+}
 
 PUT = Command(session=1, sequence=1, lowest_pending=1, action='put', parameters='1')
 
@@ -376,70 +350,55 @@ def skips_index_4(application: Application) -> None:
     application.cluster_history.applied[4] = application.applied
 
 
-INVALID_APPLICATIONS: list[
-    tuple[Callable[[Application], Any], Callable[[Application], object], str]
-] = [
-    (
-        command_invariants.applied_in_order,
-        lambda item: setattr(item, 'last_index', 5),
-        'applied put(1) at index 5 and time 3.0, after index 5 and time 2.0',
-    ),
-    (
-        command_invariants.applied_in_order,
-        lambda item: setattr(item, 'last_time', 3.1),
-        'applied put(1) at index 5 and time 3.0, after index 4 and time 3.1',
-    ),
-    (
-        command_invariants.applied_is_complete,
-        skips_index_4,
-        'skipped',
-    ),
-    (
-        command_invariants.applied_is_committed,
-        lambda item: item.cluster_history.committed.clear(),
-        'applied put(1) at index 5, which is not committed',
-    ),
-    (
-        command_invariants.applied_is_committed,
-        committed(NoOp()),
-        'applied put(1) at index 5, where NoOp() is committed',
-    ),
-    (
-        command_invariants.applied_is_committed,
-        sets_result(key=('put', '2')),
-        'applied put(2) at index 5, where',
-    ),
-    (
-        command_invariants.applied_once,
-        lambda item: item.cluster_history.commands.update({(1, 1): 3}),
-        'applied put(1) at index 5, and before at index 3',
-    ),
-    (
-        command_invariants.applied_is_the_same_everywhere,
-        sets_result(term=1),
-        'was applied there first',
-    ),
-    (
-        command_invariants.applied_is_the_same_everywhere,
-        sets_result(time=3.5),
-        'was applied there first',
-    ),
-    (
-        command_invariants.applied_is_the_same_everywhere,
-        sets_result(outcome='2'),
-        'is not deterministic: put(1) at index 5 returned 2, but 1 on the first node',
-    ),
-    (
-        command_invariants.applied_is_the_same_everywhere,
-        sets_result(state='[2]'),
-        'after put(1) at index 5 its state is [2], but [1] on the first node',
-    ),
-]
+INVALID_APPLICATIONS: dict[Callable[[Application], Any], list[tuple[Any, str]]] = {
+    command_invariants.applied_in_order: [
+        (
+            sets('last_index', 5),
+            'applied put(1) at index 5 and time 3.0, after index 5 and time 2.0',
+        ),
+        (
+            sets('last_time', 3.1),
+            'applied put(1) at index 5 and time 3.0, after index 4 and time 3.1',
+        ),
+    ],
+    command_invariants.applied_is_complete: [(skips_index_4, 'skipped')],
+    command_invariants.applied_is_committed: [
+        (
+            lambda item: item.cluster_history.committed.clear(),
+            'applied put(1) at index 5, which is not committed',
+        ),
+        (committed(NoOp()), 'applied put(1) at index 5, where NoOp() is committed'),
+        (sets_result(key=('put', '2')), 'applied put(2) at index 5, where'),
+    ],
+    command_invariants.applied_once: [
+        (
+            lambda item: item.cluster_history.commands.update({(1, 1): 3}),
+            'applied put(1) at index 5, and before at index 3',
+        )
+    ],
+    command_invariants.applied_is_the_same_everywhere: [
+        (sets_result(term=1), 'was applied there first'),
+        (sets_result(time=3.5), 'was applied there first'),
+        (
+            sets_result(outcome='2'),
+            'is not deterministic: put(1) at index 5 returned 2, but 1 on the first node',
+        ),
+        (
+            sets_result(state='[2]'),
+            'after put(1) at index 5 its state is [2], but [1] on the first node',
+        ),
+    ],
+}
 
 
-def name_of(case: tuple[Any, ...]) -> str:
-    """Return the name of the invariant of a case."""
-    return str(getattr(case[0], '__name__', case[0]))
+def rows(*tables: dict[Any, Any]) -> list[Any]:
+    """Return the cases of some tables as parameters, each after its invariant."""
+    return [
+        pytest.param(invariant, *case, id=invariant.__name__)
+        for table in tables
+        for invariant, cases in table.items()
+        for case in cases
+    ]
 
 
 @pytest.mark.parametrize(('_', 'make'), VALID_TURNS, ids=[name for name, _ in VALID_TURNS])
@@ -449,16 +408,12 @@ def test_valid_turn_violates_no_invariant(_: str, make: Callable[[], Turn]) -> N
 
 
 @pytest.mark.parametrize(
-    ('invariant', 'make', 'change', 'text'), INVALID_TURNS, ids=[*map(name_of, INVALID_TURNS)]
+    ('invariant', 'make', 'change', 'text'), rows(INVALID_TURNS, INVALID_SNAPSHOT_TURNS)
 )
-def test_invalid_turn_is_reported(
-    invariant: Callable[[Turn], str | None],
-    make: Callable[[], Turn],
-    change: Callable[[Turn], object],
-    text: str,
-) -> None:
+def test_invalid_turn_is_reported(invariant: Any, make: Any, change: Any, text: str) -> None:
     turn = make()
-    change(turn)
+    if change is not None:
+        change(turn)
     assert text in (invariant(turn) or '')
 
 
@@ -467,19 +422,13 @@ def test_valid_application_violates_no_invariant() -> None:
         assert invariant(make_application()) is None, invariant.__name__
 
 
-@pytest.mark.parametrize(
-    ('invariant', 'change', 'text'), INVALID_APPLICATIONS, ids=[*map(name_of, INVALID_APPLICATIONS)]
-)
-def test_invalid_application_is_reported(
-    invariant: Callable[[Application], str | None],
-    change: Callable[[Application], object],
-    text: str,
-) -> None:
+@pytest.mark.parametrize(('invariant', 'change', 'text'), rows(INVALID_APPLICATIONS))
+def test_invalid_application_is_reported(invariant: Any, change: Any, text: str) -> None:
     application = make_application()
     change(application)
     assert text in (invariant(application) or '')
 
 
 def test_every_invariant_has_an_invalid_case() -> None:
-    violated = {case[0] for case in INVALID_TURNS} | {case[0] for case in INVALID_APPLICATIONS}
+    violated = {*INVALID_TURNS, *INVALID_SNAPSHOT_TURNS, *INVALID_APPLICATIONS}
     assert violated == {*raft_invariants.AFTER_EVERY_TURN, *command_invariants.AFTER_EVERY_COMMAND}

@@ -38,7 +38,7 @@ class Machine:
 def make_machine() -> Iterator[Machine]:
     machine = Machine()
     yield machine
-    gc.collect()  # report errors that were never retrieved, during this test
+    gc.collect(1)  # report errors that were never retrieved, during this test
 
 
 async def beat(process: Process, seen: list[float], seconds: float = 1.0) -> None:

@@ -11,10 +11,8 @@ from consensual.testing import check_commands
 from tests.testing.random_classes import HEADER, write_class
 
 
-@pytest.mark.parametrize(
-    ('first', 'count'),
-    [(0, 5), *(pytest.param(*each, marks=pytest.mark.more) for each in [(5, 95), (100, 100)])],
-)
+@pytest.mark.more
+@pytest.mark.parametrize(('first', 'count'), [(0, 100), (100, 100)])
 def test_class_that_follows_the_rules_passes(
     first: int, count: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

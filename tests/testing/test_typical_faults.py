@@ -114,8 +114,8 @@ def find_order_of_set(make_tickets: type[shop.Tickets], *_: Any) -> None:
     assert difference is None, difference
 
 
-SLOW = shop.Unprotected, shop.OrderOfSet
-"""Faults that take more than about 2 s to find."""
+SLOW = shop.Unprotected, shop.UnknownIsFailure, shop.OrderOfSet
+"""Faults that take many runs, or other processes, to find."""
 
 SEEDS = 20
 """With a busy processor, this number of runs takes less than a minute."""
