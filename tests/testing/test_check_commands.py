@@ -21,7 +21,7 @@ from consensual.testing.copies.process import Call, Request
 from tests.testing.careless_state import CASES
 from tests.testing.programs import run_python
 
-QUICK = 'AgeOfMembers', 'TagsInOneText', 'InvoiceNumbers', 'HistoryOutside', 'IsForRecords'
+QUICK = 'AgeOfMembers', 'TagsInOneText', 'InvoiceNumbers'
 """Classes that are checked in each run. Together, the others take longer."""
 
 

@@ -60,7 +60,7 @@ def replace_outputs(operations, random, share):
 
 @models
 @pytest.mark.parametrize('share', [0.0, 0.2, 0.5])
-@pytest.mark.parametrize('seeds', [range(20), pytest.param(range(20, 120), marks=pytest.mark.more)])
+@pytest.mark.parametrize('seeds', [range(10), pytest.param(range(10, 120), marks=pytest.mark.more)])
 def test_checker_agrees_with_brute_force_on_nearly_correct_histories(model, share, seeds):
     """In these histories, the search goes deeper than in random ones."""
     verdicts = set()
@@ -97,9 +97,10 @@ def test_order_in_which_operations_are_passed_does_not_matter(model):
 
 
 @models
-def test_impossible_output_is_always_rejected(model):
+@pytest.mark.parametrize('seeds', [range(2), pytest.param(range(2, 10), marks=pytest.mark.more)])
+def test_impossible_output_is_always_rejected(model, seeds):
     """The history is correct but for one output, which no state can give."""
-    for seed in range(10):
+    for seed in seeds:
         random = Random(seed)
         operations = simulate(model, random, count=40, keys=2)
         place = random.randrange(len(operations))

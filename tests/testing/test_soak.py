@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from consensual.testing import Simulation, __main__, soak
+from consensual.testing import __main__
 from consensual.testing.__main__ import main
 from consensual.testing.soak import Plan, Report, Store
 from tests.testing.programs import run_python
@@ -123,8 +123,8 @@ def test_history_that_is_not_linearizable_is_a_violation(
 
 
 def test_crash_of_the_soak_prints_the_seed(capsys: Output, monkeypatch: pytest.MonkeyPatch) -> None:
-    def run_plan(plan: Plan, *, simulation: Simulation | None = None) -> Report:
-        raise RuntimeError(f'{plan.seed}, {simulation}: on purpose')
+    def run_plan(plan: Plan) -> Report:
+        raise RuntimeError(f'{plan.seed}: on purpose')
 
     monkeypatch.setattr(__main__, 'run_plan', run_plan)
     with pytest.raises(RuntimeError, match='on purpose'):
@@ -138,10 +138,10 @@ def test_crash_of_the_soak_prints_the_seed(capsys: Output, monkeypatch: pytest.M
 def test_interrupted_soak_prints_how_to_continue(
     capsys: Output, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def run_plan(plan: Plan, *, simulation: Simulation | None = None) -> Report:
+    def run_plan(plan: Plan) -> Report:
         if plan.seed == 12:
             raise KeyboardInterrupt
-        return soak.run_plan(plan, simulation=simulation)
+        return Report(seeds=1)
 
     monkeypatch.setattr(__main__, 'run_plan', run_plan)
     assert main(['soak', '--from-seed', '10', '--seeds', '5', '--seconds', '1']) == 130  # SIGINT
@@ -152,6 +152,7 @@ def test_interrupted_soak_prints_how_to_continue(
 
 def test_long_soak_reports_its_progress(capsys: Output, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(__main__, 'PROGRESS_INTERVAL', -1.0)  # report after each seed
+    monkeypatch.setattr(__main__, 'run_plan', lambda _: Report(seeds=1))
     assert main(['soak', '--from-seed', '4', '--seeds', '2', '--seconds', '1']) == 0
     progress = capsys.readouterr().err.splitlines()
     assert [line.partition(':')[0] for line in progress] == ['… 1 of 2', '… 2 of 2']

@@ -114,8 +114,8 @@ def find_order_of_set(make_tickets: type[shop.Tickets], *_: Any) -> None:
     assert difference is None, difference
 
 
-SLOW = shop.Unprotected, shop.UnknownIsFailure, shop.OrderOfSet
-"""Faults that take many runs, or other processes, to find."""
+QUICK = shop.WallClock, shop.StaleRead, shop.NoToken, shop.MissedChange
+"""Faults that are looked for in each run. Together, the others take longer."""
 
 SEEDS = 20
 """With a busy processor, this number of runs takes less than a minute."""
@@ -140,7 +140,7 @@ FAULTS = [
 @pytest.mark.parametrize(
     ('test', 'variant', 'message'),
     [
-        pytest.param(*row, id=row[1].__name__, marks=pytest.mark.more if row[1] in SLOW else ())
+        pytest.param(*row, id=row[1].__name__, marks=() if row[1] in QUICK else pytest.mark.more)
         for row in FAULTS
     ],
 )
@@ -156,8 +156,9 @@ def test_fault_is_found_and_named(
     assert re.search(message, text), text
 
 
-@pytest.mark.parametrize('test', [sell, print_lists, follow_orders, find_order_of_set])
+@pytest.mark.parametrize('test', [print_lists, follow_orders, find_order_of_set])
 def test_program_without_faults_passes(test: Callable[[Any, Any, int], None]) -> None:
+    """`find_order_of_set` includes `sell`."""
     test(shop.Tickets, shop.Client, 0)
 
 
