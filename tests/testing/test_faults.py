@@ -101,7 +101,10 @@ def reaches(simulation: Simulation, source: str, target: str) -> bool:
 # all faults
 
 
-def test_every_fault_has_an_example() -> None:
+def test_every_fault_has_an_example_and_can_be_encoded_as_json() -> None:
+    """JSON makes it possible to save and load a schedule of faults."""
+    assert msgspec.json.decode(msgspec.json.encode(EXAMPLES), type=list[AnyFault]) == EXAMPLES
+    assert all(repr(fault).startswith(type(fault).__name__) for fault in EXAMPLES)
     assert {type(example) for example in EXAMPLES} == {*get_args(AnyFault)}
     modules = faults.__name__, disk_faults.__name__
     # Other tests define faults of their own, which do not count.
@@ -110,18 +113,8 @@ def test_every_fault_has_an_example() -> None:
 
 
 @pytest.mark.parametrize('fault', EXAMPLES, ids=lambda fault: type(fault).__name__)
-def test_faults_can_be_encoded_as_json(fault: AnyFault) -> None:
-    """This makes it possible to print, save and load a schedule of faults."""
-    assert msgspec.json.decode(msgspec.json.encode(fault), type=faults.AnyFault) == fault
-    assert repr(fault).startswith(type(fault).__name__)
-
-
-@pytest.mark.parametrize('fault', EXAMPLES, ids=lambda fault: type(fault).__name__)
 def test_fault_does_nothing_in_a_simulation_without_nodes(fault: AnyFault) -> None:
-    """Hypothesis shrinks a schedule by removing faults.
-
-    So a fault may name a node that was never added, and must then do nothing.
-    """
+    """Hypothesis shrinks a schedule by removing faults, so a node may never have been added."""
     with Ledgers() as simulation:
         fault.inject(simulation)
         simulation.run(10.0)
@@ -282,11 +275,8 @@ def test_node_that_crashes_at_a_write_is_restarted(simulation: Ledgers, is_durab
 
 
 def test_node_restarts_after_a_crash_at_a_late_write(simulation: Ledgers) -> None:
-    """The seconds of the fault count from the crash, not from the time at which it is scheduled."""
-    schedule_faults(
-        simulation,
-        [ScheduledFault(at=0.0, fault=CrashAtWrite('n2', number=3, is_durable=False, seconds=0.5))],
-    )
+    """The seconds of the fault count from the crash, not from the time at which it begins."""
+    CrashAtWrite('n2', number=3, is_durable=False, seconds=0.5).inject(simulation)
     simulation.run(2.0)
     for _ in range(4):
         simulation.finish(simulation.submit('n1'))
