@@ -13,6 +13,7 @@ from consensual.raft import Node
 
 if TYPE_CHECKING:
     from consensual.grpc import GrpcServer
+    from consensual.http import Receiver
 
 
 def load_grpc() -> None:
@@ -32,36 +33,19 @@ def load_grpc() -> None:
 class Ports:
     """The servers of one node.
 
-    Raises `ConfigError` if the settings do not protect an address, or if the state machine does not
-    have etcd's API although `grpc` is set.
+    receiver: the server for HTTP.
+
+    Raises `ConfigError` if `grpc` is set, and the settings do not protect that address or the state
+    machine does not have etcd's API.
     """
 
-    def __init__(self, node: Node, config: Config, secrets: Secrets) -> None:
-        from consensual.http import InsecureAddress, Receiver  # noqa: PLC0415 - needs aiohttp
-
+    def __init__(self, node: Node, receiver: 'Receiver', config: Config, secrets: Secrets) -> None:
         self._node = node
+        self._receiver = receiver
         self._config = config
         self._grpc: Optional[GrpcServer] = None
-        host, port = config.address()
-        try:
-            self._receiver = Receiver(
-                node,
-                host=host,
-                port=port,
-                ssl=config.tls.server_context() if config.tls else None,
-                peer_token=secrets.peer,
-                client_token=secrets.client,
-                operator_token=secrets.operator,
-                allowed_hosts=config.allow_host,
-                insecure=config.insecure,
-            )
-        except InsecureAddress as error:
-            raise _insecure(host, 'peer-token-file and token-file') from error
         if (address := config.grpc_address()) is not None:
             self._check_grpc(address[0], secrets)
-
-    def __repr__(self) -> str:
-        return f'Ports({self._receiver!r}, {self._grpc!r})'
 
     def _check_grpc(self, host: str, secrets: Secrets) -> None:
         from consensual.http.access import is_loopback  # noqa: PLC0415 - needs aiohttp
@@ -76,7 +60,7 @@ class Ports:
         has_token = secrets.client is not None or secrets.operator is not None
         is_mutual = config.tls_ca is not None and config.tls_mutual
         if not (has_token or is_mutual or config.insecure or is_loopback(host)):
-            raise _insecure(host, 'token-file')
+            raise ConfigError(describe_insecure(host, 'token-file'))
 
     async def open(self) -> None:
         """Start listening. The node must be running. Raises `ConfigError`."""
@@ -111,8 +95,9 @@ class Ports:
         await gather(*(each.stop() for each in (self._receiver, self._grpc) if each))
 
 
-def _insecure(host: str, settings: str) -> ConfigError:
-    return ConfigError(
+def describe_insecure(host: str, settings: str) -> str:
+    """Return the message for an address that is not protected, with the settings that help."""
+    return (
         f'refusing to listen on {host or "all addresses"} without tokens or mutual TLS: set '
         f'{settings}, or use mutual TLS (tls-ca). Set insecure only if the network is protected in '
         'another way'

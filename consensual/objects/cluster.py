@@ -117,34 +117,47 @@ class Cluster(Locks, Generic[S]):
         self._home_lock = Lock()  # held for a moment by a thread that sets `_home`
         # Held by a start or stop in progress. asyncio has no locks for several event loops.
         self._turns: WeakKeyDictionary[AbstractEventLoop, asyncio.Lock] = WeakKeyDictionary()
-        is_local = url.scheme == 'memory'
         if (tls is not None) is not (url.scheme == 'https'):
             raise InvalidParameters(
                 f'tls does not match {url}: pass tls=TLS(…) for https addresses, and only for them'
             )
-        sender = (
-            raft.communication.Sender([url], _memory_nodes)
-            if is_local
-            else _sender(url, token, tls)
-        )
-        self.node = raft.Node.from_url(
-            url,
-            sender=sender,
-            state_machine=self._machine,
-            storage=None if data is None else _storage(Path(data), url, addresses),
-            peers=addresses,
-            heartbeat=heartbeat,
-            changes=changes,
-            hold=hold,
-            may_fork=may_fork,
-        )
+
+        def make_node(url: URL, sender: 'raft.Sender') -> 'raft.Node':
+            return raft.Node.from_url(
+                url,
+                sender=sender,
+                state_machine=self._machine,
+                storage=None if data is None else _storage(Path(data), url, addresses),
+                peers=addresses,
+                heartbeat=heartbeat,
+                changes=changes,
+                hold=hold,
+                may_fork=may_fork,
+            )
+
+        self._receiver: raft.Receiver
+        if url.scheme == 'memory':
+            self.node = make_node(url, raft.communication.Sender([url], _memory_nodes))
+            self._receiver = raft.communication.Receiver(self.node, _memory_nodes)
+        else:
+            try:
+                from consensual.http.assembly import assemble  # noqa: PLC0415 - needs aiohttp
+            except ImportError as error:
+                raise InvalidParameters(
+                    f'http addresses need another package ({error}): pip install aiohttp '
+                    'prometheus-client'
+                ) from error
+            _, self.node, self._receiver = assemble(
+                url,
+                make_node,
+                tls=tls,
+                peer_token=token,
+                client_token=token,
+                insecure_text=f'anyone who can reach {url} could control this node: pass the same '
+                'secret to all nodes, as token=…',
+            )
         self._preparation = Preparation(self.node, self._machine, timeout=self._timeout)
         self._connect_locks(self.node, self._machine.locks, self._timeout)
-        self._receiver = (
-            raft.communication.Receiver(self.node, _memory_nodes)
-            if is_local
-            else _receiver(self.node, token, tls)
-        )
 
     def __repr__(self) -> str:
         return f'Cluster({self.node!r})'
@@ -372,31 +385,3 @@ def _storage(folder: Path, url: URL, peers: Collection[URL]) -> Any:
 def file_name(url: URL) -> str:
     """Return the name of the file of the node with that URL, in the folder `data`."""
     return url.authority.replace(':', '-').replace('[', '').replace(']', '') + '.db'
-
-
-def _sender(url: URL, token: Optional[str], tls: 'Optional[TLS]') -> 'raft.Sender':
-    return _http().Sender(url, token=token, ssl=tls.client_context() if tls else None)  # type: ignore[no-any-return]
-
-
-def _receiver(node: 'raft.Node', token: Optional[str], tls: 'Optional[TLS]') -> 'raft.Receiver':
-    http = _http()
-    try:
-        return http.Receiver(  # type: ignore[no-any-return]
-            node, ssl=tls.server_context() if tls else None, peer_token=token, client_token=token
-        )
-    except http.InsecureAddress as error:
-        raise http.InsecureAddress(
-            f'anyone who can reach {node.url} could control this node: pass the same secret to all '
-            'nodes, as token=…'
-        ) from error
-
-
-def _http() -> Any:
-    """Import `consensual.http`, which is an extra."""
-    try:
-        from consensual import http  # noqa: PLC0415
-    except ImportError as error:
-        raise InvalidParameters(
-            f'http addresses need another package ({error}): pip install aiohttp prometheus-client'
-        ) from error
-    return http

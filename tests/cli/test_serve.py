@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from yarl import URL
 
-from consensual.cli import main, serve
+from consensual.cli import joining, main
 from consensual.cli.reminders import REMINDER, remind_while_unavailable
 from consensual.cli.rest_client import RestClient
 from consensual.raft import Node, communication
@@ -124,7 +124,7 @@ async def test_new_node_asks_another_member_if_one_is_cut_off(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """A member without a majority keeps the request, as it may find a leader later."""
-    monkeypatch.setattr(serve, 'JOIN_TIMEOUT', 0.5)
+    monkeypatch.setattr(joining, 'JOIN_TIMEOUT', 0.5)
     async with nodes_served(4) as (cut_off, stopped, member, new):
         assert await cut_off.solo() is None
         assert await cut_off.attach_nodes([stopped.url]) is None
@@ -136,5 +136,5 @@ async def test_new_node_asks_another_member_if_one_is_cut_off(
         assert await member.solo() is None
         await new.start()
         async with RestClient([cut_off.url, member.url]) as client, asyncio.timeout(20):
-            await serve.join(new, client)
+            await joining.join(new, client)
         assert new.status.cluster_id == member.status.cluster_id

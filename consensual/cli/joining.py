@@ -1,0 +1,216 @@
+"""How a node of `serve` without data gets into a cluster, by `solo`, `join` or `restore`.
+
+With these settings, the node does what an operator would do: it asks the other nodes by REST, with
+the operator token. So it can join a cluster whose members have never heard of it. With `peers`
+alone, nothing here is needed: the nodes found their cluster themselves; see `raft.core.founding`.
+"""
+
+import asyncio
+import logging
+from contextlib import suppress
+from typing import Optional
+
+from yarl import URL
+
+from consensual.cli.config import Config, ConfigError, Secrets
+from consensual.cli.reminders import remind_while_unavailable
+from consensual.cli.rest_client import UNAVAILABLE, RequestError, RestClient
+from consensual.http.limits import ATTACH_LIMIT
+from consensual.raft import Node, Stored
+from consensual.raft.driver.threads import own_threads
+from consensual.raft.driver.validation import address_of, id_of, peers_of
+from consensual.raft.errors import ConsensualError, StorageError
+
+JOIN_TIMEOUT, JOIN_PAUSE = 30.0, 0.5
+"""Seconds to wait for the reply to an attach request, and before the next request."""
+
+READMISSION_HEARTBEATS = 30
+"""Number of heartbeats in which a running cluster adds a member again that has lost its data.
+
+If the member was the leader, an election comes first. It takes up to 10 heartbeats, and more if the
+votes are split.
+"""
+
+logger = logging.getLogger('consensual')
+
+
+def _is_empty(node: Node) -> bool:
+    """Return whether the node is new, or was reset."""
+    status = node.status
+    return status.cluster_id is None and not status.last_index and status.role == 'detached'
+
+
+async def read_backup_to_restore(node: Node, config: Config) -> Optional[Stored]:
+    """Return the backup that this node may have to restore. Raises `ConfigError`."""
+    from consensual.storage.backup import read_backup  # noqa: PLC0415 - SQLite may be missing
+
+    if config.restore is None:
+        return None
+    if not _is_empty(node):
+        logger.info('%s has data, so it does not restore %s', config.url, config.restore)
+        return None
+    if not _begins_cluster(config):
+        return None
+    logger.info('%s reads the backup %s', config.url, config.restore)
+    try:
+        loop = asyncio.get_running_loop()
+        return await loop.run_in_executor(own_threads, read_backup, config.restore)
+    except StorageError as error:
+        raise ConfigError(
+            f'cannot restore {config.restore}: {error}. If this node has lost its data and its '
+            'cluster still runs, start it without restore'
+        ) from error
+
+
+async def join_or_create_cluster(
+    node: Node, config: Config, secrets: Secrets, backup: Optional[Stored]
+) -> None:
+    """Create or join a cluster if the node has no data; then log reminders until it is cancelled.
+
+    The settings `solo`, `join` and `restore` have no effect on a node with data: it continues in
+    its cluster.
+
+    backup: the new cluster begins with it; None for an empty cluster.
+    """
+    others = config.join
+    if config.restore is not None and config.peers:  # otherwise the node itself uses `peers`
+        others = tuple(url for url in _peers_by_id(config) if id_of(url) != id_of(config.url))
+    if _is_empty(node) and others:
+        # Only operators may attach nodes. Without an operator token, the client token is enough.
+        token = secrets.client if secrets.operator is None else secrets.operator
+        context = config.tls.client_context() if config.tls else None
+        async with RestClient(others, token=token, context=context) as client:
+            if _begins_cluster(config) and not await _ask_whether_cluster_exists(node, client):
+                await _create_cluster(node, backup)
+            else:
+                await join(node, client)
+    elif _is_empty(node) and backup is not None:
+        seconds = READMISSION_HEARTBEATS * config.heartbeat
+        logger.info('%s restores the backup in %g s if no cluster adds it', node.url, seconds)
+        if await _is_added_again(node, seconds):
+            logger.warning('%s belongs to a running cluster: no backup was restored', node.url)
+        else:
+            await _create_cluster(node, backup)
+    elif _is_empty(node) and config.solo:
+        await _create_cluster(node, backup)
+    del backup  # it may be large, and this function runs as long as the node
+    await remind_while_unavailable(node)
+
+
+def _begins_cluster(config: Config) -> bool:
+    """Return whether this node, if it is empty, may create a cluster by `solo` or `restore`.
+
+    If all peers have the same backup, only one of them may restore it: the one with the lowest id.
+    """
+    if config.restore is not None and config.peers:
+        return id_of(config.url) == id_of(_peers_by_id(config)[0])
+    return config.solo or config.restore is not None
+
+
+def _peers_by_id(config: Config) -> list[URL]:
+    """Return the peers, sorted by id. Raises `InvalidParameters` if this node is not among them."""
+    peers_of(config.peers, address_of(config.url))  # the node itself gets no peers, so check here
+    return sorted(config.peers, key=id_of)
+
+
+async def _create_cluster(node: Node, backup: Optional[Stored]) -> None:
+    try:
+        if backup is None:
+            await node.operations.solo()
+        else:
+            await node.operations.restore(backup)
+            logger.info('%s has restored the backup', node.url)
+    except ConsensualError as error:
+        logger.error('%s cannot create a cluster: %s', node.url, error)  # noqa: TRY400
+
+
+async def _is_added_again(node: Node, seconds: float) -> bool:
+    """Wait for that time, or until a running cluster has added this node; return whether it has.
+
+    If a member loses its data and starts again with the same backup, it must not create a second
+    cluster with old data.
+    """
+    with suppress(TimeoutError):
+        async with asyncio.timeout(seconds):
+            async for status in node.watch():
+                if status.role != 'detached':
+                    return True
+    return False
+
+
+async def _ask_whether_cluster_exists(node: Node, client: RestClient) -> bool:
+    """Ask the other nodes until all of them reply; return whether one of them is in a cluster.
+
+    Without this check, the node that created the cluster could create a second one: if it loses its
+    data and starts again with --solo, it must join the others instead. Also return True once this
+    node itself has been attached.
+    """
+    last_warning = ''
+    while node.status.role == 'detached':
+        try:
+            for url in client.urls:
+                status = await client.ask_one(url, 'GET', '/status')
+                # A node that awaits readmission to its cluster is detached, but the cluster exists.
+                # That may also be true for a node that has failed: its status shows no cluster.
+                if (
+                    status['role'] != 'detached'
+                    or status['awaits_readmission']
+                    or status['failure'] is not None
+                ):
+                    return True
+        except RequestError as error:
+            text = f'{node.url} waits to create a cluster: {error}'
+            last_warning = _warn_once(text, last_warning)
+        else:
+            return False
+        await asyncio.sleep(JOIN_PAUSE)
+    return True
+
+
+async def join(node: Node, client: RestClient) -> None:
+    """Ask the members to attach this node, and retry until it is a voter.
+
+    The members get a long timeout, as copying a large state takes time. This node waits for the
+    reply for a shorter time: once the members have added it as a learner, which receives the state
+    but does not vote yet, its own status shows when it becomes a voter.
+    """
+    last_warning = ''
+    while node.url not in node.status.voters or not node.status.stable:
+        if node.status.role == 'detached':
+            try:
+                await _request_attachment(node, client)
+            except RequestError as error:
+                text = f'{node.url} is not attached yet: {error}'
+                last_warning = _warn_once(text, last_warning)
+        await asyncio.sleep(JOIN_PAUSE)
+    logger.info('%s has joined the cluster %s', node.url, node.status.cluster_id)
+
+
+async def _request_attachment(node: Node, client: RestClient) -> None:
+    """Ask the first node that is a member to attach this one. Raises `RequestError`.
+
+    A node that is not a member may wait to join the same cluster, so ask the next one. If two new
+    nodes asked only each other, neither would ever join. A member that is cut off does not reply.
+    """
+    errors = []
+    for url in client.urls:
+        try:
+            async with asyncio.timeout(JOIN_TIMEOUT):
+                await client.ask_one(url, 'POST', '/', [str(node.url)], timeout=ATTACH_LIMIT)
+                return
+        except TimeoutError:
+            if node.status.role != 'detached':  # the members are attaching this node
+                return
+            errors.append(f'{url} has not replied within {JOIN_TIMEOUT:g} s')
+        except RequestError as error:
+            if error.status != UNAVAILABLE:
+                raise
+            errors.append(str(error))
+    raise RequestError('; '.join(errors), UNAVAILABLE)
+
+
+def _warn_once(text: str, last_warning: str) -> str:
+    """Log a warning unless it repeats the last one; return it."""
+    if text != last_warning:
+        logger.warning('%s', text)
+    return text
