@@ -5,7 +5,8 @@ the garbage collector, which calls `__del__`. The code that interrupts it may ra
 use the same event loop. So no thread holds a lock while it passes a call to the loop, or while the
 loop works for it: changes are single steps of a `dict` or an attribute, and a thread waits for a
 `SimpleQueue`, which is written in C. The locks within Python's `Future` can stay locked for ever
-after an interruption, and stop the event loop.
+after an interruption, and stop the event loop. That is why this module does not use
+`asyncio.run_coroutine_threadsafe`, which returns such a future, or a portal that is built on one.
 """
 
 import asyncio

@@ -56,7 +56,8 @@ def find_renamed(module: str, name: str) -> Any:
     if new_name is None:
         raise AttributeError(f'module {module!r} has no attribute {name!r}')
     _warn(f'{module}.{name}', new_name, 4)
-    return _load(new_name)
+    new_module, _, attribute = new_name.rpartition('.')
+    return getattr(import_module(new_module), attribute)
 
 
 def with_old_names(item: Item) -> Item:
@@ -96,11 +97,6 @@ def _with_old_parameters(function: Item, names: Mapping[str, str]) -> Item:
         return function(*arguments, **options)
 
     return call  # type: ignore[return-value]
-
-
-def _load(path: str) -> Any:
-    module, _, name = path.rpartition('.')
-    return getattr(import_module(module), name)
 
 
 def _warn(old: str, new: str, level: int) -> None:

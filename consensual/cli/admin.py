@@ -8,7 +8,7 @@ import asyncio
 import json
 import sys
 from contextlib import suppress
-from typing import Any, Optional
+from typing import Any
 from urllib.parse import quote
 
 from msgspec import convert
@@ -30,10 +30,8 @@ from consensual.cli.terminal import printable, printable_json
 from consensual.http.limits import ATTACH_LIMIT, MAX_LAG
 from consensual.raft import Verification
 
-TIMEOUT, CHANGE_TIMEOUT = 5.0, 30.0
-COPY_TIMEOUT = 60.0
-"""Default timeouts, in seconds: for an action or a query, and for a change of the cluster."""
-
+CHANGE_TIMEOUT, COPY_TIMEOUT = 30.0, 60.0
+"""Default timeouts, in seconds: for a change of the cluster, and for work on the whole state."""
 
 PROGRESS_INTERVAL = 2.0
 """Seconds between messages while new nodes receive a snapshot."""
@@ -41,80 +39,6 @@ PROGRESS_INTERVAL = 2.0
 
 def add_to(commands: Any) -> None:
     """Add the commands to a parser."""
-    _add_membership_commands(commands)
-
-    parser = commands.add_parser(
-        'transfer',
-        help='transfer leadership to another member',
-        description='Transfer leadership to another member, and print the URL of the new leader.',
-    )
-    parser.add_argument(
-        'url',
-        nargs='?',
-        type=url_argument,
-        metavar='URL',
-        help='URL of the voter that is to lead (default: the most up-to-date one)',
-    )
-    add_options(parser, transfer, shown_timeout=CHANGE_TIMEOUT)
-
-    parser = commands.add_parser(
-        'snapshot',
-        help="take a snapshot of one node's state and compact its log",
-        description='Take a snapshot of the state of the node given by --node, and '
-        'compact its log.',
-    )
-    add_options(parser, snapshot, shown_timeout=COPY_TIMEOUT, limit=ATTACH_LIMIT)
-
-    parser = commands.add_parser(
-        'verify',
-        help='check that all members have the same state',
-        description='Compare the states of all members at one position of the log, and print which '
-        'members\nhave another state than the majority. Exit status 1 if some differ, or if no two '
-        'states\ncould be compared.',
-    )
-    add_options(parser, verify, shown_timeout=COPY_TIMEOUT, limit=ATTACH_LIMIT)
-
-    parser = commands.add_parser(
-        'upgrade',
-        help='bring into use what the programs of all members have',
-        description='Bring into use what the programs of all members have, and print what that is. '
-        'After\nthat, no member can go back to an earlier program. The states of the members are '
-        'compared\nbefore. If they differ, nothing is changed.',
-    )
-    add_options(parser, upgrade, shown_timeout=COPY_TIMEOUT, limit=ATTACH_LIMIT)
-
-    parser = commands.add_parser(
-        'solo',
-        help='create a cluster with one node',
-        description='Create a new cluster whose only member is the node given by --node. The node\n'
-        'keeps its data. If it is in a cluster with other nodes, these may continue without\n'
-        'it, so the command asks for confirmation.',
-    )
-    _add_yes(parser)
-    add_options(parser, solo, shown_timeout=CHANGE_TIMEOUT)
-
-    parser = commands.add_parser(
-        'call',
-        help='run an action or a query of the state machine',
-        description='Run an action or a query of the state machine, and print its result as JSON.',
-    )
-    parser.add_argument('name', metavar='ACTION', help='name of the action or query')
-    parser.add_argument(
-        'parameters',
-        nargs='?',
-        type=json_argument,
-        metavar='JSON',
-        help='parameters as JSON; - reads them from standard input (default: none)',
-    )
-    parser.add_argument(
-        '--local',
-        action='store_true',
-        help="run a query on the node's local state, which may be out of date",
-    )
-    add_options(parser, call, shown_timeout=TIMEOUT)
-
-
-def _add_membership_commands(commands: Any) -> None:
     parser = commands.add_parser(
         'attach',
         help='add new nodes to the cluster',
@@ -124,7 +48,7 @@ def _add_membership_commands(commands: Any) -> None:
     parser.add_argument(
         'urls', nargs='+', type=url_argument, metavar='URL', help='URL of a node to add'
     )
-    add_options(parser, attach, shown_timeout=CHANGE_TIMEOUT, limit=ATTACH_LIMIT)
+    add_options(parser, attach, timeout=CHANGE_TIMEOUT, limit=ATTACH_LIMIT)
 
     parser = commands.add_parser(
         'detach',
@@ -145,7 +69,77 @@ def _add_membership_commands(commands: Any) -> None:
         'that it can be attached to any cluster',
     )
     _add_yes(parser)
-    add_options(parser, detach, shown_timeout=CHANGE_TIMEOUT)
+    add_options(parser, detach, timeout=CHANGE_TIMEOUT)
+
+    parser = commands.add_parser(
+        'transfer',
+        help='transfer leadership to another member',
+        description='Transfer leadership to another member, and print the URL of the new leader.',
+    )
+    parser.add_argument(
+        'url',
+        nargs='?',
+        type=url_argument,
+        metavar='URL',
+        help='URL of the voter that is to lead (default: the most up-to-date one)',
+    )
+    add_options(parser, transfer, timeout=CHANGE_TIMEOUT)
+
+    parser = commands.add_parser(
+        'snapshot',
+        help="take a snapshot of one node's state and compact its log",
+        description='Take a snapshot of the state of the node given by --node, and '
+        'compact its log.',
+    )
+    add_options(parser, snapshot, timeout=COPY_TIMEOUT, limit=ATTACH_LIMIT)
+
+    parser = commands.add_parser(
+        'verify',
+        help='check that all members have the same state',
+        description='Compare the states of all members at one position of the log, and print which '
+        'members\nhave another state than the majority. Exit status 1 if some differ, or if no two '
+        'states\ncould be compared.',
+    )
+    add_options(parser, verify, timeout=COPY_TIMEOUT, limit=ATTACH_LIMIT)
+
+    parser = commands.add_parser(
+        'upgrade',
+        help='bring into use what the programs of all members have',
+        description='Bring into use what the programs of all members have, and print what that is. '
+        'After\nthat, no member can go back to an earlier program. The states of the members are '
+        'compared\nbefore. If they differ, nothing is changed.',
+    )
+    add_options(parser, upgrade, timeout=COPY_TIMEOUT, limit=ATTACH_LIMIT)
+
+    parser = commands.add_parser(
+        'solo',
+        help='create a cluster with one node',
+        description='Create a new cluster whose only member is the node given by --node. The node\n'
+        'keeps its data. If it is in a cluster with other nodes, these may continue without\n'
+        'it, so the command asks for confirmation.',
+    )
+    _add_yes(parser)
+    add_options(parser, solo, timeout=CHANGE_TIMEOUT)
+
+    parser = commands.add_parser(
+        'call',
+        help='run an action or a query of the state machine',
+        description='Run an action or a query of the state machine, and print its result as JSON.',
+    )
+    parser.add_argument('name', metavar='ACTION', help='name of the action or query')
+    parser.add_argument(
+        'parameters',
+        nargs='?',
+        type=json_argument,
+        metavar='JSON',
+        help='parameters as JSON; - reads them from standard input (default: none)',
+    )
+    parser.add_argument(
+        '--local',
+        action='store_true',
+        help="run a query on the node's local state, which may be out of date",
+    )
+    add_options(parser, call)
 
 
 def _add_yes(parser: Any) -> None:
@@ -178,7 +172,7 @@ async def attach(client: RestClient, options: argparse.Namespace) -> int:
     urls = [str(url) for url in options.urls]
     printing = asyncio.create_task(_print_transfers(client))
     try:
-        await client.ask('POST', '/', urls, timeout=_timeout(options, CHANGE_TIMEOUT))
+        await client.ask('POST', '/', urls, timeout=options.timeout)
     finally:
         printing.cancel()
         await asyncio.gather(printing, return_exceptions=True)
@@ -203,7 +197,6 @@ async def detach(client: RestClient, options: argparse.Namespace) -> int:
 
     With --reset, erase the data of the node given by --node instead.
     """
-    timeout = _timeout(options, CHANGE_TIMEOUT)
     urls = [str(url) for url in options.urls]
     if options.reset:
         # The client would send the request to the first node that can be reached: allow only one.
@@ -215,7 +208,7 @@ async def detach(client: RestClient, options: argparse.Namespace) -> int:
         (node,) = client.urls
         if not options.yes and not confirm(f'All data of {node} will be erased.'):
             return FAILED
-        await client.ask('DELETE', '/', timeout=timeout, reset='true')
+        await client.ask('DELETE', '/', timeout=options.timeout, reset='true')
         print(f'reset {node}')
         return DONE
     if not urls and len(client.urls) != 1:
@@ -225,10 +218,10 @@ async def detach(client: RestClient, options: argparse.Namespace) -> int:
             MISUSED,
         )
     if urls:
-        await client.ask('DELETE', '/', urls, timeout=timeout)
+        await client.ask('DELETE', '/', urls, timeout=options.timeout)
     elif options.yes or confirm(f'No URL was given, so {client.urls[0]} itself will be detached.'):
         # There is no list of URLs: ?self=true confirms that the node itself is meant.
-        await client.ask('DELETE', '/', timeout=timeout, self='true')
+        await client.ask('DELETE', '/', timeout=options.timeout, self='true')
     else:
         return FAILED
     print(f'detached {" ".join(urls) or client.urls[0]}')
@@ -238,24 +231,21 @@ async def detach(client: RestClient, options: argparse.Namespace) -> int:
 async def transfer(client: RestClient, options: argparse.Namespace) -> int:
     """Transfer leadership; print the URL of the new leader."""
     url = None if options.url is None else str(options.url)
-    timeout = _timeout(options, CHANGE_TIMEOUT)
-    result = await client.ask('POST', '/leadership', url, timeout=timeout)
+    result = await client.ask('POST', '/leadership', url, timeout=options.timeout)
     print(printable(str(result['leader'])).removesuffix('/'))
     return DONE
 
 
 async def snapshot(client: RestClient, options: argparse.Namespace) -> int:
     """Take a snapshot; print the index of its last entry."""
-    timeout = _timeout(options, COPY_TIMEOUT)
-    result = await client.ask('POST', '/snapshot', timeout=timeout)
+    result = await client.ask('POST', '/snapshot', timeout=options.timeout)
     print(f'snapshot up to entry {result["snapshot_index"]}')
     return DONE
 
 
 async def verify(client: RestClient, options: argparse.Namespace) -> int:
     """Compare the states of all members, and print the result in sentences."""
-    timeout = _timeout(options, COPY_TIMEOUT)
-    result = await client.ask('POST', '/verification', timeout=timeout)
+    result = await client.ask('POST', '/verification', timeout=options.timeout)
     verification = convert(result, Verification, dec_hook=lambda _, text: URL(text))
     for sentence in [*verification.sentences, verification.advice]:
         if sentence:
@@ -267,8 +257,7 @@ async def verify(client: RestClient, options: argparse.Namespace) -> int:
 
 async def upgrade(client: RestClient, options: argparse.Namespace) -> int:
     """Bring into use what all members have, and print what that is."""
-    timeout = _timeout(options, COPY_TIMEOUT)
-    result = await client.ask('POST', '/upgrade', timeout=timeout)
+    result = await client.ask('POST', '/upgrade', timeout=options.timeout)
     print(printable(f'in use: {result["in_use"]}'))
     return DONE
 
@@ -278,7 +267,6 @@ async def solo(client: RestClient, options: argparse.Namespace) -> int:
     if len(client.urls) != 1:
         raise RequestError('solo needs exactly one node: pass exactly one --node', MISUSED)
     (node,) = client.urls
-    timeout = _timeout(options, CHANGE_TIMEOUT)
     status = await client.ask('GET', '/status')
     other_members = [
         url for url in [*status['voters'], *status['learners']] if not is_same(url, status['url'])
@@ -299,7 +287,7 @@ async def solo(client: RestClient, options: argparse.Namespace) -> int:
     if warning and not options.yes and not confirm(warning):
         return FAILED
     # There is no list of URLs: ?self=true confirms that the node itself is meant.
-    await client.ask('POST', '/', timeout=timeout, self='true')
+    await client.ask('POST', '/', timeout=options.timeout, self='true')
     print(f'{node} leads a cluster of one')
     return DONE
 
@@ -325,7 +313,7 @@ async def run_action_or_query(
     # Commands that only write do not have the option --local.
     query: dict[str, Any] = {'consistency': 'local'} if getattr(options, 'local', False) else {}
     path = f'/{quote(name, safe="")}'
-    return await client.ask('POST', path, parameters, timeout=_timeout(options, TIMEOUT), **query)
+    return await client.ask('POST', path, parameters, timeout=options.timeout, **query)
 
 
 async def warn_of_unapplied_entries(client: RestClient, options: argparse.Namespace) -> None:
@@ -337,7 +325,7 @@ async def warn_of_unapplied_entries(client: RestClient, options: argparse.Namesp
     if not options.local:
         return
     try:
-        status = await client.ask('GET', '/status', timeout=_timeout(options, TIMEOUT))
+        status = await client.ask('GET', '/status', timeout=options.timeout)
     except Unreachable:
         raise
     except RequestError:  # the command itself reports what is wrong
@@ -372,12 +360,3 @@ def confirm(warning: str) -> bool:
         return True
     print('cancelled; nothing was changed', file=sys.stderr)
     return False
-
-
-def _timeout(options: argparse.Namespace, default: float) -> float:
-    """Return the value of --timeout, or the default if it is not given.
-
-    The `shown_timeout` of `add_options` only shows the default in the help.
-    """
-    given: Optional[float] = options.timeout
-    return default if given is None else given

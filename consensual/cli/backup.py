@@ -38,7 +38,7 @@ def add_to(commands: Any) -> None:
     )
     parser.add_argument('path', metavar='FILE', type=path_argument, help='file to write')
     parser.add_argument('--force', action='store_true', help='replace FILE if it exists')
-    add_options(parser, back_up, shown_timeout=TIMEOUT, limit=ATTACH_LIMIT)
+    add_options(parser, back_up, timeout=TIMEOUT, limit=ATTACH_LIMIT)
 
 
 async def back_up(client: RestClient, options: argparse.Namespace) -> int:
@@ -61,7 +61,7 @@ async def back_up(client: RestClient, options: argparse.Namespace) -> int:
         backup = await client.ask(
             'GET',
             '/backup',
-            timeout=options.timeout or TIMEOUT,
+            timeout=options.timeout,
             receive=lambda response: receive_backup(response, add),
         )
     try:

@@ -91,7 +91,7 @@ def add_to(commands: Any) -> None:
         metavar='BYTES',
         help=f'size of each value (default: {SIZE})',
     )
-    add_options(parser, bench, shown_timeout=TIMEOUT)
+    add_options(parser, bench, timeout=TIMEOUT)
 
 
 def _number_up_to(limit: int) -> Callable[[str], int]:
@@ -116,12 +116,11 @@ async def bench(rest_client: RestClient, options: argparse.Namespace) -> int:
     from consensual.http import Client  # noqa: PLC0415 - needs aiohttp, which is optional
 
     await rest_client.ask('GET', '/status')  # fail early if no node answers or the token is wrong
-    timeout = TIMEOUT if options.timeout is None else options.timeout
     keys = [f'{KEY_PREFIX} {uuid4()} {number}' for number in range(options.callers)]
     value = 'v' * options.size
     measurements: dict[str, Measurement] = {}
     async with Client(
-        rest_client.urls, token=rest_client.token, ssl=rest_client.context, timeout=timeout
+        rest_client.urls, token=rest_client.token, ssl=rest_client.context, timeout=options.timeout
     ) as client:
 
         async def put(key: str) -> None:

@@ -61,7 +61,7 @@ def add_to(actions: Any) -> None:
         type=url_argument,
         help='URL of the node that the file belongs to; needed only if the file is unreadable',
     )
-    add_options(parser, discard, shown_timeout=TIMEOUT)
+    add_options(parser, discard, timeout=TIMEOUT)
 
 
 async def discard(client: RestClient, options: argparse.Namespace) -> int:
@@ -73,7 +73,7 @@ async def discard(client: RestClient, options: argparse.Namespace) -> int:
     node_id = _id_of_node(path, hard_state, options.url)
     cluster_id = hard_state.cluster_id if hard_state is not None else ''
     check = _DiscardCheck(node_id, cluster_id)
-    obstacle = await wait_for_cluster(client, check.update, options.timeout or TIMEOUT)
+    obstacle = await wait_for_cluster(client, check.update, options.timeout)
     if obstacle:
         raise RequestError(
             f'the files of {node_id} must be kept: {obstacle}. Nothing was changed. Correct this '

@@ -24,6 +24,7 @@ from consensual.cli.rest_client import (
     add_options,
 )
 from consensual.cli.terminal import printable
+from consensual.cli.text_input import number_argument
 from consensual.machines import watch
 
 PAGE_LIMIT = 1000
@@ -32,6 +33,7 @@ PAGE_LIMIT = 1000
 
 def add_to(commands: Any) -> None:
     """Add the command and its actions to a parser."""
+    number_of_keys = number_argument('a number of keys')
     text = 'read and write keys of the key-value store'
     kv = commands.add_parser('kv', help=text, description=f'{text.capitalize()}.')
     actions = kv.add_subparsers(title='actions', required=True, metavar='ACTION')
@@ -75,11 +77,6 @@ def add_to(commands: Any) -> None:
     _add_text(parser)
     add_options(parser, cas)
 
-    _add_range(actions)
-    _add_watch(actions)
-
-
-def _add_range(actions: Any) -> None:
     parser = _add_action(
         actions, 'range', 'print keys and values, sorted by key, one JSON object per line'
     )
@@ -90,13 +87,11 @@ def _add_range(actions: Any) -> None:
         metavar='PREFIX',
         help='print only keys that begin with it (default: all)',
     )
-    parser.add_argument('--limit', type=_number_of_keys, metavar='N', help='print at most N keys')
+    parser.add_argument('--limit', type=number_of_keys, metavar='N', help='print at most N keys')
     parser.add_argument('--after', default='', metavar='KEY', help='print only keys after this one')
     _add_local(parser)
     add_options(parser, range_)
 
-
-def _add_watch(actions: Any) -> None:
     parser = _add_action(
         actions, 'watch', 'print changes of keys as they happen, one JSON object per line'
     )
@@ -109,11 +104,11 @@ def _add_watch(actions: Any) -> None:
     )
     parser.add_argument(
         '--since',
-        type=_revision,
+        type=number_argument('a revision', lowest=0),
         metavar='N',
         help='begin after this revision, the `version` of an earlier change (default: now)',
     )
-    parser.add_argument('--limit', type=_number_of_keys, metavar='N', help='exit after N changes')
+    parser.add_argument('--limit', type=number_of_keys, metavar='N', help='exit after N changes')
     add_options(parser, watch_)
 
 
@@ -152,18 +147,6 @@ def _add_local(parser: Any) -> None:
         action='store_true',
         help="read the node's local state, which may be out of date",
     )
-
-
-def _revision(text: str) -> int:
-    if not (text.isascii() and text.isdecimal()):
-        raise argparse.ArgumentTypeError(f'{text!r} is not a revision: use 0 or more')
-    return int(text)
-
-
-def _number_of_keys(text: str) -> int:
-    if not (text.isascii() and text.isdecimal()) or int(text) < 1:
-        raise argparse.ArgumentTypeError(f'{text!r} is not a number of keys: use 1 or more')
-    return int(text)
 
 
 async def get(client: RestClient, options: argparse.Namespace) -> int:

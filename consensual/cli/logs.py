@@ -4,6 +4,7 @@ import json
 import logging
 import sys
 from collections import Counter, OrderedDict
+from dataclasses import dataclass
 from time import gmtime, monotonic, strftime
 from typing import TextIO
 
@@ -32,23 +33,16 @@ def set_up_logging(*, is_json: bool) -> None:
     logging.getLogger('aiohttp.access').setLevel(logging.WARNING)  # no line for each request
 
 
+@dataclass(slots=True)
 class _Counter:
-    """Counts the occurrences of a message.
+    """Counts the occurrences of a message."""
 
-    fields: those of a record for the number of occurrences, without its text. A record itself could
-        keep large objects, through its traceback.
-    text: the message.
-    place: the line of code that has logged it.
-    begin: the time of the first occurrence.
-    """
-
-    __slots__ = 'begin', 'count', 'fields', 'place', 'text'
-
-    def __init__(self, record: logging.LogRecord, text: str, begin: float) -> None:
-        names = 'name', 'levelno', 'levelname'
-        self.fields = {name: getattr(record, name) for name in names}
-        self.place = record.pathname, record.lineno
-        self.text, self.begin, self.count = text, begin, 0
+    # For the record with the number. A record itself could keep large objects, by its traceback.
+    fields: dict[str, object]
+    text: str
+    place: tuple[str, int]  # the line of code that has logged the message
+    begin: float  # the time of the first occurrence
+    count: int = 0
 
 
 class CountingHandler(logging.StreamHandler[TextIO]):
@@ -77,7 +71,10 @@ class CountingHandler(logging.StreamHandler[TextIO]):
                 break
             self._counters.popitem(last=False)
             self._counters_by_place[oldest.place] -= 1
-            self._write_count(oldest, min(PERIOD, now - oldest.begin))
+            if oldest.count > BURST:  # otherwise all of its occurrences were written
+                seconds = min(PERIOD, now - oldest.begin)
+                total = f'{oldest.text} ({oldest.count} times in {seconds:.3g} s)'
+                super().emit(logging.makeLogRecord({**oldest.fields, 'msg': total}))
         counter = self._find_counter(record, text, now)
         counter.count += 1
         if counter.count <= BURST:
@@ -86,7 +83,8 @@ class CountingHandler(logging.StreamHandler[TextIO]):
 
     def _find_counter(self, record: logging.LogRecord, text: str, now: float) -> _Counter:
         """Return the counter of a message, or one for all further messages from the same line."""
-        new = _Counter(record, text, now)
+        fields = {name: getattr(record, name) for name in ('name', 'levelno', 'levelname')}
+        new = _Counter(fields, text, (record.pathname, record.lineno), now)
         key = record.name, text
         may_be_full = key not in self._counters and record.pathname.startswith(FOLDER)
         if may_be_full and self._counters_by_place[new.place] >= SIMILAR_LIMIT:
@@ -96,12 +94,6 @@ class CountingHandler(logging.StreamHandler[TextIO]):
             self._counters[key] = new
             self._counters_by_place[new.place] += 1
         return self._counters[key]
-
-    def _write_count(self, counter: _Counter, seconds: float) -> None:
-        """Write how often a message occurred, unless all of its occurrences were written."""
-        if counter.count > BURST:
-            text = f'{counter.text} ({counter.count} times in {seconds:.3g} s)'
-            super().emit(logging.makeLogRecord({**counter.fields, 'msg': text}))
 
 
 class JsonFormatter(logging.Formatter):

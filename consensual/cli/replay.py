@@ -17,7 +17,7 @@ from msgspec import Struct, structs
 
 from consensual import __version__
 from consensual.cli.terminal import printable
-from consensual.cli.text_input import path_argument
+from consensual.cli.text_input import number_argument, path_argument
 from consensual.raft.core.configuration import Address, Configuration, Member
 from consensual.raft.core.effects import Effects
 from consensual.raft.core.events import (
@@ -87,22 +87,20 @@ def add_to(commands: Any) -> None:
     parser.add_argument(
         '--from',
         dest='first',
-        type=_line_number,
+        type=number_argument('a line number'),
         default=1,
         metavar='LINE',
         help='number of the first line to show',
     )
     parser.add_argument(
-        '--to', dest='last', type=_line_number, metavar='LINE', help='number of the last line'
+        '--to',
+        dest='last',
+        type=number_argument('a line number'),
+        metavar='LINE',
+        help='number of the last line',
     )
     parser.add_argument('--step', action='store_true', help=f'pause after each line ({KEYS})')
     parser.set_defaults(run=run)
-
-
-def _line_number(text: str) -> int:
-    if not text.isdecimal() or int(text) < 1:
-        raise argparse.ArgumentTypeError(f'{text!r} is not a line number: use 1 or more')
-    return int(text)
 
 
 def run(options: argparse.Namespace) -> int:
@@ -296,9 +294,6 @@ class Summary(NamedTuple):
         if before is None or before.members == self.members:
             return text
         return f'{text}, members {self.members}'
-
-
-# texts
 
 
 def describe(replayed: ReplayedRecord) -> str:

@@ -104,9 +104,6 @@ class RestClient:
         self._accepting: set[URL] = set()  # nodes with `https` URLs that have replied
         self._session: Any = None  # an `aiohttp.ClientSession`, from `__aenter__` on
 
-    def __repr__(self) -> str:
-        return f'RestClient({", ".join(map(str, self.urls))})'
-
     async def __aenter__(self) -> Self:
         import aiohttp  # noqa: PLC0415 - optional
 
@@ -318,14 +315,14 @@ def add_options(
     parser: Any,
     run: Callable[['RestClient', argparse.Namespace], Awaitable[int]],
     *,
-    shown_timeout: float = 5.0,
+    timeout: float = 5.0,
     limit: float = TIMEOUT_LIMIT,
 ) -> None:
     """Set the function that runs a command, and add the options for connecting to a cluster.
 
     run: gets a client for the given nodes, and the options; returns the exit status.
-    shown_timeout: the default of --timeout that the help shows, in seconds. Without the option,
-        `options.timeout` is None, and `run` must use this default itself.
+    timeout: the default of --timeout, in seconds. `options.is_timeout_given` says whether the user
+        has passed the option.
     limit: the largest value of --timeout, in seconds.
     """
     parser.formatter_class = argparse.RawDescriptionHelpFormatter
@@ -361,9 +358,9 @@ def add_options(
         '--timeout',
         type=seconds_argument(limit),
         metavar='SECONDS',
-        help=f'how long to wait for the result, up to {limit:g} (default: {shown_timeout:g})',
+        help=f'how long to wait for the result, up to {limit:g} (default: {timeout:g})',
     )
-    parser.set_defaults(run=lambda options: _run_command(run, options))
+    parser.set_defaults(run=lambda options: _run_command(run, options, timeout))
 
 
 def seconds_argument(limit: float) -> Callable[[str], float]:
@@ -384,12 +381,20 @@ def seconds_argument(limit: float) -> Callable[[str], float]:
 
 
 def _run_command(
-    command: Callable[[RestClient, argparse.Namespace], Awaitable[int]], options: argparse.Namespace
+    command: Callable[[RestClient, argparse.Namespace], Awaitable[int]],
+    options: argparse.Namespace,
+    default_timeout: float,
 ) -> int:
     """Run a command, and print its error if it fails; return the exit status."""
+    options.is_timeout_given = options.timeout is not None
+    options.timeout = options.timeout or default_timeout
+
+    async def connect_and_run() -> int:
+        async with client_of(options) as client:
+            return await command(client, options)
+
     try:
-        client = client_of(options)
-        return asyncio.run(_connect_and_run(client, command, options))
+        return asyncio.run(connect_and_run())
     except (RequestError, ConfigError, InvalidParameters, PermissionError) as error:
         status = error.status if isinstance(error, RequestError) else MISUSED
         hint = '; is a node running there? Pass another one with --node'
@@ -402,15 +407,6 @@ def _run_command(
         return MISUSED
     except KeyboardInterrupt:
         return 130  # 128 + SIGINT, as in shells
-
-
-async def _connect_and_run(
-    client: RestClient,
-    command: Callable[[RestClient, argparse.Namespace], Awaitable[int]],
-    options: argparse.Namespace,
-) -> int:
-    async with client:
-        return await command(client, options)
 
 
 def client_of(options: argparse.Namespace) -> RestClient:

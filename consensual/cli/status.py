@@ -7,7 +7,6 @@ import argparse
 import asyncio
 import json
 import sys
-from collections.abc import Sequence
 from typing import Any, Optional
 
 from yarl import URL
@@ -31,6 +30,7 @@ from consensual.cli.rest_client import (
 )
 from consensual.cli.terminal import printable
 from consensual.http.limits import ATTACH_LIMIT
+from consensual.raft.driver.validation import id_of
 
 HEAD = ('node', 'role', 'term', 'leader', 'last', 'commit', 'applied', 'snapshot', '')
 """The head of the table. The last column has notes and errors."""
@@ -70,7 +70,7 @@ def add_to(commands: Any) -> None:
         f'the leader and have caught up. Fails after --timeout (default with --wait: '
         f'{WAIT_TIMEOUT:g} s)',
     )
-    add_options(parser, show, shown_timeout=TIMEOUT, limit=ATTACH_LIMIT)
+    add_options(parser, show, timeout=TIMEOUT, limit=ATTACH_LIMIT)
 
 
 async def show(client: RestClient, options: argparse.Namespace) -> int:
@@ -79,7 +79,7 @@ async def show(client: RestClient, options: argparse.Namespace) -> int:
     With --watch, print it repeatedly, and never return.
     """
     if options.wait is not None:
-        timeout = options.timeout or WAIT_TIMEOUT
+        timeout = options.timeout if options.is_timeout_given else WAIT_TIMEOUT
         reason = await wait_for_cluster(
             client,
             lambda cluster: why_not_healthy(cluster, options.wait),
@@ -91,7 +91,7 @@ async def show(client: RestClient, options: argparse.Namespace) -> int:
     while True:
         leader = None
         try:
-            cluster = await fetch_cluster(client, options.timeout or TIMEOUT)
+            cluster = await fetch_cluster(client, options.timeout)
             leader = cluster['leader']
             text = json.dumps(cluster) if options.json else table(cluster)
         except RequestError as error:
@@ -111,7 +111,12 @@ def table(cluster: Status) -> str:
     rows = [HEAD, *(_row(status, cluster) for status in cluster['members'])]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     lines = [_summary(cluster)]
-    lines += [_line(row, widths).rstrip() for row in rows]
+    for row in rows:
+        cells = [
+            text.rjust(width) if head in NUMBER_COLUMNS else text.ljust(width)
+            for head, text, width in zip(HEAD, row, widths, strict=True)
+        ]
+        lines.append('  '.join(cells).rstrip())
     return '\n'.join(lines)
 
 
@@ -119,9 +124,7 @@ def _summary(cluster: Status) -> str:
     if cluster['cluster_id'] is None:
         return 'no cluster'
     change = '' if cluster['stable'] else ', membership change in progress'
-    leader = (
-        'no leader' if cluster['leader'] is None else f'led by {_host_and_port(cluster["leader"])}'
-    )
+    leader = 'no leader' if cluster['leader'] is None else f'led by {_name(cluster["leader"])}'
     # After an upgrade of all nodes, an operator has to bring the new release into use.
     is_old = any(each.get('in_use') == 'consensual 1' for each in cluster['members'])
     release = ', consensual 1 in use' if is_old else ''
@@ -133,14 +136,16 @@ def _summary(cluster: Status) -> str:
 
 def _row(status: Status, cluster: Status) -> tuple[str, ...]:
     if 'error' in status:
-        return (_host_and_port(status['url']), '?', *[''] * 6, printable(status['error']))
+        return (_name(status['url']), '?', *[''] * 6, printable(status['error']))
     indexes = (str(status[field]) for field in INDEX_FIELDS)
-    notes = [_note(status, cluster), describe_obstacles(status), _version(status, cluster)]
+    notes = [_note(status, cluster), describe_obstacles(status)]
+    if len({each.get('version') for each in cluster['members'] if 'error' not in each}) > 1:
+        notes.append(f'version {status.get("version", "before 0.5")}')  # those do not report it
     return (
-        _host_and_port(status['url']),
+        _name(status['url']),
         status['role'],
         str(status['term']),
-        _host_and_port(status['leader']),
+        _name(status['leader']),
         *indexes,
         printable(', '.join(filter(None, notes))),
     )
@@ -165,27 +170,10 @@ def _note(status: Status, cluster: Status) -> str:
     return ', '.join(filter(None, ['learner' if is_learner else '', transfer]))
 
 
-def _version(status: Status, cluster: Status) -> str:
-    """Return the version of a node, if not all members have the same; otherwise ''.
-
-    Versions before 0.5 do not report theirs.
-    """
-    versions = {each.get('version') for each in cluster['members'] if 'error' not in each}
-    return '' if len(versions) == 1 else f'version {status.get("version", "before 0.5")}'
-
-
 def describe_transfer(progress: Optional[float]) -> str:
     """Return how much of a snapshot a node has received; '' if it receives none."""
     return '' if progress is None else f'receives a snapshot: {int(100 * progress)} %'
 
 
-def _host_and_port(url: Optional[str]) -> str:
-    return '-' if url is None else printable(URL(url).host_port_subcomponent or url)
-
-
-def _line(row: Sequence[str], widths: Sequence[int]) -> str:
-    cells = [
-        text.rjust(width) if HEAD[column] in NUMBER_COLUMNS else text.ljust(width)
-        for column, (text, width) in enumerate(zip(row, widths, strict=True))
-    ]
-    return '  '.join(cells)
+def _name(url: Optional[str]) -> str:
+    return '-' if url is None else printable(id_of(URL(url)) or url)

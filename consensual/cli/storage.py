@@ -17,7 +17,7 @@ from yarl import URL
 
 from consensual.cli import discard
 from consensual.cli.terminal import printable, printable_json, progress
-from consensual.cli.text_input import path_argument
+from consensual.cli.text_input import number_argument, path_argument
 from consensual.raft.core import routing
 from consensual.raft.core.command_batches import unpack
 from consensual.raft.core.configuration import Address
@@ -74,13 +74,17 @@ def add_to(commands: Any) -> None:
     parsers[export].add_argument(
         '--from',
         dest='first',
-        type=_entry_index,
+        type=number_argument('the index of an entry'),
         default=1,
         metavar='INDEX',
         help='index of the first entry',
     )
     parsers[export].add_argument(
-        '--to', dest='last', type=_entry_index, metavar='INDEX', help='index of the last entry'
+        '--to',
+        dest='last',
+        type=number_argument('the index of an entry'),
+        metavar='INDEX',
+        help='index of the last entry',
     )
     parsers[readdress].add_argument(
         'address',
@@ -94,12 +98,6 @@ def add_to(commands: Any) -> None:
         help='continue although the write-ahead log (PATH-wal) is missing; the latest writes '
         'are lost',
     )
-
-
-def _entry_index(text: str) -> int:
-    if not (text.isascii() and text.isdecimal()) or int(text) < 1:
-        raise argparse.ArgumentTypeError(f'{text!r} is not the index of an entry: use 1 or more')
-    return int(text)
 
 
 def _address(text: str) -> Address:

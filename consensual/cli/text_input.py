@@ -141,3 +141,18 @@ def _exists(path: Union[str, Path]) -> bool:
 def _is_invisible(character: str) -> bool:
     """Return whether the character is a format character, or a space other than the normal one."""
     return character != ' ' and unicodedata.category(character) in ('Cf', 'Zs', 'Zl', 'Zp')
+
+
+def number_argument(
+    noun: str, *, lowest: int = 1, highest: Optional[int] = None
+) -> Callable[[str], int]:
+    """Return a type for argparse: a whole number. noun: what it is, such as 'a port'."""
+
+    def number(text: str) -> int:
+        value = int(text) if text.isascii() and text.isdecimal() else -1
+        if value < lowest or (highest is not None and value > highest):
+            end = 'or more' if highest is None else f'to {highest}'
+            raise argparse.ArgumentTypeError(f'{text!r} is not {noun}: use {lowest} {end}')
+        return value
+
+    return number

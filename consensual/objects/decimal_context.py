@@ -69,15 +69,10 @@ def isolate(run: Callable[[Any], Any]) -> Callable[[Any], Any]:
     def run_isolated(argument: Any) -> Any:
         nonlocal caller, variables
         if (call := current_processor.get()) is not caller:  # the first command of this node
-            caller, variables = call, _copy_other_variables()
+            caller, variables = call, Context()
+            for variable, value in copy_context().items():
+                if variable not in _VARIABLES:
+                    variables.run(variable.set, value)
         return variables.copy().run(run, argument)
 
     return run_isolated
-
-
-def _copy_other_variables() -> Context:
-    variables = Context()
-    for variable, value in copy_context().items():
-        if variable not in _VARIABLES:
-            variables.run(variable.set, value)
-    return variables

@@ -132,13 +132,11 @@ class Description:
         for kind in int, str:
             values = sorted(value for value in literals if type(value) is kind)
             if values and kind.__name__ not in types:
-                types.append(self._describe_literal(tuple(values)))
+                enum = Enum(tuple((str(value), value) for value in values), 'literal')
+                is_known = enum in self._positions
+                types.append(self._positions[enum] if is_known else self._add(enum, enum))
         types = [*dict.fromkeys(types)]
         return types[0] if len(types) == 1 else ('union', *types)
-
-    def _describe_literal(self, values: tuple[Any, ...]) -> int:
-        enum = Enum(tuple((str(value), value) for value in values), 'literal')
-        return self._positions[enum] if enum in self._positions else self._add(enum, enum)
 
     def _describe_member(self, info: Any) -> Any:
         match info:

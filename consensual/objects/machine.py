@@ -289,16 +289,13 @@ class ObjectMachine(MethodMachine):
     def view(self) -> Any:
         """Return the state; see `SupportsViews`."""
         services = {name: service.snapshot() for name, service in self._services.items()}
-        parts = self._view(self._compare_with_variables())
-        return Divided(has_initial_state=self.has_initial_state, parts=parts, **services)
-
-    def _compare_with_variables(self) -> Comparison:
-        """Return a comparison that also refuses what commands have in common with variables."""
+        # The comparison also refuses what commands have in common with outer variables.
         if iterators := [each.iterator for each in self._outer if each.iterator]:
             raise ValueError(_explain_iterator(iterators[0]))
         variables = [each.find_objects() for each in self._outer]
         identity = ' and '.join(each.identity for each in self._outer if each.identity)
-        return Comparison(self._owners, ChainMap(*variables), identity)
+        parts = self._view(Comparison(self._owners, ChainMap(*variables), identity))
+        return Divided(has_initial_state=self.has_initial_state, parts=parts, **services)
 
     def restore_in_steps(self, value: Any) -> Generator[None, None, None]:
         """Replace the state; see `SupportsViews`."""

@@ -128,7 +128,12 @@ def describe_state(value: Any, state: Any, *, is_complete: bool = True) -> Any:
             parts = zip(names.values(), state[len(tag) :], strict=True)
             return tag + [describe(getattr(value, name), part) for name, part in parts]
         if is_complete and value.__struct_config__.omit_defaults:
-            state = _add_omitted(state, {key: getattr(value, name) for key, name in names.items()})
+            omitted = {
+                key: item
+                for key, name in names.items()
+                if key not in state and (item := getattr(value, name)) is not msgspec.UNSET
+            }
+            state = state | msgspec.json.decode(_encode(omitted))
     elif isinstance(state, dict):  # a dataclass
         names = {name: name for name in state}
     else:  # such as an enum
@@ -141,13 +146,3 @@ def describe_state(value: Any, state: Any, *, is_complete: bool = True) -> Any:
 
 def _sort_as_written(items: list[Any]) -> list[Any]:
     return sorted(items, key=None if {*map(type, items)} == {str} else _encode)
-
-
-def _add_omitted(state: dict[str, Any], fields: dict[str, Any]) -> dict[str, Any]:
-    omitted = {
-        key: value
-        for key, value in fields.items()
-        if key not in state and value is not msgspec.UNSET
-    }
-    added: dict[str, Any] = msgspec.json.decode(_encode(omitted))
-    return state | added

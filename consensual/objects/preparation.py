@@ -8,7 +8,7 @@ from typing import Optional
 
 from consensual.objects.machine import SET_INITIAL_STATE, ObjectMachine
 from consensual.raft import Node
-from consensual.raft.driver.validation import address_of
+from consensual.raft.driver.validation import id_of
 from consensual.raft.errors import (
     ClusterError,
     ClusterForming,
@@ -52,15 +52,12 @@ class Preparation:
 
     def __init__(self, node: Node, machine: ObjectMachine, *, timeout: float) -> None:
         self._node = node
-        self._node_id = address_of(node.url).id
+        self._node_id = id_of(node.url)
         self._machine = machine
         self._timeout = timeout
         self._task: Optional[Task[None]] = None
         self._is_current = False  # the node has had the latest state since its start
         machine.check_command = self._check_command
-
-    def __repr__(self) -> str:
-        return f'Preparation({self._node_id}, is_complete={self.is_complete})'
 
     @property
     def is_complete(self) -> bool:
@@ -155,7 +152,7 @@ class Preparation:
 
     @property
     def _voter_ids(self) -> set[str]:
-        return {address_of(url).id for url in self._node.status.voters}
+        return set(map(id_of, self._node.status.voters))
 
     def voters_without(self, action: str) -> list[str]:
         """Return the ids of the voters whose programs do not have a command."""

@@ -14,6 +14,7 @@ from typing import Any
 from consensual.cli.demo.input_lines import DEFAULT_INPUT, BadInputError, read_lines
 from consensual.cli.demo.scenario import Demo, Display, plain_lines
 from consensual.cli.rest_client import reason
+from consensual.cli.text_input import number_argument
 from consensual.raft import ConsensualError
 
 PORT = 8765
@@ -50,7 +51,7 @@ def add_to(commands: Any) -> None:
     )
     parser.add_argument(
         '--port',
-        type=_port,
+        type=number_argument('a port', lowest=0, highest=65535),
         default=PORT,
         metavar='PORT',
         help=f'port of the page; 0 for any free port (default: {PORT})',
@@ -64,12 +65,6 @@ def add_to(commands: Any) -> None:
         help='number of nodes at the start, 3 to 9 (default: 5)',
     )
     parser.set_defaults(run=run)
-
-
-def _port(text: str) -> int:
-    if not (text.isascii() and text.isdecimal()) or int(text) >= 1 << 16:
-        raise argparse.ArgumentTypeError(f'{text!r} is not a port: use 0 to 65535')
-    return int(text)
 
 
 def run(options: argparse.Namespace) -> int:

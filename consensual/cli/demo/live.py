@@ -59,10 +59,6 @@ class LiveView:
 
 def picture(demo: Demo) -> Padding:
     """Return the table of the nodes and the progress bar, with their present values."""
-    return Padding(Group(_nodes(demo), _progress(demo)), (1, 0))
-
-
-def _nodes(demo: Demo) -> Table:
     table = Table(width=TABLE_WIDTH, box=None, pad_edge=False, header_style='dim')
     table.add_column('node', ratio=3)
     table.add_column('role', ratio=3)
@@ -73,7 +69,14 @@ def _nodes(demo: Demo) -> Table:
     committed = latest.commit_index if latest is not None else 0
     for replica in demo.cluster.replicas.values():
         table.add_row(*_row(demo, replica, committed))
-    return table
+
+    done, total = len(demo.acknowledged), len(demo.lines)
+    progress = Table.grid(padding=(0, 2), pad_edge=False)
+    progress.add_row(
+        ProgressBar(total=total, completed=done, width=48),
+        Text(f'{done} of {total} lines'),
+    )
+    return Padding(Group(table, Padding(progress, (1, 0, 0, 0))), (1, 0))
 
 
 def _row(demo: Demo, replica: Replica, committed: int) -> tuple[Text, ...]:
@@ -93,13 +96,3 @@ def _row(demo: Demo, replica: Replica, committed: int) -> tuple[Text, ...]:
         Text(str(lag) if lag else '', 'yellow'),
         Text('cut off' if is_cut_off else '', 'bold red'),
     )
-
-
-def _progress(demo: Demo) -> Padding:
-    done, total = len(demo.acknowledged), len(demo.lines)
-    row = Table.grid(padding=(0, 2), pad_edge=False)
-    row.add_row(
-        ProgressBar(total=total, completed=done, width=48),
-        Text(f'{done} of {total} lines'),
-    )
-    return Padding(row, (1, 0, 0, 0))

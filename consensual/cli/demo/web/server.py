@@ -57,7 +57,10 @@ async def serve(size: int, port: int) -> None:
     Raises `OSError` if the port is in use.
     """
     shutdown = asyncio.Event()
-    _set_on_signals(shutdown)
+    loop = asyncio.get_running_loop()
+    for name in (signal.SIGTERM, signal.SIGINT):
+        with suppress(NotImplementedError):  # on Windows a signal ends the process
+            loop.add_signal_handler(name, shutdown.set)
     controls = Controls(size)
     runner = web.AppRunner(application(controls, shutdown), shutdown_timeout=1.0, access_log=None)
     try:
@@ -209,11 +212,3 @@ def _file_handler(file: PageFile) -> Handler:
         return file.response()
 
     return handle
-
-
-def _set_on_signals(shutdown: asyncio.Event) -> None:
-    """Set the event when SIGTERM or SIGINT arrives."""
-    loop = asyncio.get_running_loop()
-    for name in (signal.SIGTERM, signal.SIGINT):
-        with suppress(NotImplementedError):  # on Windows a signal ends the process
-            loop.add_signal_handler(name, shutdown.set)

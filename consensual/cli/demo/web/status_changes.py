@@ -12,8 +12,15 @@ def describe_changes(before: NodeStatus, after: NodeStatus) -> Iterator[str]:
     if after.role != before.role:
         yield from _role_changes(name, before, after)
     # Only the leader reports changes of the membership. Otherwise every member would repeat them.
-    if after.role == 'leader' and before.role == 'leader':
-        yield from _membership_changes(before, after)
+    if after.role != 'leader' or before.role != 'leader':
+        return
+    new_learners = set(names_of(after.learners)) - set(names_of(before.learners))
+    if new_learners:
+        yield f'learners until they have caught up: {_comma_separated(new_learners)}'
+    if before.stable and not after.stable:
+        yield 'joint consensus: commits need a majority of the old and of the new voters'
+    if after.stable and set(after.voters) != set(before.voters):
+        yield f'voters: {_comma_separated(set(names_of(after.voters)))}'
 
 
 def _role_changes(name: str, before: NodeStatus, after: NodeStatus) -> Iterator[str]:
@@ -33,16 +40,6 @@ def _role_changes(name: str, before: NodeStatus, after: NodeStatus) -> Iterator[
             yield f'{name} has seen the higher term {after.term} and steps down'
         case 'follower' if before.role == 'detached':
             yield f'{name} receives the log of the leader'
-
-
-def _membership_changes(before: NodeStatus, after: NodeStatus) -> Iterator[str]:
-    new_learners = set(names_of(after.learners)) - set(names_of(before.learners))
-    if new_learners:
-        yield f'learners until they have caught up: {_comma_separated(new_learners)}'
-    if before.stable and not after.stable:
-        yield 'joint consensus: commits need a majority of the old and of the new voters'
-    if after.stable and set(after.voters) != set(before.voters):
-        yield f'voters: {_comma_separated(set(names_of(after.voters)))}'
 
 
 def _comma_separated(names: set[str]) -> str:
