@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any
 
+import pytest
 from aiohttp import web
 from yarl import URL
 
@@ -14,8 +15,9 @@ from consensual.http.client_server import ClientServer
 from consensual.http.rest import Rest
 from consensual.machines import KeyValueStore
 from consensual.raft import Node, communication
-from consensual.testing.free_ports import free_url
 from tests.http.serving import Open
+
+Output = pytest.CaptureFixture[str]
 
 
 @asynccontextmanager
@@ -28,6 +30,7 @@ async def nodes_served(
     options: keyword arguments of `Node.from_url`.
     """
     nodes_by_id: dict[str, Node] = {}  # here the nodes find each other
+    options.setdefault('election_timeout', 5.0)  # no election, even on a busy machine
     async with AsyncExitStack() as stack:
         nodes = []
         for _ in range(size):
@@ -65,20 +68,13 @@ async def cluster_served(
 
 
 async def consensual(*arguments: object) -> int:
-    """Run a command as the console script does; return its exit status.
-
-    The command runs in another thread, so that the nodes can reply.
-    """
-    return await asyncio.to_thread(_exit_status, [str(argument) for argument in arguments])
+    """Do the same as `run` in another thread, so that the nodes can reply."""
+    return await asyncio.to_thread(run, *arguments)
 
 
-def _exit_status(arguments: list[str]) -> int:
+def run(*arguments: object) -> int:
+    """Run a command as the console script does; return its exit status."""
     try:
-        return main(arguments)
+        return main([str(argument) for argument in arguments])
     except SystemExit as error:
         return int(error.code or 0)  # argparse exits with a number
-
-
-def unused_url() -> URL:
-    """Return a URL at which nothing listens."""
-    return free_url()

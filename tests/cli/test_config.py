@@ -16,8 +16,7 @@ from consensual.cli.config import (
 )
 from consensual.cli.state_machine import load_state_machine
 from consensual.machines import KeyValueStore, Lock
-from consensual.raft.errors import InvalidParameters
-from consensual.tls import TLS, client_context
+from consensual.tls import TLS
 
 URL_A = URL('http://a:8000')
 
@@ -200,9 +199,3 @@ def test_state_machine_is_loaded_by_module_and_factory_name() -> None:
     ):
         with pytest.raises(ConfigError, match=message):
             load_state_machine(name)
-
-
-def test_error_for_invalid_ca_file_names_the_file(tmp_path: Path) -> None:
-    (tmp_path / 'ca.pem').write_text('no certificate')
-    with pytest.raises(InvalidParameters, match=r'ca\.pem'):
-        client_context(certificate=None, key=None, authority=tmp_path / 'ca.pem')

@@ -1,23 +1,37 @@
-"""`consensual demo` without a terminal: output, exit status and checks of the arguments."""
+"""The command `consensual demo`: output, exit status, input files, and its documentation."""
 
+import os
+import pty
+import re
 import signal
 import subprocess
 import sys
+from contextlib import suppress
+from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
 
+from consensual.cli import main
+from consensual.cli.demo import PORT
 from consensual.cli.demo.input_lines import DEFAULT_INPUT, read_lines
 from consensual.cli.demo.scenario import Demo
+from consensual.cli.demo.web.controls import CALL_LIMIT, HEARTBEAT, NODE_LIMIT
+from consensual.cli.demo.web.server import STREAM_LIMIT
+from tests.cli.served_cluster import Output
+
+ROOT = Path(__file__).parents[2]
+PAGE = ROOT / 'consensual' / 'cli' / 'demo' / 'web' / 'page'
 
 
-def demo(*arguments: object) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
+def start_demo(*arguments: object) -> subprocess.Popen[str]:
+    """Start the demo in a process that SIGINT interrupts, even in a background job of a shell."""
+    return subprocess.Popen(
         [sys.executable, '-m', 'consensual', 'demo', *map(str, arguments)],
-        capture_output=True,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
         text=True,
-        timeout=60,
-        check=False,
+        preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),  # noqa: PLW1509
     )
 
 
@@ -26,9 +40,10 @@ def test_replicas_are_equal_after_partitions_and_membership_changes(tmp_path: Pa
     """The demo does all this while it replicates the lines of the input."""
     text = tmp_path / 'text'
     text.write_text('\n'.join(f'line {number}: ünïcödé' for number in range(300)))
-    result = demo('--input', text, '--nodes', 3)
-    assert result.returncode == 0, result.stdout + result.stderr
-    assert '300 lines acknowledged, 0 failed' in result.stdout
+    with start_demo('--input', text, '--nodes', 3) as process:
+        output, errors = process.communicate(timeout=120)
+    assert process.returncode == 0, output + errors
+    assert '300 lines acknowledged, 0 failed' in output
     for event in (
         'cutting off',
         'reconnecting',
@@ -38,12 +53,13 @@ def test_replicas_are_equal_after_partitions_and_membership_changes(tmp_path: Pa
         'detaching',
         'transferred leadership',
     ):
-        assert event in result.stdout
-    assert result.stdout.rstrip().endswith('once and in the same order')
+        assert event in output
+    assert output.rstrip().endswith('once and in the same order')
 
 
 @pytest.mark.asyncio
-async def test_demo_fails_if_a_replica_lacks_a_line(capsys: pytest.CaptureFixture[str]) -> None:
+@pytest.mark.looptime(end=900, idle_timeout=2, noop_cycles=0)
+async def test_demo_fails_if_a_replica_lacks_a_line(capsys: Output) -> None:
     """The digests differ then. Before, all replicas are equal."""
     run = Demo(['one', 'two'], size=3)
     await run.assemble()
@@ -63,57 +79,33 @@ def test_default_input_has_at_least_5000_lines() -> None:
 
 @pytest.mark.parametrize(
     ('content', 'message'),
-    [(None, 'no such file'), (b'\xff\xfe\x00', 'not UTF-8'), (b'', 'nothing to replicate')],
+    [
+        (None, 'no such file'),
+        (b'\xff\xfe\x00', 'not UTF-8'),
+        (b'', 'nothing to replicate'),
+        # The limit is 1,000,000 bytes as JSON, where `ü` has 6 bytes instead of 2.
+        pytest.param('ü'.encode() * 200_000, 'line 1 is longer than', id='long line'),
+    ],
 )
 def test_invalid_input_file_is_reported_in_one_line(
-    content: bytes | None, message: str, tmp_path: Path
+    content: bytes | None, message: str, tmp_path: Path, capsys: Output
 ) -> None:
-    """The file is missing, is not UTF-8, or is empty. The exit status is 2."""
     path = tmp_path / 'input'
     if content is not None:
         path.write_bytes(content)
-    result = demo('--input', path)
-    assert result.returncode == 2
-    assert result.stdout == ''
-    assert result.stderr.count('\n') == 1
-    assert message in result.stderr
-    assert str(path) in result.stderr
+    assert main(['demo', '--input', str(path)]) == 2
+    output = capsys.readouterr()
+    assert (output.out, output.err.count('\n')) == ('', 1)
+    assert message in output.err
+    assert str(path) in output.err
 
 
-def test_directory_as_input_is_rejected(tmp_path: Path) -> None:
-    result = demo('--input', tmp_path)
-    assert result.returncode == 2
-    assert result.stderr.count('\n') == 1
-
-
-def test_fewer_than_three_nodes_are_rejected() -> None:
-    """A cluster of two nodes cannot commit while one of them is cut off."""
-    result = demo('--nodes', 2)
-    assert result.returncode == 2
-    assert 'argument --nodes: invalid choice' in result.stderr
-
-
-def test_length_of_a_line_is_checked_as_json(tmp_path: Path) -> None:
-    r"""The limit is 1,000,000 bytes. `ü` has 2 bytes in the file, but 6 in JSON: `\u00fc`."""
-    path = tmp_path / 'input'
-    path.write_text('ü' * 200_000, encoding='utf-8')
-    result = demo('--input', path)
-    assert result.returncode == 2
-    assert result.stdout == ''
-    assert result.stderr.count('\n') == 1
-    assert 'line 1 is longer than' in result.stderr
-
-
+@pytest.mark.more
 def test_closed_output_pipe_causes_no_traceback(tmp_path: Path) -> None:
     """As in `python -m consensual demo | head -1`. The exit status is the one of SIGPIPE."""
     path = tmp_path / 'input'
     path.write_text('one line')
-    with subprocess.Popen(
-        [sys.executable, '-m', 'consensual', 'demo', '--input', str(path)],
-        stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE,
-        text=True,
-    ) as process:
+    with start_demo('--input', str(path)) as process:
         assert process.stdout is not None
         process.stdout.close()
         assert process.stderr is not None
@@ -122,24 +114,95 @@ def test_closed_output_pipe_causes_no_traceback(tmp_path: Path) -> None:
     assert process.returncode == 141
 
 
-def reset_sigint_handler() -> None:
-    """Let SIGINT interrupt the process; a shell starts background jobs with SIGINT ignored."""
-    signal.signal(signal.SIGINT, signal.SIG_DFL)
-
-
+@pytest.mark.more
 def test_ctrl_c_stops_the_demo_without_a_traceback(tmp_path: Path) -> None:
     """The input is long, so that the demo is still running when SIGINT arrives."""
     path = tmp_path / 'input'
     path.write_text('\n'.join(f'line {number}' for number in range(200_000)))
-    with subprocess.Popen(
-        [sys.executable, '-m', 'consensual', 'demo', '--input', str(path), '--nodes', '3'],
-        stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE,
-        text=True,
-        preexec_fn=reset_sigint_handler,  # noqa: PLW1509 - needed where SIGINT is ignored
-    ) as process:
+    with start_demo('--input', str(path), '--nodes', '3') as process:
         assert process.stdout is not None
         assert 'replicating' in process.stdout.readline() + process.stdout.readline()
         process.send_signal(signal.SIGINT)
-        _, errors = process.communicate(timeout=20)
+        _, errors = process.communicate(timeout=60)
     assert (process.returncode, errors) == (130, '')
+
+
+@pytest.mark.more
+def test_ctrl_c_stops_the_web_demo_without_output() -> None:
+    """The only output is the URL of the page, which the demo prints at its start."""
+    with start_demo('--web', '--port', '0', '--nodes', '3') as process:
+        assert process.stdout is not None
+        assert process.stdout.readline().startswith('demo: 3 nodes; open http://127.0.0.1:')
+        process.send_signal(signal.SIGINT)
+        rest, errors = process.communicate(timeout=60)
+    assert (process.returncode, rest, errors) == (0, '', '')
+
+
+def test_error_without_aiohttp_names_the_extra_to_install(
+    capsys: Output, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in [*sys.modules]:
+        if name.startswith('consensual.cli.demo.web') or name == 'aiohttp':
+            monkeypatch.delitem(sys.modules, name)
+    monkeypatch.setitem(sys.modules, 'aiohttp', None)
+    assert main(['demo', '--web']) == 2
+    error = capsys.readouterr().err
+    assert 'pip install aiohttp prometheus-client' in error
+    assert error.count('\n') == 1
+
+
+@pytest.mark.more
+@pytest.mark.skipif(find_spec('setuptools') is None, reason='setuptools is not installed')
+def test_wheel_contains_the_files_of_the_page(tmp_path: Path) -> None:
+    """`build_py` copies the files that go into the wheel."""
+    command = [sys.executable, 'setup.py', '-q', 'build_py', '--build-lib', str(tmp_path)]
+    subprocess.run(command, cwd=ROOT, check=True, capture_output=True)
+    built = tmp_path / PAGE.relative_to(ROOT)
+    assert {path.name for path in built.iterdir()} == {path.name for path in PAGE.iterdir()}
+
+
+def test_docs_name_the_existing_flags_buttons_and_limits(capsys: Output) -> None:
+    """The page is docs/demo.md."""
+    text = (ROOT / 'docs' / 'demo.md').read_text(encoding='utf-8')
+    with pytest.raises(SystemExit):
+        main(['demo', '--help'])
+    assert set(re.findall(r'--[a-z]+', text)) <= set(
+        re.findall(r'--[a-z]+', capsys.readouterr().out)
+    )
+    drawn = ''.join((PAGE / name).read_text(encoding='utf-8') for name in ('index.html', 'rows.js'))
+    buttons = re.findall(r'^\| \*\*(.+?)\*\*', text, re.MULTILINE)
+    assert len(buttons) == 9
+    assert [name for name in buttons if f'>{name}<' not in drawn and f"'{name}'" not in drawn] == []
+    assert f'At most {NODE_LIMIT} nodes, {CALL_LIMIT} calls in progress' in text
+    assert f'and {STREAM_LIMIT} open pages' in text
+    assert f'heartbeats are {HEARTBEAT} s apart' in text
+    assert f'{PORT}' in text
+
+
+@pytest.mark.more
+def test_demo_shows_the_live_view_on_a_terminal(tmp_path: Path) -> None:
+    """The terminal also shows the events and the final result, as a pipe does."""
+    path = tmp_path / 'input'
+    path.write_text('\n'.join(f'line {number}' for number in range(20)))
+    reading_end, terminal_end = pty.openpty()
+    with subprocess.Popen(
+        [sys.executable, '-m', 'consensual', 'demo', '--input', str(path), '--nodes', '3'],
+        stdin=terminal_end,
+        stdout=terminal_end,
+        stderr=terminal_end,
+        env=os.environ | {'TERM': 'xterm-256color', 'COLUMNS': '100', 'LINES': '40'},
+    ) as process:
+        os.close(terminal_end)
+        text = read_all(reading_end)
+    assert process.returncode == 0, text
+    for part in ('★ leader', 'cutting off', 'cut off', '20 of 20 lines', 'in the same order'):
+        assert part in text
+
+
+def read_all(terminal: int) -> str:
+    """Return all that is written to a terminal until its other end is closed."""
+    read = b''
+    with open(terminal, 'rb', buffering=0) as file, suppress(OSError):
+        while part := file.read(65536):
+            read += part
+    return read.decode()

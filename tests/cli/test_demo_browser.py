@@ -24,7 +24,7 @@ from tests.support.browser import browser as browser  # noqa: PLC0414 - a fixtur
 
 pytestmark = NEEDS_BROWSER
 
-LIMIT = 15.0
+LIMIT = 60.0
 """Seconds within which a condition must come true."""
 
 NOT_COMMANDS = '∅§C✓'

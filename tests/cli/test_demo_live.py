@@ -1,18 +1,14 @@
 """The live view of the demo on a terminal: a table of the nodes, and a progress bar."""
 
 import io
-import os
-import pty
-import subprocess
-import sys
-from contextlib import suppress
-from pathlib import Path
 
-import pytest
 from rich.console import Console
 
 from consensual.cli.demo.live import LiveView, picture
 from consensual.cli.demo.scenario import Demo
+from tests.support.marks import in_virtual_time
+
+pytestmark = in_virtual_time
 
 
 def lines_of(demo: Demo) -> list[str]:
@@ -22,7 +18,6 @@ def lines_of(demo: Demo) -> list[str]:
     return [line.rstrip() for line in console.export_text().splitlines() if line.strip()]
 
 
-@pytest.mark.asyncio
 async def test_live_view_shows_role_term_indexes_and_progress() -> None:
     """The column `lag` is empty, because no node lags behind."""
     demo = Demo(['one', 'two', 'three', 'four'], size=3)
@@ -38,7 +33,6 @@ async def test_live_view_shows_role_term_indexes_and_progress() -> None:
     await demo.cluster.close()
 
 
-@pytest.mark.asyncio
 async def test_live_view_shows_the_lag_of_an_isolated_node() -> None:
     """The lag is the number of committed entries that the node has not applied."""
     demo = Demo(['one', 'two'], size=3)
@@ -56,7 +50,6 @@ async def test_live_view_shows_the_lag_of_an_isolated_node() -> None:
     await demo.cluster.close()
 
 
-@pytest.mark.asyncio
 async def test_live_view_shows_a_killed_node_as_down() -> None:
     demo = Demo(['one'], size=3)
     await demo.assemble()
@@ -65,7 +58,6 @@ async def test_live_view_shows_a_killed_node_as_down() -> None:
     await demo.cluster.close()
 
 
-@pytest.mark.asyncio
 async def test_printed_lines_appear_above_the_live_view() -> None:
     """`[bold]` is printed unchanged, although `rich` uses it as markup."""
     output = io.StringIO()
@@ -76,31 +68,3 @@ async def test_printed_lines_appear_above_the_live_view() -> None:
     text = output.getvalue()
     assert 'a line with [bold]' in text
     assert text.rindex('0 of 1 lines') > text.index('a line with [bold]')
-
-
-def test_demo_shows_the_live_view_on_a_terminal(tmp_path: Path) -> None:
-    """The terminal also shows the events and the final result, as a pipe does."""
-    path = tmp_path / 'input'
-    path.write_text('\n'.join(f'line {number}' for number in range(20)))
-    reading_end, terminal_end = pty.openpty()
-    with subprocess.Popen(
-        [sys.executable, '-m', 'consensual', 'demo', '--input', str(path), '--nodes', '3'],
-        stdin=terminal_end,
-        stdout=terminal_end,
-        stderr=terminal_end,
-        env=os.environ | {'TERM': 'xterm-256color', 'COLUMNS': '100', 'LINES': '40'},
-    ) as process:
-        os.close(terminal_end)
-        text = read_all(reading_end)
-    assert process.returncode == 0, text
-    for part in ('★ leader', 'cutting off', 'cut off', '20 of 20 lines', 'in the same order'):
-        assert part in text
-
-
-def read_all(terminal: int) -> str:
-    """Return all that is written to a terminal until its other end is closed."""
-    read = b''
-    with open(terminal, 'rb', buffering=0) as file, suppress(OSError):
-        while part := file.read(65536):
-            read += part
-    return read.decode()

@@ -4,12 +4,11 @@ import pytest
 
 from consensual.machines import KeyValueStore
 from consensual.storage import MemoryStorage
-from tests.cli.served_cluster import consensual
+from tests.cli.served_cluster import Output, consensual
 from tests.http.serving import served
 from tests.support.cluster import Cluster
 
 pytestmark = pytest.mark.asyncio
-Output = pytest.CaptureFixture[str]
 COMMANDS = (
     ['kv', 'get', 'colour'],
     ['kv', 'range'],
@@ -25,7 +24,7 @@ async def test_data_that_a_node_has_not_applied_are_not_reported_as_missing(
     An operator who looks for a survivor must not take it for an empty one.
     """
     storage = MemoryStorage()
-    async with Cluster('') as cluster:
+    async with Cluster('', election_timeout=5.0) as cluster:
         first = cluster.make('a', state_machine=KeyValueStore(), storage=storage)
         second = cluster.make('b', state_machine=KeyValueStore())
         assert await first.solo() is None

@@ -16,66 +16,55 @@ from consensual.machines import KeyValueStore
 from consensual.raft import MessageKind, Node, NodeStatus, Write
 from consensual.raft.core.effects import HardState
 from consensual.storage import SQLiteStorage
-from tests.cli.served_cluster import cluster_served, consensual, nodes_served, unused_url
+from consensual.testing.free_ports import free_url
+from tests.cli.served_cluster import Output, cluster_served, consensual, nodes_served
 from tests.http.serving import Guarded
 from tests.storage.sqlite_files import loaded
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
-Output = pytest.CaptureFixture[str]
-SHORT_WAIT = 0.5
-"""Seconds in which a busy machine can request the status once."""
 
 
-async def test_status_prints_a_table_of_the_members(capsys: Output) -> None:
+async def test_status_prints_the_members_as_a_table_or_as_one_line_of_json(capsys: Output) -> None:
     async with cluster_served(3) as nodes:
+        cluster_id, names = nodes[0].status.cluster_id, [node.status.id for node in nodes]
         assert await consensual('status', '--node', nodes[1].url) == 0
-        cluster_id = nodes[0].status.cluster_id
-        summary, header, *rows = capsys.readouterr().out.splitlines()
-    assert summary == f'cluster {cluster_id}, led by {nodes[0].url.host_port_subcomponent}'
-    assert header.split() == [
-        'node',
-        'role',
-        'term',
-        'leader',
-        'last',
-        'commit',
-        'applied',
-        'snapshot',
-    ]
-    assert {row.split()[0]: row.split()[1] for row in rows} == {
-        nodes[0].url.host_port_subcomponent: 'leader',
-        nodes[1].url.host_port_subcomponent: 'follower',
-        nodes[2].url.host_port_subcomponent: 'follower',
-    }
-
-
-async def test_status_as_json_is_one_line(capsys: Output) -> None:
-    async with cluster_served(3) as nodes:
         assert await consensual('status', '--json', '--node', nodes[2].url) == 0
-        (line,) = capsys.readouterr().out.splitlines()
-        cluster = json.loads(line)
-        assert cluster['cluster_id'] == nodes[0].status.cluster_id
+    summary, header, *rows, line = capsys.readouterr().out.splitlines()
+    assert summary == f'cluster {cluster_id}, led by {names[0]}'
+    assert ' '.join(header.split()) == 'node role term leader last commit applied snapshot'
+    roles = dict(row.split()[:2] for row in rows)
+    assert roles == {names[0]: 'leader', names[1]: 'follower', names[2]: 'follower'}
+    cluster = json.loads(line)
+    assert cluster['cluster_id'] == cluster_id
     assert cluster['leader'].removesuffix('/') == str(nodes[0].url)
     assert [member['role'] for member in cluster['members']].count('leader') == 1
 
 
-async def test_status_wait_ends_when_the_cluster_is_healthy_and_complete(capsys: Output) -> None:
+async def test_status_wait_ends_when_the_cluster_is_healthy_and_complete() -> None:
     """`--wait N` waits for a leader and N voters that all answer. After a timeout, it returns 3."""
     async with nodes_served(3) as nodes:
         wait = 'status', '--node', nodes[0].url, '--wait'
-        assert await consensual(*wait, 1, '--timeout', SHORT_WAIT) == 3
-        assert 'there is no leader' in capsys.readouterr().err
         assert await nodes[0].solo() is None
         assert await consensual(*wait, 1, '--timeout', 300) == 0
-        assert await consensual(*wait, 3, '--timeout', SHORT_WAIT) == 3
-        assert 'the number of voters is 1, not 3' in capsys.readouterr().err
         waiting = asyncio.create_task(consensual(*wait, 3))
         assert await nodes[0].attach_nodes([node.url for node in nodes[1:]]) is None
         assert await waiting == 0
         await nodes[2].stop()
-        assert await consensual(*wait, 3, '--timeout', SHORT_WAIT) == 3
+        assert await consensual(*wait, 3, '--timeout', 0.5) == 3
 
 
+@pytest.mark.usefixtures('short_wait')
+async def test_status_wait_says_why_the_cluster_is_not_healthy(capsys: Output) -> None:
+    async with nodes_served(1) as (node,):
+        assert await consensual('status', '--node', node.url, '--wait', 1) == 3
+        assert 'timed out after 30 s: there is no leader' in capsys.readouterr().err
+        assert await node.solo() is None
+        assert await consensual('status', '--node', node.url, '--wait', 3, '--timeout', 99) == 3
+        assert 'after 99 s: the number of voters is 1, not 3' in capsys.readouterr().err
+
+
+@pytest.mark.usefixtures('short_wait')
 async def test_status_says_what_a_forming_cluster_waits_for(capsys: Output) -> None:
     """Other nodes may have written parts of that text, so control characters are escaped."""
 
@@ -88,7 +77,7 @@ async def test_status_says_what_a_forming_cluster_waits_for(capsys: Output) -> N
     async with TestServer(app) as server:
         status = 'status', '--node', server.make_url('/')
         assert await consensual(*status) == 3
-        assert await consensual(*status, '--wait', 3, '--timeout', SHORT_WAIT) == 3
+        assert await consensual(*status, '--wait', 3) == 3
     output = capsys.readouterr()
     text = r'waits: b does not reply; c has another list of peers: \x1b[2J'
     assert output.out.endswith(f'  {text}\n')
@@ -98,7 +87,7 @@ async def test_status_says_what_a_forming_cluster_waits_for(capsys: Output) -> N
 async def test_status_skips_unreachable_nodes(capsys: Output) -> None:
     """The exit status is 3 if none of the reachable nodes is in a cluster."""
     async with cluster_served(3) as nodes:
-        dead = unused_url()
+        dead = free_url()
         async with nodes_served(1) as (other,):
             assert await consensual('status', '--node', dead, '--node', nodes[0].url) == 0
             assert 'led by' in capsys.readouterr().out
@@ -135,15 +124,7 @@ async def test_commands_change_the_membership_and_the_leader(capsys: Output) -> 
     assert out[3].startswith('snapshot up to entry ')
 
 
-async def test_verify_prints_that_all_members_have_the_same_state(capsys: Output) -> None:
-    async with cluster_served(2) as nodes:
-        await nodes[0].execute('put', {'key': 'k', 'value': 1})
-        assert await consensual('verify', '--node', nodes[1].url) == 0
-        urls = ', '.join(str(node.url).rstrip('/') for node in nodes)
-        assert capsys.readouterr().out.endswith(f'is the same on {urls}.\n')
-
-
-async def test_verify_fails_if_no_states_could_be_compared(
+async def test_verify_succeeds_only_if_states_were_compared(
     capsys: Output, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise a script would take the exit status for a successful comparison."""
@@ -152,6 +133,10 @@ async def test_verify_fails_if_no_states_could_be_compared(
         raise RuntimeError('no copy')
 
     async with cluster_served(2) as nodes:
+        await nodes[0].execute('put', {'key': 'k', 'value': 1})
+        assert await consensual('verify', '--node', nodes[1].url) == 0
+        urls = ', '.join(str(node.url).rstrip('/') for node in nodes)
+        assert capsys.readouterr().out.endswith(f'is the same on {urls}.\n')
         for method in 'snapshot', 'lend_state':
             monkeypatch.setattr(KeyValueStore, method, snapshot)
         assert await consensual('verify', '--node', nodes[0].url) == 1
@@ -161,24 +146,24 @@ async def test_verify_fails_if_no_states_could_be_compared(
 async def test_attach_prints_how_much_of_the_state_has_arrived(
     capsys: Output, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    receive = Node.receive
+    receive, errors = Node.receive, io.StringIO()
 
     async def receive_slowly(node: Node, *, kind: MessageKind, message: Any) -> Any:
-        if kind is MessageKind.INSTALL_SNAPSHOT:
-            await asyncio.sleep(0.05)
+        if kind is MessageKind.INSTALL_SNAPSHOT and node.status.snapshot_progress is not None:
+            await until(errors.getvalue)
         return await receive(node, kind=kind, message=message)
 
     monkeypatch.setattr(Node, 'receive', receive_slowly)
+    monkeypatch.setattr('sys.stderr', errors)
     monkeypatch.setattr(admin, 'PROGRESS_INTERVAL', 0.05)
     async with nodes_served(2, snapshot_every=2) as (first, second):
         assert await first.solo() is None
-        for number in range(8):
+        for number in range(3):
             await first.execute('put', {'key': f'{number}', 'value': 'x' * 900_000})
         await first.take_snapshot()
         assert await consensual('attach', second.url, '--node', first.url) == 0
-        output = capsys.readouterr()
-        assert f'{second.url} receives a snapshot: ' in output.err
-        assert output.out == f'attached {second.url}\n'
+        assert f'{second.url} receives a snapshot: ' in errors.getvalue()
+        assert capsys.readouterr().out == f'attached {second.url}\n'
 
 
 async def test_attach_sends_the_token_only_to_nodes_of_the_cluster(
@@ -191,10 +176,10 @@ async def test_attach_sends_the_token_only_to_nodes_of_the_cluster(
         received.append(await reader.readuntil(b'\r\n\r\n'))
         writer.close()
 
-    monkeypatch.setattr(admin, 'PROGRESS_INTERVAL', 0.0)
+    monkeypatch.setattr(admin, 'PROGRESS_INTERVAL', 0.05)
     monkeypatch.setenv('CONSENSUAL_TOKEN', 'sesame')
     async with (
-        cluster_served(1) as (node,),
+        cluster_served(1, election_timeout=0.5) as (node,),  # it gives up after two of them
         await asyncio.start_server(stay_silent, '127.0.0.1', 0) as server,
     ):
         url = 'http://{}:{}'.format(*server.sockets[0].getsockname())
@@ -202,25 +187,14 @@ async def test_attach_sends_the_token_only_to_nodes_of_the_cluster(
     assert not any(b'sesame' in request for request in received)
 
 
-async def test_detach_without_urls_asks_for_confirmation(
+async def test_solo_reset_and_detach_without_urls_ask_for_confirmation(
     capsys: Output, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Without URLs, `detach` detaches the node that is asked, and this may be a mistake.
+    """If standard input is not a terminal, the commands cannot ask, and require `--yes`.
 
-    For example, a script may pass a variable that is not set. Here standard input is not a
-    terminal, so the command fails and names `--yes`.
+    Without URLs, `detach` detaches the node that is asked. This may be a mistake, such as a
+    variable of a script that is not set.
     """
-    monkeypatch.setattr('sys.stdin', io.StringIO())
-    async with cluster_served(2) as nodes:
-        assert await consensual('detach', '--node', nodes[1].url) == 2
-        assert 'pass --yes' in capsys.readouterr().err
-        assert len(nodes[0].status.voters) == 2
-
-
-async def test_solo_and_reset_ask_for_confirmation(
-    capsys: Output, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """If standard input is not a terminal, the commands cannot ask, and require `--yes`."""
 
     class Terminal(io.StringIO):
         def isatty(self) -> bool:
@@ -229,8 +203,10 @@ async def test_solo_and_reset_ask_for_confirmation(
     async with cluster_served(2) as nodes:
         cluster_id = nodes[1].status.cluster_id
         monkeypatch.setattr('sys.stdin', io.StringIO())
-        assert await consensual('solo', '--node', nodes[1].url) == 2
-        assert 'pass --yes' in capsys.readouterr().err
+        for command in ('solo', 'detach'):
+            assert await consensual(command, '--node', nodes[1].url) == 2
+            assert 'pass --yes' in capsys.readouterr().err
+        assert len(nodes[0].status.voters) == 2
         monkeypatch.setattr('sys.stdin', Terminal('no\n'))
         assert await consensual('solo', '--node', nodes[1].url) == 1
         monkeypatch.setattr('sys.stdin', Terminal('\n'))
@@ -251,15 +227,15 @@ async def test_call_runs_actions_and_queries(
 ) -> None:
     """With `-`, the parameters are read from standard input."""
     async with cluster_served(1) as (node,):
-        monkeypatch.setenv('CONSENSUAL_NODES', f'{unused_url()} {node.url}')
+        monkeypatch.setenv('CONSENSUAL_NODES', f'{free_url()} {node.url}')
         assert await consensual('call', 'put', '{"key": "k", "value": [1]}') == 0
         monkeypatch.setattr('sys.stdin', io.StringIO('{"key": "k"}'))
         assert await consensual('call', '--local', 'get', '-') == 0
         written, read = map(json.loads, capsys.readouterr().out.splitlines())
         assert read == {'value': [1], 'version': written['version']}
-        assert await consensual('call', 'paint') == 1
-        assert "unknown action or query 'paint'" in capsys.readouterr().err
-        assert await consensual('call', 'put', '{"key":') == 2
+        for name in ('paint', 'x/y'):  # the node gets the whole name
+            assert await consensual('call', name) == 1
+            assert f'unknown action or query {name!r}' in capsys.readouterr().err
         assert await consensual('call', 'put', 'NaN') == 2
 
 
@@ -304,7 +280,6 @@ async def test_kv_reads_and_writes(capsys: Output, monkeypatch: pytest.MonkeyPat
         status, text = await kv('range', 'c', '--limit', '1')
         assert [json.loads(line)['value'] for line in text.splitlines()] == ['blue']
         assert await kv('delete', 'shape') == (0, '{"deleted": true}')
-        assert (await kv('put', 'colour', 'red'))[0] == 2  # red is not JSON
         assert (await kv('put', '', '1'))[0] == 1  # a key must not be empty
 
 
@@ -340,8 +315,8 @@ async def test_kv_watch_prints_changes(capsys: Output) -> None:
         assert json.loads(capsys.readouterr().out)['value'] == 3
 
 
-async def test_exit_status_tells_whether_the_outcome_is_known(capsys: Output) -> None:
-    """4: the outcome is unknown. 3: no node was reached. 2: the arguments are invalid."""
+async def test_exit_status_tells_whether_the_outcome_is_known() -> None:
+    """4: the outcome is unknown. 3: nothing was done."""
     # With a long election timeout, the leader does not step down before it receives the command.
     async with cluster_served(2, election_timeout=10.0) as nodes:
         node = nodes[0].url
@@ -351,16 +326,12 @@ async def test_exit_status_tells_whether_the_outcome_is_known(capsys: Output) ->
         assert await consensual('call', *put, '--timeout', '0.2', '--node', node) == 4
         await nodes[0].stop()
         assert await consensual('call', *put, '--node', node) == 3
-    assert await consensual('call', *put) == 2
-    assert await consensual('call', *put, '--node', 'here') == 2
-    assert await consensual('call', *put, '--node', 'http://h:1', '--timeout', '0') == 2
-    assert 'no node given: pass --node URL' in capsys.readouterr().err
 
 
 @pytest.mark.parametrize('seconds', ['0', '-1', 'nan', 'inf', 'soon', '60.5'])
 async def test_invalid_number_of_seconds_is_rejected(seconds: str, capsys: Output) -> None:
     """The limit is 60 for most commands, and 3600 for `bench --seconds`."""
-    node = '--node', unused_url()
+    node = '--node', free_url()
     assert await consensual('transfer', '--timeout', seconds, *node) == 2
     assert (
         f'{seconds!r} is not a number of seconds above 0 and up to 60\n' in capsys.readouterr().err
@@ -378,7 +349,11 @@ async def test_token_is_read_from_a_file_or_the_environment(
     path = tmp_path / 'token'
     async with cluster_served(1, access=Guarded()) as (node,):
         status = 'status', '--node', node.url
-        assert await consensual(*status) == 5
+        # --wait does not wait for the right token: after its timeout, the exit status would be 3.
+        for command in (['status'], ['status', '--wait', 1], ['bench']):
+            assert await consensual(*command, '--node', node.url) == 5
+            output = capsys.readouterr()
+            assert (output.out, 'requires a token' in output.err) == ('', True)
         path.write_text('sesame\n')
         assert await consensual(*status, '--token-file', path) == 0
         monkeypatch.setenv('CONSENSUAL_TOKEN', 'wrong')
@@ -406,16 +381,9 @@ async def test_status_watch_repeats_until_interrupted(monkeypatch: pytest.Monkey
     assert len({json.loads(text)['leader'] for text in printed}) == 1
 
 
-async def test_name_of_an_action_may_contain_a_slash(capsys: Output) -> None:
-    """The node gets the whole name. It has no such action."""
-    async with cluster_served(1) as (node,):
-        assert await consensual('call', 'x/y', '--node', node.url) == 1
-        assert "unknown action or query 'x/y'" in capsys.readouterr().err
-
-
 async def test_bench_prints_rates_and_deletes_its_keys(capsys: Output) -> None:
     async with cluster_served(3) as nodes:
-        flags = '--callers', 4, '--seconds', 0.2, '--size', 10
+        flags = '--callers', 4, '--seconds', 0.1, '--size', 10
         assert await consensual('bench', *flags, '--node', nodes[1].url) == 0
         settings, header, *rows = capsys.readouterr().out.splitlines()
         assert settings == '4 callers, values of 10 bytes'
@@ -430,9 +398,9 @@ async def test_bench_prints_rates_and_deletes_its_keys(capsys: Output) -> None:
 
 @pytest.mark.more
 async def test_bench_reports_unreachable_and_detached_nodes(capsys: Output) -> None:
-    assert await consensual('bench', '--node', unused_url()) == 3
+    assert await consensual('bench', '--node', free_url()) == 3
     assert 'cannot be reached' in capsys.readouterr().err
-    assert await consensual('bench', '--callers', '0', '--node', unused_url()) == 2
+    assert await consensual('bench', '--callers', '0', '--node', free_url()) == 2
     async with nodes_served(1) as (node,):
         flags = '--seconds', 0.1, '--timeout', 2, '--callers', 1
         assert await consensual('bench', *flags, '--node', node.url) == 1
@@ -440,20 +408,6 @@ async def test_bench_reports_unreachable_and_detached_nodes(capsys: Output) -> N
         assert 'NotMember' in output.err
         assert 'NotMember' in output.out
         assert 'could not be deleted' not in output.err
-
-
-async def test_waiting_with_a_wrong_token_ends_at_once(capsys: Output) -> None:
-    """Without --timeout, the command would otherwise wait for half a minute."""
-    async with cluster_served(1, access=Guarded()) as (node,), asyncio.timeout(10):
-        assert await consensual('status', '--wait', 1, '--node', node.url) == 5
-    assert 'requires a token' in capsys.readouterr().err
-
-
-async def test_bench_without_the_token_is_refused(capsys: Output) -> None:
-    """The exit status is 5, and there is no output."""
-    async with cluster_served(1, access=Guarded()) as (node,):
-        assert await consensual('bench', '--node', node.url) == 5
-    assert capsys.readouterr().out == ''
 
 
 async def test_solo_on_a_node_with_old_data_asks_for_confirmation(

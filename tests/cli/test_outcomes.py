@@ -8,12 +8,11 @@ from typing import Any
 import pytest
 
 from consensual.testing.free_ports import free_url
-from tests.cli.served_cluster import cluster_served, consensual, nodes_served
+from tests.cli.served_cluster import Output, cluster_served, consensual, nodes_served
 from tests.http.serving import served
 from tests.support.cluster import Cluster
 
 pytestmark = pytest.mark.asyncio
-Output = pytest.CaptureFixture[str]
 Handle = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 REFUSED, UNKNOWN = 1, 4
 """The exit statuses for a command that was not carried out, and for one that may have been."""
@@ -39,7 +38,7 @@ async def test_request_is_not_repeated_after_the_connection_is_lost(capsys: Outp
         writer.close()
 
     async with serve_tcp(close_without_reply) as (url, server):
-        assert await consensual('detach', '--node', url, 'http://127.0.0.1:9') == UNKNOWN
+        assert await consensual('detach', '--node', url, url) == UNKNOWN
     assert len(requests) == 1
     assert f'connection to {url} lost' in capsys.readouterr().err
 
@@ -170,8 +169,6 @@ async def test_command_for_a_node_that_is_not_a_member_is_refused(
 
 async def test_attach_of_an_unreachable_node_is_refused(capsys: Output) -> None:
     """The node says that nothing was changed, so the outcome is known."""
-    async with cluster_served(1) as nodes:
-        unreachable = str(free_url())
-        status = await consensual('attach', unreachable, '--node', nodes[0].url, '--timeout', 2)
-    assert status == REFUSED
+    async with cluster_served(1, election_timeout=0.5) as (node,):
+        assert await consensual('attach', free_url(), '--node', node.url) == REFUSED
     assert 'nothing was changed' in capsys.readouterr().err

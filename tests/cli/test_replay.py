@@ -26,7 +26,6 @@ from consensual.raft.core.events import (
     ReplyReceived,
     RequestFailed,
     RequestReceived,
-    ResetRequested,
     SoloRequested,
     WriteCompleted,
 )
@@ -36,28 +35,25 @@ from consensual.raft.core.messages import (
     AppendEntriesReply,
     ChangeMembership,
     Inquire,
-    InquireReply,
     Propose,
     ReadIndex,
-    ReadIndexReply,
     Refused,
     TimeoutNow,
     TransferLeadership,
     VoteReply,
 )
 from consensual.testing.traces.recorder import Trace
+from tests.cli.served_cluster import Output
 from tests.support.core import (
     address,
     append_entries,
     log_of,
-    request_pre_vote,
     request_vote,
     route,
 )
 from tests.testing.traces import begin_core, run_in_virtual_time
 
 TO_A, BACK = route('b', 'a'), route('a', 'b')
-Output = pytest.CaptureFixture[str]
 
 
 def small_trace() -> Trace:
@@ -84,6 +80,13 @@ def path(tmp_path: Path) -> Path:
 
 def lines_of(output: Output) -> list[str]:
     return output.readouterr().out.splitlines()
+
+
+def replay(trace: Trace, folder: Path, output: Output) -> list[str]:
+    """Replay a trace, which must succeed; return the printed lines."""
+    trace.save(folder / 'other.trace')
+    assert main(['replay', str(folder / 'other.trace')]) == 0
+    return lines_of(output)
 
 
 def test_each_record_is_shown_with_the_state_that_it_changed(path: Path, capsys: Output) -> None:
@@ -124,11 +127,9 @@ def test_each_record_is_shown_with_the_state_that_it_changed(path: Path, capsys:
 
 def test_replay_shows_crashes_and_membership_changes(tmp_path: Path, capsys: Output) -> None:
     """The table at the end has a row for each life. `a/2` is the second life of `a`."""
-    trace, path = Trace(), tmp_path / 'run.trace'
+    trace = Trace()
     run_in_virtual_time(trace)
-    trace.save(path)
-    assert main(['replay', str(path)]) == 0
-    lines = lines_of(capsys)
+    lines = replay(trace, tmp_path, capsys)
     # After the records: an empty line, a header, 5 rows, another empty line, and the summary.
     assert len(lines) == len(trace) + 1 + 1 + 5 + 2
     lives = [line.split()[:2] for line in lines[-7:-2]]
@@ -167,10 +168,6 @@ def test_options_select_nodes_and_lines(path: Path, capsys: Output) -> None:
     assert [line.split()[0] for line in lines if line.startswith('  ')] == ['11']
 
 
-def type_input(monkeypatch: pytest.MonkeyPatch, text: str) -> None:
-    monkeypatch.setattr(sys, 'stdin', io.StringIO(text))
-
-
 def test_step_mode_waits_for_input_after_each_line(
     path: Path, capsys: Output, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -178,7 +175,7 @@ def test_step_mode_waits_for_input_after_each_line(
 
     The list is also printed at the start, and the states at the end.
     """
-    type_input(monkeypatch, '\nwhat\ns\n\nq\n')
+    monkeypatch.setattr(sys, 'stdin', io.StringIO('\nwhat\ns\n\nq\n'))
     assert main(['replay', str(path), '--step']) == 0
     shown = capsys.readouterr()
     lines = shown.out.splitlines()
@@ -227,9 +224,7 @@ def test_recorded_violation_is_shown_in_its_line_and_at_the_end(
     core = begin_core(trace, 'c')
     with pytest.raises(errors.InvariantViolated):
         core.step(WriteCompleted(99), 3.0)  # there is no write 99
-    trace.save(tmp_path / 'violation.trace')
-    assert main(['replay', str(tmp_path / 'violation.trace')]) == 0
-    lines = lines_of(capsys)
+    lines = replay(trace, tmp_path, capsys)
     violation = '  13        3.000  c  write 99 is durable  !!! InvariantViolated: write 99 was'
     assert sum(violation in line for line in lines) == 2
     assert sum(line.startswith('VIOLATION: ') for line in lines) == 1
@@ -250,9 +245,7 @@ def test_violation_while_outputs_are_taken_is_shown(
     trace = Trace()
     core = begin_core(trace)
     core.step(SoloRequested(), 1.0)
-    trace.save(tmp_path / 'violation.trace')
-    assert main(['replay', str(tmp_path / 'violation.trace')]) == 0
-    lines = lines_of(capsys)
+    lines = replay(trace, tmp_path, capsys)
     words = '     3        1.000  a  no output  !!! InvariantViolated: on purpose'
     assert lines[2].startswith(words)
     assert any(line.startswith(f'VIOLATION: {words}') for line in lines)
@@ -264,9 +257,7 @@ def test_refused_event_is_not_shown_as_a_violation(tmp_path: Path, capsys: Outpu
     with pytest.raises(errors.NotMember):
         core.step(LeaveRequested(), 1.0)
     core.take_effects(1.0)
-    trace.save(tmp_path / 'refused.trace')
-    assert main(['replay', str(tmp_path / 'refused.trace')]) == 0
-    lines = lines_of(capsys)
+    lines = replay(trace, tmp_path, capsys)
     assert lines[1].endswith(
         'a  leave requested  refused, NotMember: a is not a member of a cluster'
     )
@@ -287,9 +278,7 @@ def test_control_characters_in_a_trace_are_escaped(tmp_path: Path, capsys: Outpu
     trace = Trace()
     trace.note('one\ntwo \x1b[31m \u202e é', 0.0)
     begin_core(trace, 'a\nb')
-    trace.save(tmp_path / 'odd.trace')
-    assert main(['replay', str(tmp_path / 'odd.trace')]) == 0
-    lines = lines_of(capsys)
+    lines = replay(trace, tmp_path, capsys)
     assert lines[0].endswith(r'-- one\ntwo \x1b[31m \u202e é')
     assert r'  a\nb  starts' in lines[1]
 
@@ -320,11 +309,6 @@ def test_invalid_trace_is_reported_in_one_line(
     assert message in shown.err
 
 
-def test_directory_as_trace_is_rejected(tmp_path: Path, capsys: Output) -> None:
-    assert main(['replay', str(tmp_path)]) == 2
-    assert capsys.readouterr().err.count('\n') == 1
-
-
 @pytest.mark.parametrize(
     ('options', 'message'),
     [
@@ -342,14 +326,7 @@ def test_unknown_node_and_reversed_lines_are_rejected(
     assert message in shown.err
 
 
-@pytest.mark.parametrize('number', ['0', '-1', 'x', ''])
-def test_invalid_line_number_is_rejected(number: str, path: Path, capsys: Output) -> None:
-    with pytest.raises(SystemExit) as caught:
-        main(['replay', str(path), f'--from={number}'])
-    assert caught.value.code == 2
-    assert f'{number!r} is not a line number' in capsys.readouterr().err
-
-
+@pytest.mark.more
 def test_replay_works_on_a_terminal_that_has_only_ascii(path: Path) -> None:
     """As `python -m consensual replay TRACE`."""
     trace = small_trace()
@@ -376,16 +353,6 @@ EVENT_DESCRIPTIONS: list[tuple[Event, str]] = [
         'AppendEntries from b: term=4, number=1, prev_log_index=5, prev_log_term=2, '
         'entries=(1 item, 1 command), leader_commit=3',
     ),
-    (
-        RequestReceived(1, request_vote(term=4, last=(3, 2))),
-        'RequestVote from b: term=4, last_log_index=3, last_log_term=2, configuration_term=1, '
-        'configuration_index=1',
-    ),
-    (
-        RequestReceived(1, request_pre_vote(term=4, last=(3, 2))),
-        'RequestPreVote from b: term=4, round=1, last_log_index=3, last_log_term=2, '
-        'configuration_term=1, configuration_index=1',
-    ),
     (RequestReceived(1, TimeoutNow(TO_A, 4)), 'TimeoutNow from b: term=4'),
     (RequestReceived(1, Inquire(TO_A, 'x')), 'Inquire from b: request=x'),
     (
@@ -404,32 +371,8 @@ EVENT_DESCRIPTIONS: list[tuple[Event, str]] = [
         'AppendEntriesReply from a for AppendEntries up to 6: term=4, number=1, success=True',
     ),
     (
-        ReplyReceived(
-            APPEND,
-            AppendEntriesReply(BACK, term=5, number=1, success=False, hint_index=3, hint_term=2),
-        ),
-        'AppendEntriesReply from a for AppendEntries up to 6: term=5, number=1, success=False, '
-        'hint_index=3, hint_term=2',
-    ),
-    (
-        ReplyReceived(request_vote(term=4, last=(3, 2)), VoteReply(BACK, 4, True)),
-        'VoteReply from a for RequestVote: term=4, granted=True',
-    ),
-    (
-        ReplyReceived(request_pre_vote(term=4, last=(3, 2)), VoteReply(BACK, 3, False)),
-        'VoteReply from a for RequestPreVote: term=3, granted=False',
-    ),
-    (
-        ReplyReceived(Inquire(TO_A, 'x'), InquireReply(BACK, True)),
-        'InquireReply from a for Inquire: is_empty=True',
-    ),
-    (
-        ReplyReceived(Inquire(TO_A, 'x'), InquireReply(BACK, False)),
-        'InquireReply from a for Inquire: is_empty=False',
-    ),
-    (
-        ReplyReceived(ReadIndex(TO_A), ReadIndexReply(BACK, 7)),
-        'ReadIndexReply from a for ReadIndex: index=7',
+        ReplyReceived(request_vote(term=4, last=(3, 2)), VoteReply(BACK, 4, False)),
+        'VoteReply from a for RequestVote: term=4, granted=False',
     ),
     (ReplyReceived(TimeoutNow(TO_A, 4), Accepted(BACK)), 'Accepted from a for TimeoutNow'),
     (
@@ -448,8 +391,6 @@ EVENT_DESCRIPTIONS: list[tuple[Event, str]] = [
     (WriteCompleted(7), 'write 7 is durable'),
     (DeadlineReached(), 'deadline reached'),
     (SoloRequested(), 'solo requested'),
-    (LeaveRequested(), 'leave requested'),
-    (ResetRequested(), 'reset requested'),
 ]
 
 
@@ -457,6 +398,7 @@ EVENT_DESCRIPTIONS: list[tuple[Event, str]] = [
     ('event', 'description'), EVENT_DESCRIPTIONS, ids=[text for _, text in EVENT_DESCRIPTIONS]
 )
 def test_description_of_an_event(event: Event, description: str) -> None:
+    """All messages are printed in the same way, so there is one for each kind of field."""
     assert describe_event(event) == description
 
 

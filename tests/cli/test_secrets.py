@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from consensual.cli import main
+from tests.cli.served_cluster import Output, run
 
 SERVE = 'serve --url http://127.0.0.1:1 --data-dir data'
 
@@ -27,31 +27,26 @@ SERVE = 'serve --url http://127.0.0.1:1 --data-dir data'
     ],
 )
 def test_error_does_not_print_a_token(
-    line: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+    line: str, capsys: Output, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    with pytest.raises(SystemExit) as ended:
-        main(line.split())
-    assert ended.value.code == 2
+    assert run(*line.split()) == 2
     printed = ''.join(capsys.readouterr())
     assert 'swordfish' not in printed
     assert ('-file FILE' if 'tok' in line else 'unrecognized arguments: --password') in printed
 
 
-def test_error_names_the_option_for_a_file_with_the_token(
-    capsys: pytest.CaptureFixture[str],
-) -> None:
+def test_error_names_the_option_for_a_file_with_the_token(capsys: Output) -> None:
     for option in ('--token', '--peer-token', '--operator-token'):
-        with pytest.raises(SystemExit):
-            main(['serve', option, 'swordfish'])
+        assert run('serve', option, 'swordfish') == 2
         assert f'write the token to a file, and pass {option}-file FILE' in capsys.readouterr().err
 
 
 def test_abbreviation_of_an_option_for_a_token_file_still_works(
-    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+    capsys: Output, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """Earlier releases accept `--token` with the name of a file, so scripts may have it."""
     monkeypatch.chdir(tmp_path)
     Path('client').write_text('a token with spaces')
-    assert main([*SERVE.split(), '--token', 'client']) == 2
+    assert run(*SERVE.split(), '--token', 'client') == 2
     assert 'client: a token must be 1 to 4096 printable ASCII characters' in capsys.readouterr().err

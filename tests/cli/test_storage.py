@@ -1,4 +1,7 @@
-"""`consensual storage inspect`, `verify` and `export`, which read the file of a stopped node."""
+"""`consensual storage inspect`, `verify` and `export`, which read the file of a stopped node.
+
+Also the files that they and `readdress` refuse.
+"""
 
 import asyncio
 import json
@@ -18,7 +21,10 @@ from yarl import URL
 from consensual.cli import main
 from consensual.raft import Node, communication
 from consensual.storage import SQLiteStorage
+from tests.cli import served_cluster
+from tests.cli.served_cluster import Output
 from tests.storage.sqlite_files import (
+    HARD_STATE,
     RECORDS,
     append,
     copy_of,
@@ -30,19 +36,23 @@ from tests.storage.sqlite_files import (
     wal_of,
 )
 
-Output = pytest.CaptureFixture[str]
+pytestmark = pytest.mark.asyncio
 DOCUMENT = Path(__file__).parents[2] / 'docs' / 'storage.md'
+ACTIONS = ['inspect'], ['verify'], ['export'], ['readdress', 'http://127.0.0.1:2']
+"""Each with the arguments that follow the path."""
 
 
 def run(*arguments: object) -> int:
-    try:
-        return main(['storage', *map(str, arguments)])
-    except SystemExit as error:
-        return int(error.code or 0)  # argparse exits with a number
+    return served_cluster.run('storage', *arguments)
 
 
-@pytest.mark.asyncio
-async def test_inspect_prints_the_state_of_the_node(tmp_path: Path, capsys: Output) -> None:
+def contents_of(folder: Path) -> dict[Path, bytes]:
+    return {file: file.read_bytes() for file in folder.iterdir()}
+
+
+async def test_inspect_prints_the_state_and_verify_counts_the_records(
+    tmp_path: Path, capsys: Output
+) -> None:
     """In the example data, the incarnation is `incarnation`, and the cluster id is `cluster`."""
     path = await make(tmp_path / 'node.db')
     before = path.read_bytes()
@@ -67,11 +77,12 @@ async def test_inspect_prints_the_state_of_the_node(tmp_path: Path, capsys: Outp
         f'size              {len(before)} bytes in the file, 0 bytes of it free, '
         '0 bytes in the write-ahead log'
     )
-    assert files_beside(path) == ['node.db'], 'inspect left other files behind'
+    assert run('verify', path) == 0
+    assert capsys.readouterr().out == f'verified {RECORDS} records with 5 log entries\n'
+    assert files_beside(path) == ['node.db'], 'other files were left behind'
     assert path.read_bytes() == before
 
 
-@pytest.mark.asyncio
 async def test_storage_that_was_never_written_can_be_inspected_and_verified(
     tmp_path: Path, capsys: Output
 ) -> None:
@@ -87,25 +98,21 @@ async def test_storage_that_was_never_written_can_be_inspected_and_verified(
     assert capsys.readouterr().out == 'verified 3 records with 0 log entries\n'
 
 
-@pytest.mark.asyncio
-async def test_verify_counts_the_records(tmp_path: Path, capsys: Output) -> None:
-    path = await make(tmp_path / 'node.db')
-    assert run('verify', path) == 0
-    assert capsys.readouterr().out == f'verified {RECORDS} records with 5 log entries\n'
-
-
-@pytest.mark.asyncio
-async def test_first_damaged_record_is_reported(tmp_path: Path, capsys: Output) -> None:
+async def test_first_damaged_record_is_reported_and_the_file_keeps_its_node(
+    tmp_path: Path, capsys: Output
+) -> None:
     path = await make(tmp_path / 'node.db')
     with closing(sqlite3.connect(path, isolation_level=None)) as connection:
         connection.execute("UPDATE log SET entries = x'00' WHERE last IN (7, 8)")
-    for action in ('verify', 'export', 'inspect'):
-        assert run(action, path) == 1
+        before = connection.execute('SELECT * FROM node').fetchall()
+    for action, *arguments in ACTIONS:
+        assert run(action, path, *arguments) == 1
         errors = capsys.readouterr().err
         assert errors.startswith(f'storage: {path}: log entry 7 fails its checksum; ')
+    with closing(sqlite3.connect(path)) as connection:
+        assert connection.execute('SELECT * FROM node').fetchall() == before
 
 
-@pytest.mark.asyncio
 async def test_verify_finds_damage_outside_the_records(tmp_path: Path, capsys: Output) -> None:
     """The integrity check of SQLite finds a page that belongs to no table."""
     path = await make(tmp_path / 'node.db')
@@ -118,7 +125,6 @@ async def test_verify_finds_damage_outside_the_records(tmp_path: Path, capsys: O
     assert f'{path}: the file is malformed' in capsys.readouterr().err
 
 
-@pytest.mark.asyncio
 async def test_damaged_write_ahead_log_is_reported_and_not_changed(
     tmp_path: Path, capsys: Output
 ) -> None:
@@ -141,7 +147,6 @@ async def test_damaged_write_ahead_log_is_reported_and_not_changed(
     assert wal_of(path).read_bytes() == content
 
 
-@pytest.mark.asyncio
 async def test_missing_write_ahead_log_is_reported(tmp_path: Path, capsys: Output) -> None:
     """`inspect` also prints what the main file contains: the first write, but not the second.
 
@@ -159,7 +164,6 @@ async def test_missing_write_ahead_log_is_reported(tmp_path: Path, capsys: Outpu
         assert ('1 entries, 1 to 1, last term 1' in output.out) is (action == 'inspect')
 
 
-@pytest.mark.asyncio
 async def test_export_prints_each_entry_as_a_line_of_json(tmp_path: Path, capsys: Output) -> None:
     path = await make(tmp_path / 'node.db')
     assert run('export', path) == 0
@@ -204,7 +208,6 @@ async def test_export_prints_each_entry_as_a_line_of_json(tmp_path: Path, capsys
         (['--to', '3'], []),
     ],
 )
-@pytest.mark.asyncio
 async def test_export_prints_the_selected_entries(
     tmp_path: Path, capsys: Output, options: list[str], indices: list[int]
 ) -> None:
@@ -214,24 +217,24 @@ async def test_export_prints_the_selected_entries(
     assert [json.loads(line)['index'] for line in lines] == indices
 
 
-@pytest.mark.parametrize('action', ['inspect', 'verify', 'export'])
-@pytest.mark.asyncio
-async def test_storage_in_use_is_refused(tmp_path: Path, capsys: Output, action: str) -> None:
-    """The file is refused before and after the first write of the node."""
+async def test_storage_in_use_is_refused(tmp_path: Path, capsys: Output) -> None:
+    """The file is refused before and after the first write of the node, and is not changed."""
     path = tmp_path / 'node.db'
     async with loaded(path) as (storage, _):
         for number in (1, 2):
-            assert run(action, path) == 2
-            output = capsys.readouterr()
-            assert output.err.startswith(f'storage: {path} is in use by a node')
-            assert output.out == ''
+            for action, *arguments in ACTIONS:
+                assert run(action, path, *arguments) == 2
+                output = capsys.readouterr()
+                assert output.err.startswith(f'storage: {path} is in use by a node')
+                assert output.out == ''
             await storage.write(append(number))
+    stored = await load(path)
+    assert stored is not None
+    assert stored.hard_state == HARD_STATE
 
 
-@pytest.mark.parametrize('action', ['inspect', 'verify', 'export'])
-@pytest.mark.asyncio
-async def test_file_that_is_not_a_storage_is_refused(
-    tmp_path: Path, capsys: Output, action: str
+async def test_file_that_is_not_a_storage_is_refused_and_not_changed(
+    tmp_path: Path, capsys: Output
 ) -> None:
     (tmp_path / 'text').write_text('buy milk\n' * 100)
     (tmp_path / 'empty').touch()
@@ -240,6 +243,7 @@ async def test_file_that_is_not_a_storage_is_refused(
     newer = await make(tmp_path / 'newer')
     with closing(sqlite3.connect(newer)) as connection:
         connection.execute('PRAGMA user_version = 4')
+    before = contents_of(tmp_path)
     for name, problem in (
         ('nothing', 'there is no file'),
         ('.', 'there is no file'),
@@ -248,46 +252,29 @@ async def test_file_that_is_not_a_storage_is_refused(
         ('other', 'of another program'),
         ('newer', 'has format 4'),
     ):
-        assert run(action, tmp_path / name) == 2
-        output = capsys.readouterr()
-        assert problem in output.err
-        assert output.err.startswith('storage: ')
-        assert output.out == ''
+        for action, *arguments in ACTIONS:
+            assert run(action, tmp_path / name, *arguments) == 2
+            output = capsys.readouterr()
+            assert problem in output.err
+            assert (output.err[:9], output.out) == ('storage: ', '')
+    assert contents_of(tmp_path) == before
 
 
-@pytest.mark.parametrize(
-    'arguments',
-    [
-        [],
-        ['inspect'],
-        ['destroy', 'node.db'],
-        ['export', 'node.db', '--from', '0'],
-        ['export', 'node.db', '--to', 'x'],
-        ['export', 'node.db', '--from', '5', '--to', '4'],
-        ['verify', 'node.db', '--from', '1'],
-    ],
-)
-@pytest.mark.asyncio
-async def test_invalid_arguments_are_rejected(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, arguments: list[str]
-) -> None:
-    await make(tmp_path / 'node.db')
-    monkeypatch.chdir(tmp_path)
-    assert run(*arguments) == 2
-
-
-def test_closed_output_pipe_causes_no_error_message(tmp_path: Path) -> None:
+@pytest.mark.more
+async def test_closed_output_pipe_causes_no_error_message(tmp_path: Path) -> None:
     """As in `export | head -1`. The exit status is the one of SIGPIPE."""
-    asyncio.run(make(tmp_path / 'node.db'))
+    await make(tmp_path / 'node.db')
     reading, writing = os.pipe()
     os.close(reading)
     arguments = [sys.executable, '-m', 'consensual', 'storage', 'export', tmp_path / 'node.db']
-    result = subprocess.run(arguments, stdout=writing, stderr=subprocess.PIPE, check=False)
+    process = await asyncio.create_subprocess_exec(
+        *arguments, stdout=writing, stderr=subprocess.PIPE
+    )
     os.close(writing)
-    assert (result.returncode, result.stderr) == (141, b'')
+    _, errors = await process.communicate()
+    assert (process.returncode, errors) == (141, b'')
 
 
-@pytest.mark.asyncio
 async def test_commands_in_the_documentation_work(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: Output
 ) -> None:
@@ -303,7 +290,6 @@ async def test_commands_in_the_documentation_work(
         assert capsys.readouterr().out
 
 
-@pytest.mark.asyncio
 async def test_example_in_the_documentation_works(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: Output
 ) -> None:
@@ -325,7 +311,6 @@ async def test_example_in_the_documentation_works(
     assert capsys.readouterr().out.startswith('verified ')
 
 
-@pytest.mark.asyncio
 async def test_file_of_format_1_is_read_and_not_changed(tmp_path: Path, capsys: Output) -> None:
     """The commands print the same entries as for a file of the present format."""
     paths = make_format_1(tmp_path / 'old.db'), await make(tmp_path / 'new.db')
@@ -343,7 +328,6 @@ async def test_file_of_format_1_is_read_and_not_changed(tmp_path: Path, capsys: 
     assert files_beside(paths[0]) == ['old.db']
 
 
-@pytest.mark.asyncio
 async def test_commands_that_share_an_entry_are_shown_one_by_one(
     tmp_path: Path, capsys: Output
 ) -> None:

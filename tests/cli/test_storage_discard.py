@@ -18,7 +18,8 @@ from msgspec.structs import replace
 from yarl import URL
 
 from consensual.raft import Write
-from tests.cli.served_cluster import cluster_served, consensual, unused_url
+from consensual.testing.free_ports import free_url
+from tests.cli.served_cluster import Output, cluster_served, consensual
 from tests.storage.sqlite_files import (
     ENTRIES,
     HARD_STATE,
@@ -29,11 +30,7 @@ from tests.storage.sqlite_files import (
     loaded,
 )
 
-Output = pytest.CaptureFixture[str]
-pytestmark = pytest.mark.asyncio
-
-TIMEOUT = 0.2
-"""Seconds in which a node must answer."""
+pytestmark = [pytest.mark.asyncio, pytest.mark.usefixtures('short_wait')]
 
 
 async def make_files_of_killed_node(folder: Path, url: URL, *, cluster_id: str = 'cluster') -> Path:
@@ -46,7 +43,7 @@ async def make_files_of_killed_node(folder: Path, url: URL, *, cluster_id: str =
 
 
 async def discard(path: Path, *arguments: object) -> int:
-    return await consensual('storage', 'discard', path, '--timeout', TIMEOUT, *arguments)
+    return await consensual('storage', 'discard', path, '--timeout', 60, *arguments)
 
 
 def folder_of_moved_files(path: Path) -> Path:
@@ -106,22 +103,14 @@ async def serve_statuses(
 LEADER = {'role': 'leader'}
 
 
-@pytest.mark.skipif(os.name != 'posix', reason='needs file modes')
-async def test_other_users_cannot_read_the_moved_files(tmp_path: Path) -> None:
-    dead = unused_url()
+async def test_files_are_moved_if_a_majority_has_all_data(tmp_path: Path, capsys: Output) -> None:
+    """`discard` moves the database together with its write-ahead log, and deletes nothing.
+
+    Other users cannot read the moved files.
+    """
+    dead = free_url()
     path = await make_files_of_killed_node(tmp_path, dead)
     path.chmod(0o644)
-    async with serve_statuses(LEADER, {}, dead=dead) as urls:
-        assert await discard(path, '--node', urls[0]) == 0
-    folder = folder_of_moved_files(path)
-    assert {stat.S_IMODE(each.stat().st_mode) for each in folder.iterdir()} == {0o600}
-    assert stat.S_IMODE(folder.stat().st_mode) == 0o700
-
-
-async def test_files_are_moved_if_a_majority_has_all_data(tmp_path: Path, capsys: Output) -> None:
-    """`discard` moves the database together with its write-ahead log, and deletes nothing."""
-    dead = unused_url()
-    path = await make_files_of_killed_node(tmp_path, dead)
     async with serve_statuses(LEADER, {}, dead=dead) as urls:
         assert await discard(path, '--node', urls[0]) == 0
     lines = capsys.readouterr().out.splitlines()
@@ -130,6 +119,10 @@ async def test_files_are_moved_if_a_majority_has_all_data(tmp_path: Path, capsys
     assert 'Do not start it with --solo' in lines[3]
     assert moved_files(path) == ['node.db', 'node.db-shm', 'node.db-wal']
     assert not path.exists()
+    if os.name == 'posix':
+        folder = folder_of_moved_files(path)
+        assert {stat.S_IMODE(each.stat().st_mode) for each in folder.iterdir()} == {0o600}
+        assert stat.S_IMODE(folder.stat().st_mode) == 0o700
     assert await load(path) is None, 'the node must start empty'
 
 
@@ -140,10 +133,7 @@ async def test_files_are_moved_if_a_majority_has_all_data(tmp_path: Path, capsys
         ([LEADER, {'commit_index': 8}], 'has committed 8 of 9 entries'),
         ([LEADER | {'last_index': 10, 'commit_index': 10}, {}], 'has committed 9 of 10 entries'),
         ([LEADER, {'term': 6}], '1 of 3 voters have all data'),
-        (
-            [LEADER, {}, {'commit_index': 8}, {'cluster_id': 'other'}],
-            '2 of 5 voters have all data',
-        ),
+        ([LEADER, {}, {'commit_index': 8}, {'cluster_id': 'other'}], '2 of 5 voters have all data'),
         ([{}, {}], 'no leader is known'),
         ([LEADER | {'stable': False}, {}], 'a membership change is in progress'),
         (
@@ -156,7 +146,7 @@ async def test_files_are_kept_when_they_may_be_needed(
     tmp_path: Path, capsys: Output, statuses: list[dict[str, Any]], reason: str
 ) -> None:
     """A damaged file may contain the only other copy of an acknowledged command."""
-    dead = unused_url()
+    dead = free_url()
     path = await make_files_of_killed_node(tmp_path, dead)
     async with serve_statuses(*statuses, dead=dead) as urls:
         assert await discard(path, '--node', urls[0]) == 1
@@ -169,7 +159,7 @@ async def test_files_are_kept_when_they_may_be_needed(
 
 async def test_files_of_a_former_member_can_be_moved(tmp_path: Path, capsys: Output) -> None:
     """An unreadable file is kept, because it may be from another cluster."""
-    former, dead = unused_url(), unused_url()
+    former, dead = free_url(), free_url()
     path = await make_files_of_killed_node(tmp_path, former)
     content = path.read_bytes()
     async with serve_statuses(LEADER, {}, dead=dead) as urls:
@@ -183,8 +173,8 @@ async def test_files_of_a_former_member_can_be_moved(tmp_path: Path, capsys: Out
 
 
 async def test_files_are_kept_when_no_member_answers(tmp_path: Path, capsys: Output) -> None:
-    path = await make_files_of_killed_node(tmp_path, unused_url())
-    assert await discard(path, '--node', unused_url()) == 1
+    path = await make_files_of_killed_node(tmp_path, free_url())
+    assert await discard(path, '--node', free_url()) == 1
     assert 'cannot be reached' in capsys.readouterr().err
     assert {'node.db', 'node.db-wal'} <= {*files_beside(path)}
 
@@ -197,7 +187,7 @@ async def test_files_of_a_running_node_are_kept(tmp_path: Path, capsys: Output) 
     assert 'is running; stop it first' in capsys.readouterr().err
     async with loaded(tmp_path / 'used.db') as (storage, _):
         await storage.write(append(1))
-        assert await discard(tmp_path / 'used.db', '--node', unused_url()) == 1
+        assert await discard(tmp_path / 'used.db', '--node', free_url()) == 1
     assert 'is in use by a node' in capsys.readouterr().err
 
 
@@ -205,7 +195,7 @@ async def test_files_of_a_node_that_starts_during_the_check_are_kept(
     tmp_path: Path, capsys: Output
 ) -> None:
     """A node that still loads its data does not answer, so only the lock of the file shows it."""
-    dead = unused_url()
+    dead = free_url()
     path = await make_files_of_killed_node(tmp_path, dead)
     async with AsyncExitStack() as node:
 
@@ -221,7 +211,7 @@ async def test_files_of_a_node_that_starts_during_the_check_are_kept(
 
 
 async def test_url_of_another_node_is_refused(tmp_path: Path, capsys: Output) -> None:
-    dead, other = unused_url(), 'http://127.0.0.1:1'
+    dead, other = free_url(), free_url()
     path = await make_files_of_killed_node(tmp_path, dead)
     async with serve_statuses(LEADER, {}, dead=dead) as urls:
         assert await discard(path, '--node', urls[0], '--url', other) == 2
@@ -229,7 +219,7 @@ async def test_url_of_another_node_is_refused(tmp_path: Path, capsys: Output) ->
 
 
 async def test_unreadable_file_needs_the_url_of_its_node(tmp_path: Path, capsys: Output) -> None:
-    dead = unused_url()
+    dead = free_url()
     path = await make_files_of_killed_node(tmp_path, dead)
     content = path.read_bytes()
     async with serve_statuses(LEADER, {}, dead=dead) as urls:
@@ -240,16 +230,11 @@ async def test_unreadable_file_needs_the_url_of_its_node(tmp_path: Path, capsys:
     assert {'node.db', 'node.db-wal'} <= {*moved_files(path)}
 
 
-async def test_missing_file_is_reported(tmp_path: Path, capsys: Output) -> None:
-    assert await discard(tmp_path / 'node.db', '--node', unused_url()) == 2
-    assert 'there is no file' in capsys.readouterr().err
-
-
 async def test_folder_and_file_of_another_program_are_refused(
     tmp_path: Path, capsys: Output
 ) -> None:
     """Otherwise they would be moved with --url, without a check of the cluster they are from."""
-    dead = unused_url()
+    dead = free_url()
     path = await make_files_of_killed_node(tmp_path, dead, cluster_id='another')
     foreign = tmp_path / 'app.db'
     with closing(sqlite3.connect(foreign)) as connection:

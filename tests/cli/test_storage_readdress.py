@@ -5,17 +5,15 @@ The data also get a new incarnation: a random id that identifies the data of a n
 
 import asyncio
 import re
-import sqlite3
-from contextlib import closing
 from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
 
-from consensual.cli import main
 from consensual.raft import NodeStatus, Write
 from consensual.raft.errors import StorageCorrupted, StorageMismatch
 from consensual.storage.sqlite_writer import Database
+from tests.cli.served_cluster import Output, run
 from tests.storage.sqlite_files import (
     HARD_STATE,
     STORED,
@@ -30,15 +28,11 @@ from tests.storage.sqlite_files import (
 from tests.support.cluster import ELECTION_TIMEOUT, Cluster, url_of, urls_of
 from tests.support.marks import in_virtual_time
 
-Output = pytest.CaptureFixture[str]
 pytestmark = in_virtual_time
 
 
-def readdress(path: Path, url: object, *flags: str) -> int:
-    try:
-        return main(['storage', 'readdress', str(path), str(url), *flags])
-    except SystemExit as error:
-        return int(error.code or 0)  # argparse exits with a number
+def readdress(*arguments: object) -> int:
+    return run('storage', 'readdress', *arguments)
 
 
 # changes of the file
@@ -139,55 +133,13 @@ async def test_refused_readdress_keeps_the_error_for_the_missing_log(
 # refused requests
 
 
-async def test_file_in_use_is_not_changed(tmp_path: Path, capsys: Output) -> None:
+async def test_file_that_was_never_written_is_not_changed(tmp_path: Path, capsys: Output) -> None:
     path = tmp_path / 'node.db'
-    async with loaded(path) as (storage, _):
-        for number in (1, 2):
-            assert readdress(path, 'http://carol:2') == 2
-            output = capsys.readouterr()
-            assert output.err.startswith(f'storage: {path} is in use by a node')
-            assert output.out == ''
-            await storage.write(append(number))
-    stored = await load(path)
-    assert stored is not None
-    assert stored.hard_state == HARD_STATE
-
-
-async def test_file_that_is_not_a_storage_is_not_changed(tmp_path: Path, capsys: Output) -> None:
-    (tmp_path / 'text').write_text('buy milk\n' * 100)
-    (tmp_path / 'empty').touch()
-    with closing(sqlite3.connect(tmp_path / 'other')) as connection:
-        connection.execute('CREATE TABLE t (a)')
-    newer = await make(tmp_path / 'later')
-    with closing(sqlite3.connect(newer)) as connection:
-        connection.execute('PRAGMA user_version = 4')
-    assert await load(tmp_path / 'new') is None
-    for name, problem in (
-        ('nothing', 'there is no file'),
-        ('text', 'is not an SQLite file'),
-        ('empty', 'is empty'),
-        ('other', 'of another program'),
-        ('later', 'has format 4'),
-        ('new', 'nothing was written to'),
-    ):
-        path = tmp_path / name
-        before = {other: (tmp_path / other).read_bytes() for other in files_beside(path)}
-        assert readdress(path, 'http://carol:2') == 2
-        output = capsys.readouterr()
-        assert problem in output.err
-        assert (output.err[:9], output.out) == ('storage: ', '')
-        assert {other: (tmp_path / other).read_bytes() for other in files_beside(path)} == before
-
-
-async def test_damaged_file_is_not_changed(tmp_path: Path, capsys: Output) -> None:
-    path = await make(tmp_path / 'node.db')
-    with closing(sqlite3.connect(path, isolation_level=None)) as connection:
-        connection.execute("UPDATE log SET entries = x'00' WHERE last = 7")
-        before = connection.execute('SELECT * FROM node').fetchall()
-    assert readdress(path, 'http://carol:2') == 1
-    assert 'log entry 7 fails its checksum' in capsys.readouterr().err
-    with closing(sqlite3.connect(path)) as connection:
-        assert connection.execute('SELECT * FROM node').fetchall() == before
+    assert await load(path) is None
+    before = path.read_bytes()
+    assert readdress(path, 'http://127.0.0.1:2') == 2
+    assert capsys.readouterr().err.startswith('storage: nothing was written to')
+    assert (files_beside(path), path.read_bytes()) == (['node.db'], before)
 
 
 @pytest.mark.parametrize('url', ['', 'carol', 'http://', 'http://u:p@carol', 'http://carol:x'])

@@ -36,3 +36,15 @@ def test_error_names_only_the_missing_file(tmp_path: Path, missing: str) -> None
         client_context(tmp_path / 'cert.pem', tmp_path / 'key.pem', tmp_path / 'ca.pem')
     text = f'cannot load the TLS files: {tmp_path / missing}: [Errno 2] No such file or directory'
     assert str(error.value) == text
+
+
+def test_client_trusts_only_the_given_authority_which_must_be_valid(tmp_path: Path) -> None:
+    """Not those of the system, which sign certificates for everyone."""
+    authority = tmp_path / 'ca.pem'
+    trustme.CA().cert_pem.write_to_path(authority)
+    assert client_context(None, None, authority).cert_store_stats()['x509'] == 1
+    authority.write_text('no certificate')
+    with pytest.raises(InvalidParameters, match=r'ca\.pem'):
+        client_context(certificate=None, key=None, authority=authority)
+    with pytest.raises(InvalidParameters, match='cannot load the TLS files'):
+        client_context(None, None, '')

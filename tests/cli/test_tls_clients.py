@@ -14,12 +14,11 @@ from yarl import URL
 from consensual.http.rest import Rest
 from consensual.machines import KeyValueStore
 from consensual.tls import TLS
-from tests.cli.served_cluster import consensual
+from tests.cli.served_cluster import Output, consensual
 from tests.http.serving import Open
 from tests.support.cluster import Cluster
 
 pytestmark = pytest.mark.asyncio
-Output = pytest.CaptureFixture[str]
 FORBIDDEN, UNAVAILABLE = 5, 3
 OURS, OTHER = trustme.CA(), trustme.CA()
 
@@ -53,20 +52,12 @@ async def test_client_that_mutual_tls_refuses_is_told_which_options_it_needs(
 ) -> None:
     """The node has done nothing, so the outcome of a change is not unknown."""
     write_certificates(tmp_path)
-    ca = '--tls-ca', tmp_path / 'ca.pem'
+    ca, other = ('--tls-ca', tmp_path / 'ca.pem'), tmp_path / 'other.pem'
     context = TLS(tmp_path / 'our.pem', tmp_path / 'our.pem', tmp_path / 'ca.pem').server_context()
     async with served_with(context) as url:
-        for name in (None, 'other.pem'):
-            own = (
-                ()
-                if name is None
-                else ('--tls-cert', tmp_path / name, '--tls-key', tmp_path / name)
-            )
-            status = await consensual(*command.split(), '--node', url, *ca, *own)
-            assert (status, capsys.readouterr().err.count('--tls-cert and --tls-key')) == (
-                FORBIDDEN,
-                1,
-            )
+        for own in ((), ('--tls-cert', other, '--tls-key', other)):
+            assert await consensual(*command.split(), '--node', url, *ca, *own) == FORBIDDEN
+            assert capsys.readouterr().err.count('--tls-cert and --tls-key') == 1
 
 
 async def test_client_with_a_certificate_can_use_mutual_tls(tmp_path: Path, capsys: Output) -> None:
