@@ -1,4 +1,4 @@
-"""A replicated object for the tests."""
+"""Replicated objects for the tests."""
 
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
@@ -58,3 +58,14 @@ class Stock:
 
     def total(self) -> int:
         return sum(self.items.values())
+
+
+class Counter:
+    """Its attribute has a value in the class only, until a command changes it."""
+
+    count: int = 0
+
+    @command
+    def add(self) -> int:
+        self.count += 1
+        return self.count

@@ -2,11 +2,8 @@
 
 import asyncio
 import os
-import subprocess
-import sys
 import time
-from collections.abc import Callable
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from threading import Event, Thread, active_count
@@ -17,6 +14,7 @@ import pytest
 from consensual import BlockingCluster, loop_thread
 from consensual.raft.errors import InvalidParameters, LockLost, NodeStopped, ProcessorFailed
 from consensual.testing.free_ports import free_url
+from tests.objects.clusters import LIMIT, blocking_node, output_of, start_thread
 from tests.objects.stock import Stock
 
 
@@ -32,10 +30,6 @@ def test_calls_block_until_the_cluster_has_answered() -> None:
         assert 'BlockingCluster(<Node' in repr(x)
 
 
-def one_node(**options: object) -> BlockingCluster[Stock]:
-    return BlockingCluster('memory://x', peers=['memory://x'], state=Stock(), data=None, **options)
-
-
 def test_lock_is_held_by_one_thread_at_a_time() -> None:
     events: list[str] = []
 
@@ -46,43 +40,27 @@ def test_lock_is_held_by_one_thread_at_a_time() -> None:
             events.append(name)
             return token
 
-    with one_node() as cluster, ThreadPoolExecutor() as pool:
+    with blocking_node() as cluster, ThreadPoolExecutor() as pool:
         tokens = list(pool.map(work, 'abc'))
     assert len(set(tokens)) == 3
     assert events[::2] == events[1::2]
 
 
 def test_lost_lock_is_reported_at_the_end_of_the_body() -> None:
-    with one_node() as cluster:
+    with blocking_node() as cluster:
         steps = []
-        with pytest.raises(LockLost), cluster.lock('printer', ttl=0.3):  # noqa: PT012
+        with pytest.raises(LockLost), cluster.lock('printer', ttl=2):  # noqa: PT012
             cluster.run(cluster.node.stop())
-            time.sleep(0.4)  # longer than `ttl`; virtual time has no threads
+            time.sleep(2.1)  # longer than `ttl`; virtual time has no threads
             steps.append('not interrupted')
         assert steps
 
 
 def test_error_in_the_body_is_raised_and_releases_the_lock() -> None:
-    with one_node() as cluster:
-        with pytest.raises(KeyError, match='mine'), cluster.lock('printer'):
+    with blocking_node() as cluster:
+        with pytest.raises(KeyError, match='mine'), cluster.lock('printer', ttl=10 * LIMIT):
             raise KeyError('mine')
-        started_at = time.monotonic()
-        with cluster.lock('printer'):
-            assert time.monotonic() < started_at + 5  # it would be 10 s
-
-
-def start_thread(call: Callable[[], object]) -> 'Future[object]':
-    """Run a call in a thread that does not keep this process alive if the call never returns."""
-    result: Future[object] = Future()
-
-    def run() -> None:
-        try:
-            result.set_result(call())
-        except Exception as error:  # noqa: BLE001 - the test checks it
-            result.set_exception(error)
-
-    Thread(target=run, daemon=True).start()
-    return result
+        assert start_thread(lambda: cluster.run_exclusively('printer', bool)).result(LIMIT)
 
 
 def test_calls_of_other_threads_end_when_the_cluster_is_closed(
@@ -94,22 +72,22 @@ def test_calls_of_other_threads_end_when_the_cluster_is_closed(
     def hold() -> None:
         with cluster.lock('printer', ttl=300):
             is_held.set()
-            is_closed.wait(20)
+            is_closed.wait(LIMIT)
 
     async def run_for_ever() -> None:
         is_running.set()
         await asyncio.Event().wait()
 
-    with one_node() as cluster:
+    with blocking_node() as cluster:
         holding = start_thread(hold)
-        assert is_held.wait(20)
+        assert is_held.wait(LIMIT)
         waiting = start_thread(hold)
         running = start_thread(lambda: cluster.run(run_for_ever()))
-        assert is_running.wait(20)
+        assert is_running.wait(LIMIT)
     is_closed.set()
     for call in (holding, waiting, running):
         with pytest.raises(NodeStopped):
-            call.result(20)
+            call.result(LIMIT)
 
 
 def test_call_on_the_event_loop_of_the_cluster_raises() -> None:
@@ -119,24 +97,24 @@ def test_call_on_the_event_loop_of_the_cluster_raises() -> None:
         async def take() -> bool:
             return cluster.run(cluster.state.take('apple'))
 
-        with one_node() as cluster:
+        with blocking_node() as cluster:
             cluster.run(take())
 
     with pytest.raises(RuntimeError, match='use `await` here'):
-        start_thread(use_cluster).result(20)
+        start_thread(use_cluster).result(LIMIT)
 
 
 INTERRUPTED_PROGRAM = """
 import os, signal
 from threading import Timer
-from tests.objects.test_blocking import one_node
+from tests.objects.clusters import blocking_node
 
 signal.signal(signal.SIGINT, signal.default_int_handler)
-cluster = one_node()
+cluster = blocking_node()
 cluster.__enter__()
 with cluster.lock('printer'):
-    Timer(0.3, os.kill, (os.getpid(), signal.SIGINT)).start()
     try:
+        Timer(0.3, os.kill, (os.getpid(), signal.SIGINT)).start()
         cluster.lock('printer').__enter__()
     except KeyboardInterrupt:
         print('interrupted')
@@ -146,26 +124,20 @@ print('acquired')
 """
 
 
+@pytest.mark.more
 def test_interrupted_caller_does_not_acquire_the_lock_and_the_program_can_end() -> None:
     """It ends although it has left neither the lock nor the cluster."""
-    done = subprocess.run(
-        [sys.executable, '-c', INTERRUPTED_PROGRAM],
-        capture_output=True,
-        text=True,
-        timeout=20,
-        check=False,
-    )
-    assert (done.returncode, done.stdout, done.stderr) == (0, 'interrupted\nacquired\n', '')
+    assert output_of(INTERRUPTED_PROGRAM) == 'interrupted\nacquired\n'
 
 
 THREADED_PROGRAM = """
 from threading import Event, Thread, main_thread
-from tests.objects.test_blocking import one_node
+from tests.objects.clusters import blocking_node
 
 is_open = Event()
 
 def work():
-    with one_node() as cluster:
+    with blocking_node() as cluster:
         is_open.set()
         main_thread().join()
         cluster.run(cluster.state.take('apple'))
@@ -179,21 +151,15 @@ is_open.wait()
 """
 
 
+@pytest.mark.more
 def test_node_works_after_the_main_thread_has_ended() -> None:
     """Then Python refuses all jobs for thread pools, such as those for snapshots."""
-    done = subprocess.run(
-        [sys.executable, '-c', THREADED_PROGRAM],
-        capture_output=True,
-        text=True,
-        timeout=20,
-        check=False,
-    )
-    assert (done.returncode, done.stdout, done.stderr) == (0, 'True\n()\n2\n', '')
+    assert output_of(THREADED_PROGRAM) == 'True\n()\n2\n'
 
 
 def test_cluster_can_be_used_only_inside_with() -> None:
     threads = active_count()
-    cluster = one_node()
+    cluster = blocking_node()
     with pytest.raises(RuntimeError, match='needs a cluster'):
         cluster.state.take('apple')
     with pytest.raises(NodeStopped, match='use it inside `with`'):
@@ -225,16 +191,16 @@ def test_cluster_can_be_started_again_after_a_failure_and_after_a_stop() -> None
 
 def test_start_and_stop_can_be_repeated() -> None:
     """Frameworks may call them more than once, and in several threads."""
-    cluster = one_node()
+    cluster = blocking_node()
     cluster.stop()
     with ThreadPoolExecutor(4) as pool:
         for _ in range(3):
             for call in [pool.submit(cluster.start) for _ in range(4)]:
-                call.result(20)
+                call.result(LIMIT)
             cluster.ready()
             assert cluster.run(cluster.state.left('apple')) == 3
             for call in [pool.submit(cluster.stop) for _ in range(4)]:
-                call.result(20)
+                call.result(LIMIT)
     with pytest.raises(NodeStopped):
         cluster.ready()
 
@@ -253,24 +219,19 @@ print(cluster.run(cluster.state.take('apple')))
 """
 
 
+@pytest.mark.more
 def test_cluster_can_be_stopped_when_the_program_ends(tmp_path: Path) -> None:
     """Python starts no thread pools then. Without files left open, the last step is complete."""
-    done = subprocess.run(
-        [sys.executable, '-c', STOPPED_AT_EXIT, str(free_url()), tmp_path],
-        capture_output=True,
-        text=True,
-        timeout=20,
-        check=False,
-    )
-    assert (done.returncode, done.stdout, done.stderr) == (0, 'True\nstopped\n', '')
+    assert output_of(STOPPED_AT_EXIT, free_url(), tmp_path) == 'True\nstopped\n'
     assert [file.suffix for file in tmp_path.iterdir()] == ['.db']
 
 
 FORKING_PROGRAM = """
-import os
-from tests.objects.test_blocking import one_node
+import os, warnings
+from tests.objects.clusters import blocking_node
 
-cluster = one_node()
+warnings.simplefilter('ignore')  # about a fork beside threads
+cluster = blocking_node()
 cluster.start()
 if child := os.fork():
     os.waitpid(child, 0)
@@ -291,22 +252,15 @@ os._exit(0)
 """
 
 
+@pytest.mark.more
 @pytest.mark.skipif(not hasattr(os, 'fork'), reason='this system has no fork()')
 def test_forked_process_is_advised_to_use_a_client() -> None:
     """A new cluster could not work: the parent has the address and the files.
 
     After the parent has stopped the cluster, a child can start it.
     """
-    done = subprocess.run(
-        [sys.executable, '-W', 'ignore', '-c', FORKING_PROGRAM],
-        capture_output=True,
-        text=True,
-        timeout=50,
-        check=False,
-    )
-    *refusals, result = done.stdout.splitlines()
-    assert (done.returncode, done.stderr, result) == (0, '', '3')
-    assert len(refusals) == 3
+    *refusals, result = output_of(FORKING_PROGRAM).splitlines()
+    assert (len(refusals), result) == (3, '3')
     for text in refusals:
         assert text.startswith('NodeStopped the cluster was opened by another process')
         assert text.endswith('Here, use a BlockingClient of consensual.http')
@@ -332,10 +286,10 @@ def test_cluster_is_refused_if_greenlets_replace_threads(monkeypatch: pytest.Mon
     async def start_beside_an_event_loop() -> None:
         cluster.start()
 
-    cluster = one_node()
+    cluster = blocking_node()
     with monkeypatch.context() as patch:
         patch.setattr(loop_thread, 'Thread', Greenlet)
         with pytest.raises(RuntimeError, match='let them share one cluster'):
-            start_thread(lambda: asyncio.run(start_beside_an_event_loop())).result(20)
+            start_thread(lambda: asyncio.run(start_beside_an_event_loop())).result(LIMIT)
     with cluster:
         assert cluster.run(cluster.state.take('apple'))

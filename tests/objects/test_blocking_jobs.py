@@ -5,14 +5,14 @@ import logging
 import signal
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from queue import SimpleQueue
 from typing import Any, NoReturn
 
 import pytest
 
 from consensual import locks
 from consensual.raft.errors import InvalidParameters, NodeStopped
-from tests.objects.test_blocking import one_node, start_thread
+from tests.objects.clusters import LIMIT, blocking_node, start_thread
 
 
 @pytest.fixture(autouse=True)
@@ -29,7 +29,7 @@ def test_one_thread_at_a_time_runs_the_job_and_gets_its_result() -> None:
         events.append(token)
         return token
 
-    with one_node() as cluster, ThreadPoolExecutor() as pool:
+    with blocking_node() as cluster, ThreadPoolExecutor() as pool:
         results = list(pool.map(lambda _: cluster.run_exclusively('job', job), range(3)))
     assert len(set(results)) == 3
     assert events[::2] == events[1::2]
@@ -45,31 +45,29 @@ def test_job_that_raises_is_logged_and_runs_again(caplog: pytest.LogCaptureFixtu
             raise ValueError('no\npaper')
         return runs
 
-    with one_node() as cluster:
+    with blocking_node() as cluster:
         assert cluster.run_exclusively('job', job) == 3
     lines = [record.getMessage() for record in caplog.records if record.levelno >= logging.WARNING]
     assert len(lines) == 2
     assert all(r"'ValueError: no\npaper'" in line for line in lines)
 
 
-def test_periodic_job_stops_between_two_runs_when_its_lock_is_lost() -> None:
+@pytest.mark.parametrize('is_lost', [False, True])
+def test_periodic_job_keeps_its_lock_and_stops_between_two_runs_when_it_is_lost(
+    is_lost: bool,
+) -> None:
     """Otherwise it would run again with an old token, at the same time as in another process."""
-    tokens: list[int] = []
-
-    def job(token: int) -> None:
-        tokens.append(token)
-        if len(tokens) == 3:  # another caller gets the lock, as if this process had been paused
-            release = cluster.node.execute('@locks.release', {'name': 'job', 'token': token})
-            cluster.run(release)
-
-    with one_node() as cluster:
-        running = start_thread(lambda: cluster.run_exclusively('job', job, every=0.4, ttl=0.3))
-        with suppress(TimeoutError):
-            running.result(2.4)
-        assert len(tokens) > 3
-        assert tokens[0] == tokens[2] < tokens[3] == tokens[-1]
+    tokens: SimpleQueue[int] = SimpleQueue()
+    options = {'every': 10 * LIMIT, 'ttl': 1.0} if is_lost else {'every': 0.05, 'ttl': LIMIT}
+    with blocking_node() as cluster:
+        running = start_thread(lambda: cluster.run_exclusively('job', tokens.put, **options))
+        first = tokens.get(timeout=LIMIT)
+        if is_lost:  # another caller gets the lock, as if this process had been paused
+            cluster.run(cluster.node.execute('@locks.release', {'name': 'job', 'token': first}))
+        second = tokens.get(timeout=LIMIT)
+        assert second > first if is_lost else second == first
     with pytest.raises(NodeStopped):
-        running.result(10)
+        running.result(LIMIT)
 
 
 @pytest.mark.skipif(not hasattr(signal, 'setitimer'), reason='this system has no such timers')
@@ -82,28 +80,29 @@ def test_signal_ends_the_call_and_releases_the_lock(place: str, error: type[Base
         raise error
 
     def job(_: int) -> None:
+        signal.setitimer(signal.ITIMER_REAL, 0.2)
         if place == 'job':
-            time.sleep(10)
+            time.sleep(LIMIT)
 
     previous = signal.signal(signal.SIGALRM, handle_signal)
     try:
-        with one_node() as cluster:
+        with blocking_node() as cluster:
             blocker = cluster.lock('job')
             if place == 'waiting':
                 blocker.__enter__()
-            signal.setitimer(signal.ITIMER_REAL, 0.2)
+                signal.setitimer(signal.ITIMER_REAL, 0.5)
             with pytest.raises(error):
-                cluster.run_exclusively('job', job, every=10, ttl=30)
+                cluster.run_exclusively('job', job, every=LIMIT, ttl=10 * LIMIT)
             if place == 'waiting':
                 blocker.__exit__(None, None, None)
             acquiring = start_thread(lambda: cluster.run_exclusively('job', lambda _: 'free'))
-            assert acquiring.result(5) == 'free'
+            assert acquiring.result(LIMIT) == 'free'
     finally:
         signal.signal(signal.SIGALRM, previous)
 
 
 def test_wrong_calls_raise_at_once() -> None:
-    with one_node() as cluster:
+    with blocking_node() as cluster:
         for name, options in (('', {}), ('x', {'ttl': -1}), ('x', {'every': 0})):
             with pytest.raises(InvalidParameters):
                 cluster.run_exclusively(name, print, **options)

@@ -1,15 +1,14 @@
 """`Cluster`: an object that several nodes have in common."""
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Coroutine
-from contextlib import AsyncExitStack, asynccontextmanager
+from collections.abc import Coroutine
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
-from random import random
 from typing import Any
 
 import pytest
 
+from consensual import BlockingCluster
 from consensual.objects import Cluster, command
 from consensual.objects.machine import SET_INITIAL_STATE, ObjectMachine
 from consensual.raft.errors import (
@@ -22,21 +21,11 @@ from consensual.raft.errors import (
     ProcessorFailed,
     WaitingInsideProcessor,
 )
-from tests.objects.stock import Delivery, Size, Stock
+from tests.objects.clusters import PEERS, one_node, three_nodes
+from tests.objects.stock import Counter, Delivery, Size, Stock
 from tests.support.marks import in_virtual_time
 
 pytestmark = in_virtual_time
-
-PEERS = ['memory://a', 'memory://b', 'memory://c']
-
-
-@asynccontextmanager
-async def three_nodes(make_state: Callable[[], Any] = Stock) -> AsyncIterator[list[Cluster[Any]]]:
-    """Run three nodes, and yield them when the cluster is ready."""
-    clusters = [Cluster(url, peers=PEERS, state=make_state(), data=None) for url in PEERS]
-    async with AsyncExitStack() as stack:
-        await asyncio.gather(*map(stack.enter_async_context, clusters))
-        yield clusters
 
 
 async def test_command_changes_the_object_on_every_node() -> None:
@@ -49,17 +38,6 @@ async def test_command_changes_the_object_on_every_node() -> None:
         assert a.state == b.state == c.state
         assert a.state.items == {'apple': 0}
         assert len(a.state.indexes) == 2  # from `context()`
-
-
-async def test_error_of_a_command_does_not_call_it_a_read() -> None:
-    """Before the first command, the node waits until it has the latest state."""
-    cluster = Cluster(PEERS[0], peers=PEERS, state=Stock(), data=None)
-    await cluster.start()
-    try:
-        with pytest.raises(ClusterForming, match=r'^timed out after 5 s: .*b does not reply'):
-            await cluster.state.take('apple')
-    finally:
-        await cluster.stop()
 
 
 async def test_query_sees_every_completed_command() -> None:
@@ -93,12 +71,6 @@ async def test_wrong_arguments_raise_at_the_call() -> None:
             a.state.take('apple', color='red')
 
 
-async def test_exception_of_a_command_reaches_the_caller() -> None:
-    async with three_nodes() as (a, _, _):
-        with pytest.raises(ProcessorFailed, match=r"'fail' raised KeyError\('pear'\)"):
-            await a.state.fail()
-
-
 async def test_command_cannot_call_a_command() -> None:
     """Its coroutine would never be awaited."""
     async with three_nodes() as (a, _, _):
@@ -107,19 +79,9 @@ async def test_command_cannot_call_a_command() -> None:
         assert await a.state.left('apple') == 3
 
 
-async def test_command_needs_a_running_cluster() -> None:
-    state = Stock()
-    with pytest.raises(RuntimeError, match=r'take\(\) needs a cluster: pass the object to Cluster'):
-        state.take('apple')
-    async with Cluster('memory://x', peers=['memory://x'], state=state, data=None):
-        assert await state.take('apple')
-    with pytest.raises(RuntimeError, match=r'take\(\) needs a cluster'):
-        state.take('apple')
-
-
 async def test_object_can_belong_to_one_cluster_only() -> None:
     state = Stock()
-    async with Cluster('memory://x', peers=['memory://x'], state=state, data=None):
+    async with one_node(state):
         other = Cluster('memory://y', peers=['memory://y'], state=state, data=None)
         with pytest.raises(ValueError, match='used by another Cluster'):
             await other.start()
@@ -136,10 +98,12 @@ async def test_all_nodes_start_from_the_same_initial_state() -> None:
 async def test_start_returns_before_the_cluster_has_formed() -> None:
     a, b, c = (Cluster(url, peers=PEERS, state=Stock(), data=None, timeout=1) for url in PEERS)
     await a.start()
-    with pytest.raises(ClusterForming, match=r'b does not reply \(.*\); c does not reply'):
+    # Before its first command, the node waits for the latest state. The error does not say 'read'.
+    message = r'^timed out after 1 s: .*b does not reply \(.*\); c does not reply'
+    with pytest.raises(ClusterForming, match=message):
         await a.state.take('apple')
     waiting = asyncio.create_task(a.ready())
-    await asyncio.sleep(600)
+    await asyncio.sleep(120)
     assert not waiting.done()
     await b.start()
     await c.start()
@@ -174,19 +138,8 @@ async def test_state_can_have_several_objects_as_attributes() -> None:
         assert b.state.orders.names == ['ann', 'bob']
 
 
-class Plain:
-    """Its attribute has a value in the class only, until a command changes it."""
-
-    count: int = 0
-
-    @command
-    def add(self) -> int:
-        self.count += 1
-        return self.count
-
-
 async def test_node_that_was_reset_gets_the_state_again() -> None:
-    async with three_nodes(Plain) as (a, b, c):
+    async with three_nodes(Counter) as (a, b, c):
         await a.state.add()
         await a.node.operations.detach_nodes([c.node.url])
         await asyncio.sleep(5)
@@ -194,24 +147,6 @@ async def test_node_that_was_reset_gets_the_state_again() -> None:
         assert c.state.count == 0
         await b.node.operations.attach_nodes([c.node.url])
         assert await c.state.add() == 2
-
-
-@dataclass
-class Raffle:
-    """Draws winners with random numbers, which are not the same on all nodes."""
-
-    winners: list[float] = field(default_factory=list)
-
-    @command
-    def draw(self) -> None:
-        self.winners.append(random())
-
-
-async def test_verify_finds_copies_that_differ() -> None:
-    async with three_nodes(Raffle) as (a, b, _):
-        assert len((await a.verify()).agreeing) == 3
-        await a.state.draw()
-        assert len((await b.verify()).differing) == 3
 
 
 async def test_query_waits_for_the_initial_state() -> None:
@@ -226,7 +161,7 @@ async def test_query_waits_for_the_initial_state() -> None:
     await asyncio.gather(*(cluster.stop() for cluster in clusters))
 
 
-class Loud(Plain):
+class Loud(Counter):
     @command
     def add(self) -> int:
         self.count += 100
@@ -247,7 +182,7 @@ async def test_overridden_command_cannot_be_called() -> None:
     """The nodes know commands by their names, and this one has the name of another one."""
     async with three_nodes(Loud) as (a, _, _):
         assert await a.state.add() == 100
-        with pytest.raises(RuntimeError, match=r'Plain.add\(\) is overridden by Loud'):
+        with pytest.raises(RuntimeError, match=r'Counter.add\(\) is overridden by Loud'):
             a.state.add_quietly()
         await a.state.reset_twice()
         assert a.state.count == 0
@@ -267,19 +202,19 @@ async def test_cancelled_start_leaves_nothing_behind(seconds: float) -> None:
     running.cancel()
     await asyncio.wait([running])
     assert asyncio.all_tasks() == before
-    async with Cluster('memory://a', peers=['memory://a'], state=state, data=None):
+    async with one_node(state):
         assert await state.take('apple')
 
 
 async def test_cancelled_stop_releases_the_address() -> None:
-    cluster = Cluster('memory://a', peers=['memory://a'], state=Stock(), data=None)
+    cluster = one_node()
     await cluster.start()
     await cluster.ready()
     stopping = asyncio.create_task(cluster.stop())
     await asyncio.sleep(0)
     stopping.cancel()
     await asyncio.sleep(1)  # it goes on in the background
-    async with Cluster('memory://a', peers=['memory://a'], state=Stock(), data=None) as other:
+    async with one_node() as other:
         assert await other.state.take('apple')
 
 
@@ -299,32 +234,28 @@ async def test_cancelled_start_stops_the_node(turns: int) -> None:
         assert [await cluster.state.left('apple') for cluster in clusters] == [2, 2, 2]
 
 
-async def test_start_of_a_running_cluster_does_nothing() -> None:
-    async with Cluster('memory://a', peers=['memory://a'], state=Stock(), data=None) as cluster:
+async def test_start_does_nothing_while_the_node_runs_and_starts_it_after_a_failure() -> None:
+    async with one_node() as cluster:
         await cluster.start()
         assert await cluster.state.take('apple')
-
-
-async def test_start_after_a_failure_starts_the_node_again() -> None:
-    async with Cluster('memory://a', peers=['memory://a'], state=Stock(), data=None) as cluster:
         await cluster.node.stop()
         await cluster.start()
         assert await cluster.state.take('apple')
 
 
 async def test_stop_during_a_start_stops_the_node() -> None:
-    cluster = Cluster('memory://a', peers=['memory://a'], state=Stock(), data=None)
+    cluster = one_node()
     starting = asyncio.create_task(cluster.start())
     await asyncio.sleep(0)
     await cluster.stop()
     await starting
-    async with Cluster('memory://a', peers=['memory://a'], state=Stock(), data=None) as other:
+    async with one_node() as other:
         assert await other.state.take('apple')
 
 
 async def test_cluster_cannot_continue_with_an_object_that_another_one_has_changed() -> None:
     state = Stock()
-    first = Cluster('memory://a', peers=['memory://a'], state=state, data=None)
+    first = one_node(state)
     async with first:
         pass
     async with first:  # alone, it can
@@ -339,7 +270,7 @@ async def test_cluster_cannot_continue_with_an_object_that_another_one_has_chang
 async def test_node_that_cannot_set_the_initial_state_stops(error: type[Exception]) -> None:
     """It would go on with another state than the others."""
 
-    class Strict(Plain):
+    class Strict(Counter):
         def __init__(self, version: int) -> None:
             self.version = version
 
@@ -403,3 +334,13 @@ async def test_ready_raises_on_a_detached_node(is_erased: bool) -> None:
 async def test_invalid_addresses_are_refused(url: str, peers: Any, message: str) -> None:
     with pytest.raises(CallerError, match=message):
         Cluster(url, peers=peers, state=Stock(), data=None)
+
+
+@pytest.mark.parametrize('kind', [Cluster, BlockingCluster])
+@pytest.mark.parametrize(
+    ('name', 'seconds'),
+    [('heartbeat', 0), ('verify_every', 0), ('verify_every', -1.0), ('verify_every', float('nan'))],
+)
+async def test_invalid_interval_is_refused(kind: Any, name: str, seconds: float) -> None:
+    with pytest.raises(InvalidParameters, match=f'invalid {name} {seconds}'):
+        kind(PEERS[0], peers=PEERS[:1], state=Stock(), data=None, **{name: seconds})

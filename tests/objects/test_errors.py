@@ -2,10 +2,10 @@
 
 import pytest
 
-from consensual import Cluster, command, query
+from consensual import command, query
 from consensual.raft.errors import NodeStopped, ProcessorFailed
+from tests.objects.clusters import one_node, three_nodes
 from tests.objects.stock import Stock
-from tests.objects.test_cluster import three_nodes
 from tests.support.marks import in_virtual_time
 
 pytestmark = in_virtual_time
@@ -49,7 +49,7 @@ async def test_call_before_the_start_and_after_the_end_of_a_cluster_says_so() ->
     shop = Shop()
     with pytest.raises(RuntimeError, match=r'pass the object to Cluster\(state=…\)'):
         shop.buy('apple')
-    cluster = Cluster('memory://a', peers=['memory://a'], state=shop, data=None)
+    cluster = one_node(shop)
     with pytest.raises(NodeStopped, match='inside `async with cluster`'):
         shop.buy('apple')
     async with cluster:

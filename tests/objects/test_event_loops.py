@@ -14,13 +14,10 @@ import uvicorn
 
 from consensual.objects import Cluster
 from consensual.raft.errors import WrongLoop
+from tests.objects.clusters import LIMIT, one_node
 from tests.objects.stock import Stock
 
 PEERS = ['memory://a', 'memory://b']
-
-
-def make_cluster() -> Cluster[Stock]:
-    return Cluster('memory://x', peers=['memory://x'], state=Stock(), data=None)
 
 
 @pytest.fixture
@@ -46,7 +43,7 @@ def test_call_on_another_event_loop_is_refused(
     call: str, is_ready: bool, loop: asyncio.AbstractEventLoop
 ) -> None:
     """The error names two ways out. The second one here shows that the node still works."""
-    cluster = make_cluster()
+    cluster = one_node()
     loop.run_until_complete(cluster.start())
     if is_ready:
         loop.run_until_complete(cluster.ready())
@@ -54,8 +51,11 @@ def test_call_on_another_event_loop_is_refused(
     async def call_elsewhere() -> None:
         await CALLS[call](cluster)
 
-    with pytest.raises(WrongLoop, match=r'asyncio\.run_coroutine_threadsafe, or use Blocking'):
+    with pytest.raises(
+        WrongLoop, match=r'asyncio\.run_coroutine_threadsafe, or use Blocking'
+    ) as caught:
         asyncio.run(call_elsewhere())
+    assert 'call stop() there' in str(caught.value)
     assert loop.run_until_complete(cluster.state.take('apple'))
     loop.run_until_complete(cluster.stop())
 
@@ -66,7 +66,7 @@ def test_start_continues_after_the_event_loop_was_closed(caplog: pytest.LogCaptu
 
     A warning says so: if each request has an event loop, only one request at a time would work.
     """
-    cluster = make_cluster()
+    cluster = one_node()
 
     async def take() -> bool:
         await cluster.start()
@@ -75,7 +75,7 @@ def test_start_continues_after_the_event_loop_was_closed(caplog: pytest.LogCaptu
 
     assert [asyncio.run(take()) for _ in range(4)] == [True, True, True, False]
     warnings = [record.getMessage() for record in caplog.records if record.levelname == 'WARNING']
-    assert [text.startswith('x starts again') for text in warnings] == [True] * 3
+    assert [text.startswith('a starts again') for text in warnings] == [True] * 3
     with pytest.raises(WrongLoop, match='which was closed'):
         asyncio.run(CALLS['query'](cluster))  # type: ignore[arg-type]
     asyncio.run(cluster.stop())
@@ -84,7 +84,7 @@ def test_start_continues_after_the_event_loop_was_closed(caplog: pytest.LogCaptu
 @pytest.mark.filterwarnings('ignore::ResourceWarning')
 def test_only_one_of_several_event_loops_gets_the_node() -> None:
     """So it is in web frameworks that run each request on an event loop of its own."""
-    cluster, barrier = make_cluster(), Barrier(4)
+    cluster, barrier = one_node(), Barrier(4)
 
     async def handle_request() -> str:
         try:
@@ -92,14 +92,14 @@ def test_only_one_of_several_event_loops_gets_the_node() -> None:
         except WrongLoop:
             return 'refused'
         finally:
-            await asyncio.to_thread(barrier.wait, 20)  # no loop ends before all have called `start`
+            await asyncio.to_thread(barrier.wait, LIMIT)  # no loop ends before all call `start`
         await cluster.ready()
         return 'served'
 
     with ThreadPoolExecutor(4) as pool:
         for _ in range(10):
             requests = [pool.submit(asyncio.run, handle_request()) for _ in range(4)]
-            results = sorted(request.result(30) for request in requests)
+            results = sorted(request.result(LIMIT) for request in requests)
             assert results == ['refused'] * 3 + ['served']
     asyncio.run(cluster.stop())
 
@@ -115,7 +115,7 @@ def server() -> Iterator[uvicorn.Server]:
 
 @pytest.mark.parametrize('call', ['async with', 'ready'])
 @pytest.mark.asyncio
-@pytest.mark.looptime(end=900, idle_timeout=2)
+@pytest.mark.looptime(end=900, idle_timeout=2, noop_cycles=0)
 async def test_start_ends_early_when_uvicorn_is_told_to_exit(
     call: str, server: uvicorn.Server
 ) -> None:
@@ -145,7 +145,7 @@ async def test_start_ends_early_when_uvicorn_is_told_to_exit(
 
 
 @pytest.mark.asyncio
-@pytest.mark.looptime(end=900, idle_timeout=2)
+@pytest.mark.looptime(end=900, idle_timeout=2, noop_cycles=0)
 async def test_calls_do_not_end_early_after_the_startup(server: uvicorn.Server) -> None:
     """Otherwise, a request in progress could read the object before it has its latest state."""
     server.started = server.should_exit = True
@@ -177,6 +177,7 @@ print('ended')
 """
 
 
+@pytest.mark.more
 @pytest.mark.parametrize(
     ('peers', 'output'),
     [(PEERS[:1], ['begins\n', 'taken: True\n']), (PEERS, ['begins\n'])],
@@ -195,5 +196,5 @@ def test_program_ends_on_ctrl_c_without_a_traceback(peers: list[str], output: li
             assert process.stderr is not None
             assert 'b does not reply' in process.stderr.readline()
         process.send_signal(signal.SIGINT)
-        assert process.communicate(timeout=20) == ('ended\n', '')
+        assert process.communicate(timeout=LIMIT) == ('ended\n', '')
         assert process.returncode == 0

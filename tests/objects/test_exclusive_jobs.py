@@ -13,8 +13,7 @@ from consensual.locks import FIRST_PAUSE, LONGEST_PAUSE
 from consensual.objects import Cluster
 from consensual.raft import communication
 from consensual.raft.errors import InvalidParameters, NodeStopped, NotMember
-from tests.objects.stock import Stock
-from tests.objects.test_cluster import three_nodes
+from tests.objects.clusters import one_node, three_nodes
 from tests.support.cluster import Network
 from tests.support.marks import in_virtual_time
 
@@ -33,11 +32,6 @@ def network(monkeypatch: pytest.MonkeyPatch) -> Network:
 
     monkeypatch.setattr(communication, 'Sender', make_sender)
     return network
-
-
-def one_node() -> Cluster[Stock]:
-    """Return a cluster that is quick to simulate. Several calls can compete on one node, too."""
-    return Cluster('memory://a', peers=['memory://a'], state=Stock(), data=None)
 
 
 class Journal:
@@ -83,7 +77,7 @@ async def end(calls: Collection['asyncio.Task[Any]']) -> None:
     await asyncio.wait(calls)
 
 
-@pytest.mark.parametrize('cut_off', ['b', 'abc'])
+@pytest.mark.parametrize('cut_off', ['b', pytest.param('abc', marks=pytest.mark.more)])
 @pytest.mark.parametrize('every', [None, 0.5])
 async def test_job_survives_a_network_failure_while_it_calls_the_cluster(
     every: Optional[float], cut_off: str, network: Network

@@ -7,27 +7,20 @@ from typing import Any
 
 import pytest
 import trustme
-from yarl import URL
 
 from consensual import TLS
 from consensual.objects import Cluster, command
 from consensual.raft.errors import (
-    InvalidParameters,
     ProgramOutdated,
     SnapshotFailed,
     StorageFailed,
     StorageMismatch,
-    WrongLoop,
 )
 from consensual.testing.free_ports import free_url
-from consensual.tls import client_context
+from tests.objects.clusters import one_node
 from tests.objects.stock import Stock
 
 pytestmark = pytest.mark.asyncio
-
-
-def one_node(state: Any, folder: Path) -> Cluster[Any]:
-    return Cluster('memory://a', peers=['memory://a'], state=state, data=folder)
 
 
 async def test_node_continues_from_its_files(tmp_path: Path) -> None:
@@ -154,18 +147,9 @@ async def test_new_address_with_the_folder_of_the_old_one_is_refused(tmp_path: P
         Cluster('memory://c', peers=['memory://c'], state=Stock(), data=tmp_path)
 
 
-async def test_start_and_stop_on_another_event_loop_change_nothing(tmp_path: Path) -> None:
-    async with one_node(Stock(), tmp_path) as cluster:
-        for call in (cluster.start, cluster.stop):
-            with pytest.raises(WrongLoop, match=r'call stop\(\) there'):
-                await asyncio.to_thread(lambda call=call: asyncio.run(call()))
-        assert await cluster.state.take('apple')
-
-
-@pytest.mark.parametrize('make_url', [lambda: URL('memory://a'), free_url], ids=['memory', 'http'])
-async def test_cluster_can_start_again_after_its_event_loop_was_closed(make_url: Any) -> None:
-    """A program with several calls of `asyncio.run` may forget to stop it."""
-    url = make_url()
+async def test_cluster_can_start_again_after_its_event_loop_was_closed() -> None:
+    """A program with several calls of `asyncio.run` may forget to stop it. Here it has a port."""
+    url = free_url()
     cluster = Cluster(url, peers=[url], state=Stock(), data=None)
 
     async def run(*, stops: bool) -> bool:
@@ -178,15 +162,6 @@ async def test_cluster_can_start_again_after_its_event_loop_was_closed(make_url:
 
     assert await asyncio.to_thread(lambda: asyncio.run(run(stops=False)))
     assert await asyncio.to_thread(lambda: asyncio.run(run(stops=True)))
-
-
-async def test_only_the_given_authority_is_trusted(tmp_path: Path) -> None:
-    """Not those of the system, which sign certificates for everyone."""
-    authority = tmp_path / 'ca.pem'
-    trustme.CA().cert_pem.write_to_path(authority)
-    assert client_context(None, None, authority).cert_store_stats()['x509'] == 1
-    with pytest.raises(InvalidParameters, match='cannot load the TLS files'):
-        client_context(None, None, '')
 
 
 async def test_nodes_use_tls(tmp_path: Path) -> None:

@@ -4,29 +4,32 @@ By then, Python has stopped the threads with the event loops. It still calls `__
 generators that were not finished.
 """
 
-import subprocess
-import sys
-
 import pytest
+
+from consensual.testing.free_ports import free_url
+from tests.objects.clusters import output_of
+
+pytestmark = pytest.mark.more
 
 OBJECTS = """
 import gc, sys
 from consensual.http import BlockingClient
-from tests.objects.test_blocking import one_node
+from tests.objects.clusters import blocking_node
 
-client = BlockingClient(['http://127.0.0.1:1'])
-cluster, closed = one_node(), one_node()
+client = BlockingClient([sys.argv[1]])
+cluster, closed = blocking_node(), blocking_node()
 """
 
 DELETED = """
 class Last:
     def __del__(self):
-        for use in (USES):
+        calls = client.status, cluster.ready, cluster.lock('printer').__enter__
+        for use in (*calls, cluster.start, closed.start, client.__exit__, cluster.stop):
             try:
                 use()
+                print('done', flush=True)
             except Exception as error:
                 print(type(error).__name__, error, flush=True)
-        print('deleted', flush=True)
 
 client.__enter__()
 cluster.__enter__()
@@ -47,35 +50,13 @@ next(unfinished)
 """
 
 
-def run(program: str) -> 'subprocess.CompletedProcess[str]':
-    return subprocess.run(
-        [sys.executable, '-c', program], capture_output=True, text=True, timeout=20, check=False
-    )
-
-
-@pytest.mark.parametrize(
-    'uses',
-    [
-        'client.status',
-        'client.__exit__',
-        'cluster.ready',
-        "cluster.lock('printer').__enter__",
-        'cluster.stop',
-        'cluster.start',
-        'closed.start',
-    ],
-)
-def test_program_ends_although_a_deleted_object_uses_a_client_or_cluster(uses: str) -> None:
+def test_program_ends_although_a_deleted_object_uses_a_client_or_cluster() -> None:
     """Calls raise an error that says why, and closing does nothing."""
-    done = run(OBJECTS + DELETED.replace('USES', f'{uses},'))
-    assert (done.returncode, done.stderr) == (0, '')
-    *errors, last = done.stdout.splitlines()
-    assert last == 'deleted'
-    assert len(errors) == ('exit' not in uses and 'stop' not in uses)
-    for error in errors:
+    lines = output_of(OBJECTS + DELETED, free_url()).splitlines()
+    assert lines[5:] == ['done', 'done']
+    for error in lines[:5]:
         assert 'cannot be used while Python ends' in error
 
 
 def test_program_ends_although_a_generator_has_left_a_client_and_a_cluster_open() -> None:
-    done = run(OBJECTS + GENERATOR)
-    assert (done.returncode, done.stdout, done.stderr) == (0, 'closed\n', '')
+    assert output_of(OBJECTS + GENERATOR, free_url()) == 'closed\n'

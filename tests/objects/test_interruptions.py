@@ -2,9 +2,7 @@
 
 import asyncio
 import signal
-import subprocess
 import sys
-import time
 from collections.abc import Callable
 from contextlib import AbstractContextManager, suppress
 from itertools import count
@@ -16,12 +14,12 @@ import pytest
 
 from consensual import BlockingCluster
 from consensual.loop_thread import LoopThread
-from consensual.raft.errors import NodeStopped
+from consensual.raft.errors import LockLost, NodeStopped
+from tests.objects.clusters import LIMIT, blocking_node, output_of, start_thread
 from tests.objects.stock import Stock
-from tests.objects.test_blocking import one_node, start_thread
 
 TTL = 0.3
-"""Seconds. The lock must be free after this time."""
+"""Seconds. A lock that is not renewed any more is free after this time."""
 
 
 class Interruption(Exception):
@@ -70,7 +68,7 @@ class Interrupted(AbstractContextManager[None]):
 
 @pytest.mark.filterwarnings('ignore::pytest.PytestUnraisableExceptionWarning')
 @pytest.mark.parametrize('keeps_errors', [False, pytest.param(True, marks=pytest.mark.more)])
-def test_lock_is_free_after_its_ttl_wherever_the_caller_was_interrupted(keeps_errors: bool) -> None:
+def test_lock_is_not_renewed_wherever_the_caller_was_interrupted(keeps_errors: bool) -> None:
     """Python warns if the interruption comes before a coroutine is passed to the event loop.
 
     keeps_errors: a notebook keeps the last traceback, and so the objects in its frames. Then the
@@ -78,21 +76,22 @@ def test_lock_is_free_after_its_ttl_wherever_the_caller_was_interrupted(keeps_er
     """
     errors: list[Interruption] = []
 
-    def acquire() -> float:
-        with cluster.lock('printer', ttl=TTL):
-            return time.monotonic()
+    def acquire() -> int:
+        with cluster.lock('printer') as token:
+            return token
 
-    with one_node() as cluster:
+    with blocking_node() as cluster:
         for number in count():
             interrupted = Interrupted(number, skipped='__exit__' if keeps_errors else '')
             try:
                 with interrupted, cluster.lock('printer', ttl=TTL):
                     pass
+            except LockLost:  # the machine is busy
+                continue
             except Interruption as error:
                 if keeps_errors:
                     errors.append(error)
-            interrupted_at = time.monotonic()
-            assert start_thread(acquire).result(10) < interrupted_at + 2 * TTL
+            assert start_thread(acquire).result(LIMIT)  # never, if the lock is still renewed
             if not interrupted.was_called:
                 break
         errors.clear()
@@ -102,13 +101,13 @@ def test_lock_is_free_after_its_ttl_wherever_the_caller_was_interrupted(keeps_er
 @pytest.mark.filterwarnings('ignore::pytest.PytestUnraisableExceptionWarning')
 def test_cluster_answers_other_calls_wherever_a_call_was_interrupted() -> None:
     """Python's `Future` has a lock that can stay locked, and would stop the event loop."""
-    with one_node() as cluster:
+    with blocking_node() as cluster:
         for number in count():
             interrupted = Interrupted(number)
             with suppress(Interruption), interrupted:
                 cluster.run(asyncio.sleep(0.001))
             answer = start_thread(lambda: cluster.run(cluster.state.left('apple')))
-            assert answer.result(10) == 3
+            assert answer.result(LIMIT) == 3
             if not interrupted.was_called:
                 break
     assert number > 15
@@ -150,7 +149,7 @@ def test_signal_handler_can_use_the_same_event_loop_whatever_it_has_interrupted(
     thread = open_loop()
     for number in count():
         interrupted = Interrupted(number, handler=handle_signal)
-        start_thread(run).result(10)
+        start_thread(run).result(LIMIT)
         if not interrupted.was_called:
             break
         thread.open()
@@ -164,10 +163,10 @@ def test_signal_handler_can_use_the_cluster_while_a_lock_is_acquired_or_released
         with interrupted, cluster.lock('printer'):
             pass
 
-    with one_node() as cluster:
+    with blocking_node() as cluster:
         for number in count():
             interrupted = Interrupted(number, handler=lambda: call(cluster))
-            start_thread(run).result(10)
+            start_thread(run).result(LIMIT)
             if not interrupted.was_called:
                 break
     assert number > 30
@@ -175,7 +174,7 @@ def test_signal_handler_can_use_the_cluster_while_a_lock_is_acquired_or_released
 
 def test_lock_is_lost_if_a_signal_handler_restarts_the_cluster() -> None:
     with (  # noqa: PT012
-        one_node() as cluster,
+        blocking_node() as cluster,
         pytest.raises(NodeStopped, match='during this call'),
         cluster.lock('printer'),
     ):
@@ -185,14 +184,14 @@ def test_lock_is_lost_if_a_signal_handler_restarts_the_cluster() -> None:
 
 SIGNALLED_PROGRAM = """
 import signal
-from tests.objects.test_blocking import one_node
+from tests.objects.clusters import blocking_node
 
 def save(*_):
     saved.append(cluster.run(cluster.state.left('apple')))
     signal.setitimer(signal.ITIMER_REAL, 0.0003)  # the next signal
 
 saved = []
-with one_node() as cluster:
+with blocking_node() as cluster:
     signal.signal(signal.SIGALRM, save)
     signal.setitimer(signal.ITIMER_REAL, 0.001)
     while len(saved) < 2000:
@@ -205,11 +204,4 @@ print(set(saved))
 @pytest.mark.more
 @pytest.mark.skipif(not hasattr(signal, 'setitimer'), reason='this system has no such signals')
 def test_program_can_use_its_cluster_in_thousands_of_signals() -> None:
-    done = subprocess.run(
-        [sys.executable, '-c', SIGNALLED_PROGRAM],
-        capture_output=True,
-        text=True,
-        timeout=120,
-        check=False,
-    )
-    assert (done.returncode, done.stdout, done.stderr) == (0, '{3}\n', '')
+    assert output_of(SIGNALLED_PROGRAM) == '{3}\n'

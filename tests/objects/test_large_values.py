@@ -94,7 +94,7 @@ class Level(IntEnum):
 Numbers = NewType('Numbers', list[int])
 
 
-def make_items(number: int = MANY) -> dict[int, Item]:
+def make_items(number: int = FEW + 100) -> dict[int, Item]:
     return {each: Item(f'{each}', 0.5, ['new']) for each in range(number)}
 
 
@@ -140,10 +140,12 @@ LARGE: dict[str, tuple[Any, Callable[[], Any]]] = {
     'frozenset': (frozenset[int], lambda: frozenset(range(MANY))),
     'tuple': (tuple[int, ...], lambda: tuple(range(MANY))),
 }
+QUICK = 'record', 'items of medium size', 'set', 'tuple'
+NAMES = [name if name in QUICK else pytest.param(name, marks=pytest.mark.more) for name in LARGE]
 
 
 @pytest.mark.parametrize('is_complete', [False, True])
-@pytest.mark.parametrize('name', LARGE)
+@pytest.mark.parametrize('name', NAMES)
 def test_large_value_is_written_and_restored_in_short_steps(name: str, is_complete: bool) -> None:
     """Each line is decoded at once, and the event loop has no turn within a step."""
     type_, make = LARGE[name]
@@ -155,7 +157,7 @@ def test_large_value_is_written_and_restored_in_short_steps(name: str, is_comple
     Comparison().check('the value', value, restored)
 
 
-@pytest.mark.parametrize('name', LARGE)
+@pytest.mark.parametrize('name', NAMES)
 def test_state_and_digest_do_not_depend_on_how_a_value_is_divided(name: str) -> None:
     """Nodes of earlier releases divide it in other ways."""
     type_, make = LARGE[name]
@@ -253,7 +255,7 @@ def test_one_value_among_many_whose_copy_would_differ_is_refused(
         write(list[type_], values, is_complete=False)
 
 
-@pytest.mark.parametrize('other', [1, MANY - 1])
+@pytest.mark.parametrize('other', [1, FEW + 99])
 def test_object_in_two_places_of_a_large_value_is_found(other: int) -> None:
     items = make_items()
     items[other].tags = items[0].tags

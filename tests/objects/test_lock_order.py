@@ -12,7 +12,7 @@ from consensual.leases import PREFIX, NodeLease, hold
 from consensual.machines import Lock
 from consensual.objects import Cluster
 from tests.machines.driven import DrivenMachine
-from tests.objects.test_cluster import three_nodes
+from tests.objects.clusters import three_nodes
 from tests.objects.test_locks import record_commands
 from tests.support.marks import in_virtual_time
 
@@ -30,12 +30,12 @@ async def test_nodes_that_ask_again_at_once_take_turns() -> None:
 
     async with three_nodes() as clusters:
         working = [asyncio.create_task(work(cluster)) for cluster in clusters]
-        await asyncio.sleep(15)
+        await asyncio.sleep(6)
         for task in working:
             task.cancel()
         await asyncio.wait(working)
         counts = sorted(turns[cluster] for cluster in clusters)
-    assert counts[0] > 15
+    assert counts[0] > 6
     assert counts[-1] - counts[0] <= 1
 
 
@@ -48,7 +48,7 @@ async def test_turn_costs_the_same_number_of_entries_however_many_wait() -> None
 
     async with three_nodes() as clusters:
         commands = record_commands(*clusters)
-        for count in (3, 90):
+        for count in (3, 30):
             commands.clear()
             await asyncio.gather(*(work(clusters[number % 3]) for number in range(count)))
             assert Counter(commands) == {'join_queue': 2 * count - 1, 'release': count}

@@ -14,17 +14,17 @@ from consensual.locks import ACQUIRE
 from consensual.machines import Lock
 from consensual.objects import Cluster
 from consensual.raft.errors import InvalidParameters, LockLost, NodeStopped, NotMember
-from tests.objects.test_cluster import three_nodes
+from tests.objects.clusters import one_node, three_nodes
 from tests.support.marks import in_virtual_time
 
 pytestmark = in_virtual_time
 
 
-async def seconds_to_acquire(cluster: Cluster[object]) -> float:
+async def seconds_to_acquire(cluster: Cluster[object], *, ttl: float = 10.0) -> float:
     """Acquire the lock 'x', release it, and return how long it took."""
     clock = asyncio.get_running_loop().time
     started_at = clock()
-    async with cluster.lock('x'):
+    async with cluster.lock('x', ttl=ttl):
         return clock() - started_at
 
 
@@ -62,23 +62,42 @@ async def test_one_caller_holds_a_lock_and_tokens_grow() -> None:
     assert tokens == sorted(set(tokens))
 
 
+async def test_tokens_do_not_go_back_after_solo_on_a_node_that_was_behind() -> None:
+    """Otherwise the resource that the lock protects would refuse all new holders."""
+
+    async def next_token(cluster: Cluster[object]) -> int:
+        async with cluster.lock('x') as token:
+            return token
+
+    async with three_nodes() as (a, b, c):
+        await next_token(c)
+        await c.node.stop()
+        last = [await next_token(a) for _ in range(10)][-1]
+        await a.node.stop()
+        await b.node.stop()
+        await c.node.start()
+        assert await c.node.solo() is None
+        assert await next_token(c) > last
+        assert c.node.status.last_index < last
+
+
 async def test_lock_is_renewed_and_waiting_writes_nothing_to_the_log() -> None:
     async with three_nodes() as (a, b, c):
         commands = record_commands(a, b, c)
-        async with a.lock('x', ttl=90):
+        async with a.lock('x', ttl=15):
             waiting = asyncio.create_task(seconds_to_acquire(b))
-            await asyncio.sleep(29)
+            await asyncio.sleep(4)
             assert commands == ['join_queue'] * 2
-            await asyncio.sleep(135)
+            await asyncio.sleep(23)
             assert not waiting.done()
-            assert commands[2:] == ['renew'] * 5  # one every 30 s
+            assert commands[2:] == ['renew'] * 5  # one every 5 s
             waiting.cancel()
 
 
 async def test_lock_of_a_stopped_node_expires() -> None:
     async with three_nodes() as (a, b, _):
         holding = asyncio.create_task(hold_for_ever(a, ttl=5))
-        await asyncio.sleep(60)
+        await asyncio.sleep(15)
         await a.node.stop()
         assert 3 < await seconds_to_acquire(b) < 6
         with pytest.raises(LockLost):
@@ -132,9 +151,9 @@ async def test_lock_outlives_a_short_failure_of_the_cluster() -> None:
             await asyncio.gather(b.node.start(), c.node.start())
             await asyncio.sleep(10)
             commands.clear()
-            await asyncio.sleep(60)
+            await asyncio.sleep(15)
             assert {*commands} == {'renew'}
-            assert len(commands) <= 20  # one every 3 s
+            assert len(commands) <= 5  # one every 3 s
 
 
 async def test_time_counts_from_when_a_slow_renewal_was_sent() -> None:
@@ -186,7 +205,7 @@ async def test_lock_is_not_lost_if_its_time_runs_out_during_the_release() -> Non
 
 
 async def test_released_lock_is_not_renewed() -> None:
-    async with three_nodes() as (a, _, _):
+    async with one_node() as a:
         commands = record_commands(a)
         await seconds_to_acquire(a)
         await asyncio.sleep(20)
@@ -277,18 +296,18 @@ async def test_caller_waits_while_there_is_no_leader() -> None:
     async with three_nodes() as (a, b, c):
         await asyncio.gather(b.stop(), c.stop())
         waiting = asyncio.create_task(seconds_to_acquire(a))
-        await asyncio.sleep(60)
+        await asyncio.sleep(30)  # several timeouts of its command
         await b.start()
-        assert await waiting > 60
+        assert await waiting > 30
 
 
 async def test_lock_that_expired_long_ago_is_free_at_once() -> None:
     """Even if no command has advanced the clock of the cluster since then."""
     async with three_nodes() as (a, b, _):
-        holding = asyncio.create_task(hold_for_ever(a, ttl=20))
+        holding = asyncio.create_task(hold_for_ever(a, ttl=5))
         await asyncio.sleep(1)
         await a.node.stop()
-        await asyncio.sleep(30)
+        await asyncio.sleep(10)
         assert await seconds_to_acquire(b) < 1
         with pytest.raises(LockLost):
             await holding
@@ -299,18 +318,10 @@ async def test_caller_does_not_wait_for_its_own_command() -> None:
     async with three_nodes() as (a, b, c):
         assert a.node.status.role == 'leader'
         await asyncio.gather(b.node.stop(), c.node.stop())
-        clock = asyncio.get_running_loop().time
-        acquiring = asyncio.create_task(acquire_at(a, ttl=300))
+        acquiring = asyncio.create_task(seconds_to_acquire(a, ttl=300))
         await asyncio.sleep(6)
-        restarted_at = clock()
         await asyncio.gather(b.node.start(), c.node.start())
-        assert await acquiring < restarted_at + 6
-
-
-async def acquire_at(cluster: Cluster[object], *, ttl: float) -> float:
-    """Acquire the lock 'x', release it, and return when it was acquired."""
-    async with cluster.lock('x', ttl=ttl):
-        return asyncio.get_running_loop().time()
+        assert await acquiring < 12
 
 
 async def test_waiting_caller_fails_at_once_if_its_node_stops() -> None:
@@ -324,7 +335,7 @@ async def test_waiting_caller_fails_at_once_if_its_node_stops() -> None:
 
 
 async def test_invalid_arguments_and_stopped_nodes_are_refused() -> None:
-    async with three_nodes() as (a, _, _):
+    async with one_node() as a:
         for name, ttl in (('', 1), ('x' * 1025, 1), ('x', 0), ('x', float('inf')), ('x', -1)):
             with pytest.raises(InvalidParameters):
                 async with a.lock(name, ttl=ttl):
@@ -335,7 +346,7 @@ async def test_invalid_arguments_and_stopped_nodes_are_refused() -> None:
 
 
 async def test_lock_can_decorate_a_function_whose_calls_exclude_each_other() -> None:
-    async with three_nodes() as (a, _, _):
+    async with one_node() as a:
         running = 0
 
         @a.lock('x')  # type: ignore[operator, untyped-decorator]

@@ -28,6 +28,13 @@ def apply(machine: ObjectMachine, action: str, parameters: Any) -> Any:
     return processor(processor.decode(msgspec.json.encode(parameters)))
 
 
+def started(state: object) -> ObjectMachine:
+    """Return the state machine of an object, with its initial state applied."""
+    machine = ObjectMachine(state)
+    apply(machine, SET_INITIAL_STATE, machine.initial)
+    return machine
+
+
 def test_attribute_without_an_annotation_is_refused() -> None:
     """The error quotes the missing line."""
 
@@ -111,8 +118,7 @@ def test_pydantic_model_is_refused_and_pydantic_dataclass_accepted() -> None:
 
     with pytest.raises(TypeError, match=r'Model is a Pydantic model.*pydantic\.dataclasses'):
         ObjectMachine(Model())
-    machine = ObjectMachine(Total())
-    apply(machine, SET_INITIAL_STATE, machine.initial)
+    machine = started(Total())
     apply(machine, 'add', {})
     assert machine.snapshot()['parts'] == {'': {'total': 1, 'names': []}}
 
@@ -126,11 +132,6 @@ def test_annotation_for_type_checkers_only_is_refused() -> None:
 
     with pytest.raises(TypeError, match="annotation of Inventory is not defined: name 'Missing'"):
         ObjectMachine(Inventory())
-
-
-def test_attribute_that_does_not_fit_to_its_annotation_is_refused() -> None:
-    with pytest.raises(ValueError, match=r'Stock\.items: Expected .int., got'):
-        ObjectMachine(Stock({'apple': 'three'}))  # type: ignore[dict-item]
 
 
 def test_frozen_object_is_refused() -> None:
@@ -162,15 +163,13 @@ def test_attributes_must_be_separate_replicated_objects() -> None:
         ObjectMachine(stock)
 
 
-def test_initial_state_can_have_one_mebibyte() -> None:
-    """It is a command in the log."""
-    with pytest.raises(ValueError, match='the initial state is too large'):
-        ObjectMachine(Stock({str(number): number for number in range(100_000)}))
-
-
-def test_object_without_commands_is_refused() -> None:
+def test_invalid_initial_state_is_refused() -> None:
     with pytest.raises(TypeError, match='int has no commands: mark the methods'):
         ObjectMachine(5)
+    with pytest.raises(ValueError, match=r'Stock\.items: Expected .int., got'):
+        ObjectMachine(Stock({'apple': 'three'}))  # type: ignore[dict-item]
+    with pytest.raises(ValueError, match='the initial state is too large'):  # it is a command
+        ObjectMachine(Stock({str(number): number for number in range(100_000)}))
 
 
 def test_async_method_cannot_be_a_command() -> None:
@@ -211,8 +210,7 @@ class SlottedData:
 
 @pytest.mark.parametrize('make', [Slotted, SlottedData])
 def test_object_can_have_slots(make: Any) -> None:
-    machine = ObjectMachine(state := make())
-    apply(machine, SET_INITIAL_STATE, machine.initial)
+    machine = started(state := make())
     assert apply(machine, 'add', {}) == 1
     assert state.count == 1
     machine.reset()
@@ -220,8 +218,7 @@ def test_object_can_have_slots(make: Any) -> None:
 
 
 def test_snapshot_contains_every_attribute() -> None:
-    machine = ObjectMachine(Stock())
-    apply(machine, SET_INITIAL_STATE, machine.initial)
+    machine = started(Stock())
     delivery = {'item': 'pear', 'count': 1}
     apply(machine, 'deliver', {'delivery': delivery, 'sizes': ['large']})
     snapshot = machine.snapshot()
@@ -248,7 +245,9 @@ def test_snapshot_contains_the_locks_and_the_commands_of_each_node() -> None:
     announce: Any = machine.processors['@programs.announce']
     announce({'node': 'a', 'commands': ['take']})
     announce({'node': 'b', 'commands': ['take', 'new']})
-    restored.restore(machine.snapshot())
+    snapshot = machine.snapshot()
+    announce({'node': 'a', 'commands': ['take', 'new']})  # this must not change the snapshot
+    restored.restore(snapshot)
     assert restored.locks.lease_end('x') == 15
     assert restored.programs.nodes_without == {'new': ['a']}
     restored.reset()
@@ -316,8 +315,7 @@ def test_command_can_have_several_names() -> None:
     class Renamed(Counter):
         increase = Counter.add
 
-    machine = ObjectMachine(Renamed())
-    apply(machine, SET_INITIAL_STATE, machine.initial)
+    machine = started(Renamed())
     assert (apply(machine, 'add', {}), apply(machine, 'increase', {})) == (1, 2)
     assert [*machine.parts[0].actions.values()] == ['add'], 'the name that calls use'
 
@@ -352,8 +350,7 @@ def test_command_can_have_all_kinds_of_parameters() -> None:
         def sum(self, a: int, /, b: int, *, c: int = 3) -> int:
             return 100 * a + 10 * b + c
 
-    machine = ObjectMachine(Adder())
-    apply(machine, SET_INITIAL_STATE, machine.initial)
+    machine = started(Adder())
     assert apply(machine, 'sum', {'a': 1, 'b': 2}) == 123
 
 
@@ -404,7 +401,7 @@ def make_hall(size: int) -> Hall:
     return Hall(Rack(boxes), numbers, {'a': [*numbers], 'b': []}, {*map(str, numbers)})
 
 
-@pytest.mark.parametrize('size', [0, 3, 255, 256, 257, 5000])
+@pytest.mark.parametrize('size', [0, 3, 255, 256, 257, pytest.param(5000, marks=pytest.mark.more)])
 def test_large_state_is_restored_from_its_lines(size: int) -> None:
     """The same lines are a snapshot, a backup, and what members compare."""
     machine, other = ObjectMachine(make_hall(3)), ObjectMachine(make_hall(0))

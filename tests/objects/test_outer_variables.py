@@ -10,11 +10,11 @@ from enum import Enum
 from itertools import count
 from typing import Any, ClassVar, Optional
 
-import msgspec
 import pytest
 
 from consensual.objects import command
-from consensual.objects.machine import SET_INITIAL_STATE, ObjectMachine
+from consensual.objects.machine import ObjectMachine
+from tests.objects.test_machine import apply, started
 
 THEMES = {'light': {'paper': 'white'}, 'dark': {'paper': 'black'}}
 numbers = count(1)
@@ -163,10 +163,8 @@ class App:
 
 def machine_after(state: object, action: str, **parameters: Any) -> ObjectMachine:
     """Return the state machine of an object after a command."""
-    machine = ObjectMachine(state)
-    for name, value in (SET_INITIAL_STATE, machine.initial), (action, parameters):
-        processor: Any = machine.processors[name]
-        processor(processor.decode(msgspec.json.encode(value)))
+    machine = started(state)
+    apply(machine, action, parameters)
     return machine
 
 

@@ -5,12 +5,11 @@ from dataclasses import dataclass, field
 
 import pytest
 
-from consensual.objects import Cluster, command, query
+from consensual.objects import command, query
+from tests.objects.clusters import one_node
 from tests.support.marks import in_virtual_time
 
 pytestmark = in_virtual_time
-
-URL = 'memory://a'
 
 
 @dataclass
@@ -45,7 +44,7 @@ async def test_what_a_query_changes_is_undone(
 ) -> None:
     """Also if the query raises."""
     clubs = Clubs()
-    async with Cluster(URL, peers=[URL], state=clubs, data=None):
+    async with one_node(clubs):
         await clubs.join('chess', 'ann')
         with suppress(LookupError):
             await getattr(clubs, name)('go' if name == 'find' else 'chess')

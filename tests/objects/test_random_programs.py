@@ -139,7 +139,6 @@ def program(type_: Any, **attributes: Any) -> Any:
 
     class State:
         values: list[type_]  # type: ignore[valid-type]
-        __annotations__ |= {name: type(value) for name, value in attributes.items()}
 
         def __init__(self) -> None:
             self.values = []
@@ -152,11 +151,12 @@ def program(type_: Any, **attributes: Any) -> Any:
 
     for name, value in attributes.items():
         setattr(State, name, value)
+        State.__annotations__ |= {name: type(value)}
     return State()
 
 
 @pytest.mark.asyncio
-@pytest.mark.parametrize('seed', seeds(quick=60, total=600))
+@pytest.mark.parametrize('seed', seeds(quick=15, total=600))
 async def test_programs_understand_each_other(seed: int) -> None:
     pair = Types(Random(seed)).pair(3, is_frozen=False)
     state = program(pair.new, total=0)

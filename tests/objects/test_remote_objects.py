@@ -72,7 +72,7 @@ async def test_client_has_the_methods_of_the_object() -> None:
 
 async def test_wrong_calls_are_refused_by_the_client() -> None:
     """It needs no connection for this, and says what is possible."""
-    stock = Client(['http://127.0.0.1:1']).object(Stock)
+    stock = Client([free_url()]).object(Stock)
     with pytest.raises(InvalidParameters, match=r'arguments of Stock\.take: Expected .str., got'):
         stock.take(5)
     with pytest.raises(TypeError, match=r"Stock\.take\(\): Missing required argument 'item'"):
@@ -84,7 +84,7 @@ async def test_wrong_calls_are_refused_by_the_client() -> None:
         stock.items = {}
     for type_ in (int, Stock()):
         with pytest.raises(TypeError, match='has no commands: pass the class'):
-            Client(['http://127.0.0.1:1']).object(type_)
+            Client([free_url()]).object(type_)
 
 
 async def test_object_can_have_parts_and_aliases() -> None:

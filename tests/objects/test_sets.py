@@ -7,6 +7,7 @@ import sys
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, Optional, Union
 
+import pytest
 from msgspec import Struct
 
 from consensual.objects import command
@@ -81,6 +82,7 @@ def read_elsewhere(hash_seed: int) -> tuple[list[str], str]:
     return order, json.dumps(snapshot)
 
 
+@pytest.mark.more
 def test_snapshot_is_the_same_in_processes_that_iterate_sets_differently() -> None:
     (order, snapshot), (other_order, other_snapshot) = map(read_elsewhere, (1, 2))
     assert order != other_order

@@ -7,10 +7,9 @@ from dataclasses import dataclass, field
 
 import pytest
 
-from consensual.objects import Cluster, command
+from consensual.objects import command
 from consensual.raft.errors import ProcessorFailed
-
-URL = 'memory://a'
+from tests.objects.clusters import one_node
 
 
 @dataclass
@@ -33,7 +32,7 @@ def test_exit_by_a_signal_ends_the_process_and_is_no_outcome() -> None:
     failures = []
 
     async def run() -> None:
-        async with Cluster(URL, peers=[URL], state=Numbers(), data=None) as cluster:
+        async with one_node(Numbers()) as cluster:
             try:
                 await cluster.state.fill()
             finally:  # `asyncio.run` cancels what still runs
@@ -50,7 +49,7 @@ def test_exit_by_a_signal_ends_the_process_and_is_no_outcome() -> None:
 
 def test_exit_by_the_command_itself_is_its_outcome() -> None:
     async def run() -> None:
-        async with Cluster(URL, peers=[URL], state=Numbers(), data=None) as cluster:
+        async with one_node(Numbers()) as cluster:
             with pytest.raises(ProcessorFailed, match=r'SystemExit\(3\)'):
                 await cluster.state.exit()
 

@@ -11,13 +11,12 @@ from pathlib import Path
 
 import pytest
 
-from consensual.objects import Cluster, command, query
+from consensual.objects import command, query
 from consensual.raft.errors import ProcessorFailed
+from tests.objects.clusters import one_node
 from tests.support.marks import in_virtual_time
 
 pytestmark = in_virtual_time
-
-URL = 'memory://a'
 
 
 @dataclass
@@ -86,7 +85,7 @@ async def test_output_never_fails_a_command(
     logger = logging.getLogger('shop')
     logger.addHandler(handler)
     try:
-        async with Cluster(URL, peers=[URL], state=Shop(), data=None) as cluster:
+        async with one_node(Shop()) as cluster:
             await cluster.state.order('ann')
             monkeypatch.setattr(sys, 'stdout', make_stream())
             monkeypatch.setattr(sys, 'stderr', make_stream())
@@ -101,7 +100,7 @@ async def test_output_never_fails_a_command(
 
 
 async def test_other_errors_of_the_system_are_outcomes() -> None:
-    async with Cluster(URL, peers=[URL], state=Shop(), data=None) as cluster:
+    async with one_node(Shop()) as cluster:
         with pytest.raises(ProcessorFailed, match='FileNotFoundError'):
             await cluster.state.open('/missing')
 
@@ -114,7 +113,7 @@ async def test_commands_calculate_with_28_digits(
     if is_default:
         monkeypatch.setattr(decimal.DefaultContext, 'prec', 4)
     with decimal.localcontext(prec=4):
-        async with Cluster(URL, peers=[URL], state=Shop(), data=None) as cluster:
+        async with one_node(Shop()) as cluster:
             assert await cluster.state.split_roughly(3) == Decimal('0.33')
             assert await cluster.state.split(3) == Decimal('0.' + 28 * '3')
             assert await cluster.state.half() == Decimal('0.1' + 27 * '6')

@@ -1,5 +1,6 @@
 """Type checkers understand the calls of replicated objects."""
 
+import os
 from pathlib import Path
 
 import pytest
@@ -30,7 +31,9 @@ async def main(cluster: Cluster[Counter]) -> None:
 def test_type_checker_finds_wrong_arguments_and_a_forgotten_await(tmp_path: Path) -> None:
     path = tmp_path / 'counter.py'
     path.write_text(PROGRAM)
-    output, _, _ = api.run(['--strict', '--cache-dir', str(tmp_path / 'cache'), str(path)])
+    # Other packages have no part in these types, and would take most of the time.
+    flags = '--strict', '--no-site-packages', '--follow-imports=silent', f'--cache-dir={os.devnull}'
+    output, _, _ = api.run([*flags, str(path)])
     errors = [line.split(':', 1)[1] for line in output.splitlines() if ': error: ' in line]
     assert [int(error.split(':')[0]) for error in errors] == [16, 17, 18]
     assert 'has incompatible type "str"; expected "int"' in errors[0]

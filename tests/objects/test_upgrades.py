@@ -7,7 +7,6 @@ the log says which program is in use, and a new one comes into use soon after al
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
-from dataclasses import dataclass
 from typing import Any
 
 import pytest
@@ -16,7 +15,6 @@ from yarl import URL
 from consensual.objects import Cluster, command
 from consensual.objects.machine import ObjectMachine
 from consensual.objects.preparation import Preparation
-from consensual.objects.programs import Programs
 from consensual.raft import Endpoint, Node, communication
 from consensual.raft.core.configuration import Configuration, Member
 from consensual.raft.core.effects import HardState, Write
@@ -25,7 +23,8 @@ from consensual.raft.core.program import Program
 from consensual.raft.core.shapes import begin_use
 from consensual.raft.errors import ClusterForming, ConsensualError, UnknownAction
 from consensual.storage import MemoryStorage
-from tests.objects.test_cluster import PEERS, three_nodes
+from tests.objects.clusters import PEERS, three_nodes
+from tests.objects.stock import Counter
 from tests.support.marks import in_virtual_time
 
 pytestmark = in_virtual_time
@@ -34,18 +33,7 @@ UPGRADE_TIME = 3
 """Seconds until a program is in use that all nodes have."""
 
 
-@dataclass
-class Old:
-    count: int = 0
-
-    @command
-    def add(self) -> int:
-        self.count += 1
-        return self.count
-
-
-@dataclass
-class New(Old):
+class New(Counter):
     @command
     def subtract(self) -> int:
         self.count -= 1
@@ -64,7 +52,7 @@ async def restart(cluster: Cluster[Any], state: Any) -> Cluster[Any]:
 
 async def test_new_command_is_refused_until_all_voters_have_it() -> None:
     """In the log, it would stop the other nodes."""
-    async with three_nodes(Old) as (old_a, old_b, old_c):
+    async with three_nodes(Counter) as (old_a, old_b, old_c):
         a = await restart(old_a, New())
         index = a.node.status.last_index
         with pytest.raises(
@@ -85,7 +73,7 @@ async def test_new_command_is_refused_until_all_voters_have_it() -> None:
 
 async def test_new_command_is_refused_for_every_sender() -> None:
     """Programs, REST requests and clients use these two methods. Nothing enters the log."""
-    async with three_nodes(Old) as (old_a, b, c):
+    async with three_nodes(Counter) as (old_a, b, c):
         a = await restart(old_a, New())
         sessions = a.node.client_sessions
         session = await sessions.open_session(5).future
@@ -106,19 +94,8 @@ def stored_before(urls: list[URL], url: URL) -> MemoryStorage:
     members = tuple(Member(f'{each.host}:1', f'{each}/', f'data of {each.host}') for each in urls)
     configuration = Reconfiguration(Configuration(members))
     storage = MemoryStorage()
-    storage.write(
-        Write(
-            0,
-            hard_state=HardState(
-                incarnation=f'data of {url.host}',
-                cluster_id='old',
-                is_attached=True,
-                current_term=1,
-            ),
-            first_index=1,
-            entries=[Entry(1, 0.0, configuration)],
-        )
-    )
+    state = HardState(f'data of {url.host}', cluster_id='old', is_attached=True, current_term=1)
+    storage.write(Write(0, state, first_index=1, entries=[Entry(1, 0.0, configuration)]))
     return storage
 
 
@@ -131,13 +108,8 @@ async def two_nodes(*states: Any) -> AsyncIterator[list[tuple[Node, ObjectMachin
         nodes = []
         for url, state in zip(urls, states, strict=True):
             machine, sender = ObjectMachine(state), communication.Sender([url], endpoints)
-            node = Node.from_url(
-                url,
-                sender=sender,
-                state_machine=machine,
-                storage=stored_before(urls, url),
-                heartbeat=0.1,
-            )
+            storage = stored_before(urls, url)
+            node = Node.from_url(url, sender=sender, state_machine=machine, storage=storage)
             communication.Receiver(node, endpoints).start()
             nodes.append((await stack.enter_async_context(node), machine))
         await nodes[0][0].ensure_linearizable()
@@ -146,7 +118,7 @@ async def two_nodes(*states: Any) -> AsyncIterator[list[tuple[Node, ObjectMachin
 
 async def test_nothing_is_announced_while_a_program_is_in_use() -> None:
     """The log says what all members have, so a node does not wait for the others."""
-    async with two_nodes(New(), Old()) as ((a, new), _):
+    async with two_nodes(New(), Counter()) as ((a, new), _):
         new.use(Program(shape=begin_use(new.shape, '')))
         preparation = Preparation(a, new, timeout=5)
         await asyncio.wait_for(preparation.begin(), 1)
@@ -168,7 +140,7 @@ async def test_command_needs_no_preparation_once_a_program_and_a_state_are_there
 
 async def test_new_command_is_refused_as_soon_as_the_cluster_has_formed() -> None:
     """The nodes announce their commands at the same time. So each one waits for the others."""
-    async with two_nodes(New(), Old()) as ((a, new), (b, old)):
+    async with two_nodes(New(), Counter()) as ((a, new), (b, old)):
         with pytest.raises(ClusterForming, match="'add' was not applied: this node is starting"):
             await a.execute('add', {})
         preparation = Preparation(a, new, timeout=5)
@@ -192,7 +164,7 @@ async def test_node_that_never_announces_its_commands_does_not_block_the_others(
 
 
 async def test_node_that_is_down_counts_by_what_it_said_last() -> None:
-    async with three_nodes(Old) as (old_a, old_b, c):
+    async with three_nodes(Counter) as (old_a, old_b, c):
         a, b = await restart(old_a, New()), await restart(old_b, New())
         await c.stop()
         with pytest.raises(UnknownAction, match='start the newest version on c'):
@@ -205,7 +177,7 @@ async def test_node_that_is_down_counts_by_what_it_said_last() -> None:
 
 async def test_node_that_only_starts_announces_its_commands() -> None:
     """It is upgraded, but its program does not call `ready` or a command."""
-    async with three_nodes(Old) as clusters:
+    async with three_nodes(Counter) as clusters:
         upgraded = []
         for cluster in clusters:
             await cluster.stop()
@@ -216,21 +188,8 @@ async def test_node_that_only_starts_announces_its_commands() -> None:
         await asyncio.gather(*(cluster.stop() for cluster in upgraded))
 
 
-async def test_snapshot_contains_the_commands_of_each_node() -> None:
-    programs, copy = Programs(), Programs()
-    announce = programs.processors['announce']
-    announce({'node': 'a', 'commands': ['add']})
-    announce({'node': 'b', 'commands': ['add', 'subtract']})
-    snapshot = programs.snapshot()
-    announce({'node': 'a', 'commands': ['add', 'subtract']})
-    copy.restore(snapshot)
-    assert copy.nodes_without == {'subtract': ['a']}
-    copy.reset()
-    assert copy.nodes_without == {}
-
-
 async def test_no_command_is_lost_during_an_upgrade() -> None:
-    async with three_nodes(Old) as clusters:
+    async with three_nodes(Counter) as clusters:
         done, is_over = 0, False
 
         async def add(index: int) -> None:
@@ -241,7 +200,7 @@ async def test_no_command_is_lost_during_an_upgrade() -> None:
                     done += 1
                 except (ConsensualError, RuntimeError):
                     """The node is being restarted, or the outcome is unknown."""
-                await asyncio.sleep(0.01)  # otherwise, the virtual time would stand still
+                await asyncio.sleep(0.05)  # otherwise, the virtual time would stand still
 
         adding = [asyncio.create_task(add(index)) for index in range(3)]
         for index in range(3):
@@ -257,7 +216,7 @@ async def test_no_command_is_lost_during_an_upgrade() -> None:
 
 async def test_new_command_is_refused_before_the_node_is_ready() -> None:
     """The other nodes would stop, also if this one has not announced its commands yet."""
-    async with three_nodes(Old) as (old_a, b, c):
+    async with three_nodes(Counter) as (old_a, b, c):
         await old_a.stop()
         a = Cluster(old_a.node.url, peers=PEERS, state=New(), data=None)
         await a.start()
@@ -269,7 +228,7 @@ async def test_new_command_is_refused_before_the_node_is_ready() -> None:
 
 async def test_upgraded_node_can_call_the_new_command_before_it_is_ready() -> None:
     """What it announced with its old program does not count any more."""
-    async with three_nodes(Old) as (old_a, old_b, old_c):
+    async with three_nodes(Counter) as (old_a, old_b, old_c):
         b, c = await restart(old_b, New()), await restart(old_c, New())
         await old_a.stop()
         a = Cluster(old_a.node.url, peers=PEERS, state=New(), data=None)
