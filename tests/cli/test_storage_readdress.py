@@ -178,8 +178,8 @@ async def test_other_node_starts_a_new_cluster_with_the_old_log(
     async with Cluster('c') as cluster:
         before = await run_first_owner(cluster, path, is_compacted=is_compacted)
         assert (before.snapshot_index > 0) is is_compacted
-        new_owner = cluster.make('b', storage=Database(path))
-        with pytest.raises(StorageMismatch, match=r"Database\('.*a.db'\) holds the data of a"):
+        new_owner = cluster.make('b', storage=(storage := Database(path)))
+        with pytest.raises(StorageMismatch, match=re.escape(f'{storage!r} holds the data of a')):
             await new_owner.start()
         assert readdress(path, url_of('b')) == 0
         await new_owner.start()

@@ -78,7 +78,7 @@ async def end(calls: Collection['asyncio.Task[Any]']) -> None:
 
 
 @pytest.mark.parametrize('cut_off', ['b', pytest.param('abc', marks=pytest.mark.more)])
-@pytest.mark.parametrize('every', [None, 0.5])
+@pytest.mark.parametrize('every', [None, pytest.param(0.5, marks=pytest.mark.more)])
 async def test_job_survives_a_network_failure_while_it_calls_the_cluster(
     every: Optional[float], cut_off: str, network: Network
 ) -> None:

@@ -140,7 +140,7 @@ LARGE: dict[str, tuple[Any, Callable[[], Any]]] = {
     'frozenset': (frozenset[int], lambda: frozenset(range(MANY))),
     'tuple': (tuple[int, ...], lambda: tuple(range(MANY))),
 }
-QUICK = 'record', 'items of medium size', 'set', 'tuple'
+QUICK = 'record', 'set'
 NAMES = [name if name in QUICK else pytest.param(name, marks=pytest.mark.more) for name in LARGE]
 
 

@@ -188,6 +188,7 @@ async def test_node_that_only_starts_announces_its_commands() -> None:
         await asyncio.gather(*(cluster.stop() for cluster in upgraded))
 
 
+@pytest.mark.more
 async def test_no_command_is_lost_during_an_upgrade() -> None:
     async with three_nodes(Counter) as clusters:
         done, is_over = 0, False
