@@ -52,7 +52,6 @@ class Target(NamedTuple):
     sign: a key of `COMPARISONS`.
     goal: the limit to reach.
     aim: a better value; None if there is none.
-    disk: 'fast' or 'slow' if the limits are only for such a disk: see `disk_speed`.
     """
 
     name: str
@@ -62,7 +61,6 @@ class Target(NamedTuple):
     sign: str
     goal: float
     aim: Optional[float] = None
-    disk: Optional[str] = None
 
     def cells(self, figures: Figures) -> tuple[str, str, str, str, str]:
         """Return the cells of the table row: name, measured value, goal, aim, and result."""
@@ -92,27 +90,14 @@ class Target(NamedTuple):
 
 
 INSIDE, OUTSIDE = 'consensual, in its leader', 'consensual, from outside'
-ONE_WRITER = 'one writer in the leader, p50 / etcd, on a'
 TARGETS = (
-    Target(f'{ONE_WRITER} fast disk', '1 writer, p50 ms', INSIDE, 'etcd', '≤', 1.3, 1, 'fast'),
-    Target(f'{ONE_WRITER} slow disk', '1 writer, p50 ms', INSIDE, 'etcd', '≤', 0.95, 0.8, 'slow'),
-    Target('256 writers in the leader / etcd', '256 writers, /s', INSIDE, 'etcd', '≥', 3.5, 5),
-    Target('256 writers by Client / etcd', '256 writers, /s', OUTSIDE, 'etcd', '≥', 2.5, 3.5),
-    Target('256 readers by Client / etcd', '256 readers, /s', OUTSIDE, 'etcd', '≥', 7),
-    Target("256 writers by etcd's JSON API / etcd", JSON_API, OUTSIDE, 'etcd', '≥', 1.2),
+    Target('one writer in the leader, p50 / etcd', '1 writer, p50 ms', INSIDE, 'etcd', '≤', 1.2, 1),
+    Target('256 writers in the leader / etcd', '256 writers, /s', INSIDE, 'etcd', '≥', 3, 5),
+    Target('256 writers by Client / etcd', '256 writers, /s', OUTSIDE, 'etcd', '≥', 3, 4),
+    Target('256 readers by Client / etcd', '256 readers, /s', OUTSIDE, 'etcd', '≥', 6, 10),
+    Target("256 writers by etcd's JSON API / etcd", JSON_API, OUTSIDE, 'etcd', '≥', 1.5, 2),
     Target('failover after SIGKILL, median, s', 'failover', 'Consensual', None, '≤', 0.1),
 )
-
-FAST_SYNC_MS = 0.1
-"""On a fast disk, appending to a file and syncing it takes at most this time."""
-
-
-def disk_speed(figures: Figures) -> Optional[str]:
-    """Return 'fast' or 'slow'; None if the disk was not measured."""
-    syncs = figures.get(('limits', 'fdatasync'))
-    if not syncs:
-        return None
-    return 'fast' if statistics.median(syncs) <= FAST_SYNC_MS else 'slow'
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -271,10 +256,8 @@ def print_table(figures: Figures) -> None:
 
 
 def print_targets(figures: Figures) -> None:
-    """Print the targets for the disk that was measured, and whether they were reached."""
+    """Print the targets, and whether they were reached."""
     print('\n| | measured | to reach | aim | result |\n|---|---:|---:|---:|---|')
-    disk = disk_speed(figures)
     for target in TARGETS:
-        if target.disk in (None, disk):
-            print(f'| {" | ".join(target.cells(figures))} |')
+        print(f'| {" | ".join(target.cells(figures))} |')
     print(flush=True)

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.network import SYSTEMS, TARGETS, Target, print_targets
+from benchmarks.network import SYSTEMS, TARGETS, Target
 from benchmarks.size import find_missed
 from benchmarks.systems import EtcdByPython
 
@@ -37,9 +37,10 @@ def test_network_benchmark_prints_its_tables() -> None:
     assert result.returncode == 0, result.stderr
     assert '| 1 writer, p50 ms | ' in result.stdout
     assert '; one run of 0.5 s\n' in result.stdout
-    assert '| 256 writers by Client / etcd | not measured | ≥ 2.5 | ≥ 3.5 |  |\n' in result.stdout
+    assert '| 256 writers by Client / etcd | not measured | ≥ 3 | ≥ 4 |  |\n' in result.stdout
 
 
+@pytest.mark.more
 def test_directory_of_a_benchmark_may_be_relative(tmp_path: Path) -> None:
     """The processes that write the files run in another directory."""
     (tmp_path / 'files').mkdir()
@@ -123,18 +124,6 @@ def test_target_shows_whether_it_was_reached_or_not_measured() -> None:
     assert cells(20.0)[-1] == 'reached'
     assert cells(30.0)[-1] == 'aim reached'
     assert cells()[1:] == ('not measured', '≥ 2', '≥ 3', '')
-
-
-def test_goal_for_one_writer_depends_on_the_speed_of_the_disk(
-    capsys: pytest.CaptureFixture[str],
-) -> None:
-    """With a slow disk, less of the latency is spent in Python."""
-    row = '1 writer, p50 ms'
-    figures = {(row, 'consensual, in its leader'): [1.0], (row, 'etcd'): [1.0]}
-    print_targets(figures | {('limits', 'fdatasync'): [0.1]})
-    assert 'on a fast disk | 1.00 | ≤ 1.3 | ≤ 1 | aim reached |' in capsys.readouterr().out
-    print_targets(figures | {('limits', 'fdatasync'): [0.2]})
-    assert 'on a slow disk | 1.00 | ≤ 0.95 | ≤ 0.8 | not reached |' in capsys.readouterr().out
 
 
 def test_without_etcds_own_client_its_targets_are_not_measured() -> None:
