@@ -87,9 +87,6 @@ class ClientConnection:
         )
         self._connection.ended.add_done_callback(self._end)
 
-    def __repr__(self) -> str:
-        return f'ClientConnection({str(self.url)!r}, is_open={self.is_open})'
-
     @property
     def is_open(self) -> bool:
         """Whether the connection was neither closed nor lost."""

@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable, Collection
 from random import Random
 from typing import Optional
 
+from msgspec import Struct
 from yarl import URL
 
 from consensual.http.client_connection import ClientConnection, Unreachable
@@ -35,7 +36,7 @@ When a leader fails, all clients lose their connections. The other nodes then ne
 the election, and for the clients that have calls."""
 
 
-class _NodeHealth:
+class _NodeHealth(Struct):
     """Connection failures of one node.
 
     failures: the number of failures in a row, for the delay before the next attempt.
@@ -44,10 +45,9 @@ class _NodeHealth:
         was none.
     """
 
-    def __init__(self) -> None:
-        self.failures = 0
-        self.not_before = 0.0
-        self.last_error = ''
+    failures: int = 0
+    not_before: float = 0.0
+    last_error: str = ''
 
 
 class LeaderTracker:
@@ -93,9 +93,6 @@ class LeaderTracker:
         self.cluster = ''
         self.ended_session = 0
         self._disconnected_since: Optional[float] = None
-
-    def __repr__(self) -> str:
-        return f'LeaderTracker(at {self._connection!r})'
 
     @property
     def connection(self) -> Optional[ClientConnection]:

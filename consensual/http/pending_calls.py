@@ -8,7 +8,7 @@ from asyncio import Future
 from collections.abc import Iterator
 from typing import Any, Literal, Optional
 
-from msgspec import Struct
+from msgspec import Struct, field
 
 from consensual.http.client_protocol import (
     CALL_LIMIT,
@@ -35,7 +35,7 @@ that is less. Examples: of 5 s a node gets 4.75 s, of 1 s 0.9 s, and of 0.2 s 0.
 Kind = Literal['open session', 'command', 'linearizable query', 'local query', 'status']
 
 
-class Session:
+class Session(Struct, eq=False):
     """A session that the client has opened.
 
     cluster: the id of the cluster that knows the session.
@@ -44,11 +44,11 @@ class Session:
     unfinished: the sequence numbers of the commands that have no outcome yet.
     """
 
-    def __init__(self, cluster: str, number: int) -> None:
-        self.cluster, self.number = cluster, number
-        self.next_sequence = 0
-        self.unfinished: set[int] = set()
-        self._lowest = 0
+    cluster: str
+    number: int
+    next_sequence: int = 0
+    unfinished: set[int] = field(default_factory=set)
+    _lowest: int = 0
 
     @property
     def lowest(self) -> int:

@@ -29,9 +29,6 @@ class QueryTurns:
         self._again: list[Future[None]] = []
         self._is_scheduled = False
 
-    def __repr__(self) -> str:
-        return f'QueryTurns({len(self._waiting)} waiting)'
-
     def has_room(self) -> bool:
         """Return whether another query may begin in this turn. The first one always may."""
         now = perf_counter()

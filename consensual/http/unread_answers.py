@@ -14,6 +14,7 @@ from weakref import WeakKeyDictionary
 from aiohttp import web
 from aiohttp.abc import AbstractStreamWriter
 from aiohttp.payload import Payload
+from msgspec import Struct
 
 from consensual.raft.errors import Overloaded
 
@@ -46,7 +47,7 @@ class Reader(Protocol):
         """Close the connection immediately."""
 
 
-class _Progress:
+class _Progress(Struct):
     """What a reader has got.
 
     added: the size of its answers, in bytes.
@@ -54,11 +55,9 @@ class _Progress:
     since: the time when it had first taken so many.
     """
 
-    __slots__ = 'added', 'since', 'taken'
-
-    def __init__(self, now: float) -> None:
-        self.added = self.taken = 0
-        self.since = now
+    since: float
+    added: int = 0
+    taken: int = 0
 
 
 class UnreadAnswers:
@@ -75,9 +74,6 @@ class UnreadAnswers:
         self._reserved = 0
         self._total = 0  # as last measured, plus all that was added since
         self._measured_at = -inf
-
-    def __repr__(self) -> str:
-        return f'UnreadAnswers({self._total} of {self._limit} bytes)'
 
     def check_room(self, size: int) -> None:
         """Raise `Overloaded` if there is no room for an answer of that size. A small one has room.
