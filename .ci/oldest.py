@@ -33,7 +33,7 @@ def main() -> int:
         oldest = [f'{name}=={version}' for name, version in re.findall(r'([\w-]+)>=([\d.]+)', text)]
         install_packages(FOLDER, *tools, *oldest)
         print('== tests with', *oldest, flush=True)
-        pytest = [str(python_of(FOLDER)), '-m', 'pytest', '-m', 'not long and not more', *tests]
+        pytest = [str(python_of(FOLDER)), '-m', 'pytest', '-m', 'not long', *tests]
         variables = os.environ | {'PYTHONDONTWRITEBYTECODE': ''}
         status |= subprocess.run(pytest, cwd=ROOT, env=variables, check=False).returncode != 0
     return status

@@ -16,7 +16,7 @@ STORES = {'consensual': started_consensual, 'etcd': started_etcd}
 @pytest_asyncio.fixture(
     scope='module',
     loop_scope='module',
-    params=['consensual', pytest.param('etcd', marks=pytest.mark.more)],
+    params=['consensual', 'etcd'],
 )
 async def store(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory

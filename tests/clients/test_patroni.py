@@ -20,7 +20,7 @@ from tests.clients.patroni_client import Patroni, running_patroni
 from tests.clients.stores import Store
 from tests.processes.cluster import wait_until
 
-pytestmark = pytest.mark.asyncio(loop_scope='module')
+pytestmark = [pytest.mark.asyncio(loop_scope='module'), pytest.mark.more]
 
 SHORT_TTL = 3
 """Seconds that a lock lasts in the tests that wait for its end."""

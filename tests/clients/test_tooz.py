@@ -14,7 +14,7 @@ import pytest
 from tests.clients.stores import Store
 from tests.processes.program import Program, killed_at_the_end
 
-pytestmark = pytest.mark.asyncio(loop_scope='module')
+pytestmark = [pytest.mark.asyncio(loop_scope='module'), pytest.mark.more]
 
 COORDINATION, PARTITIONER = 'tooz.tests.test_coordination', 'tooz.tests.test_partitioner'
 

@@ -28,9 +28,8 @@ def test_story_includes_a_restart_and_transferred_snapshots() -> None:
     assert story.acknowledged == [*range(1, story.submitted + 1)]
 
 
-@pytest.mark.parametrize(
-    'name', [NAMES[0], *(pytest.param(name, marks=pytest.mark.more) for name in NAMES[1:])]
-)
+@pytest.mark.more
+@pytest.mark.parametrize('name', NAMES)
 def test_crash_at_any_write_loses_nothing(name: str) -> None:
     """The invariants of Raft are checked, too."""
     assert all(crashes_of(name).writes.values())
@@ -80,6 +79,7 @@ def new_leader_does_not_leave_the_joint_configuration(patch: Patch) -> None:
     patch.setattr(joint, 'leave_joint', leave_joint)
 
 
+@pytest.mark.more
 @pytest.mark.parametrize(
     'mutant', [forgets_applied_commands, new_leader_does_not_leave_the_joint_configuration]
 )

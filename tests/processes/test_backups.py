@@ -21,7 +21,7 @@ from tests.processes.test_serving import (
     wait_until_voter,
 )
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.more]
 
 WRITERS, BACKUPS = 4, 6
 

@@ -83,6 +83,7 @@ async def state_of(backup: Stored) -> Any:
         return await node.query('state')
 
 
+@pytest.mark.more
 @pytest.mark.asyncio
 @pytest.mark.parametrize('kills', [2, pytest.param(100, marks=pytest.mark.long)])
 async def test_commands_in_batches_are_applied_once_although_leaders_are_killed(

@@ -44,6 +44,7 @@ def others(cluster: Cluster, process: Process) -> list[Process]:
     return [other for other in cluster.processes if other is not process]
 
 
+@pytest.mark.more
 async def test_killed_leader_is_replaced_and_rejoins(cluster: Cluster) -> None:
     async with running_load(cluster.client) as load:
         await load.wait_for(OPERATIONS)
@@ -99,6 +100,7 @@ async def test_suspended_leader_is_replaced(cluster: Cluster) -> None:
     await wait_until(cluster.has_converged)
 
 
+@pytest.mark.more
 async def test_terminated_leader_loses_no_command(cluster: Cluster) -> None:
     async with running_load(cluster.client, clients=12, timeout=DEFAULT_TIMEOUT) as load:
         await load.wait_for(OPERATIONS)

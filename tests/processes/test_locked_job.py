@@ -17,7 +17,7 @@ import pytest
 from tests.processes.cluster import free_urls
 from tests.processes.program import Program, killed_at_the_end
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.more]
 
 TIMEOUT = 30
 """Seconds that each failure, and the start, may take. The lock expires after 2 s."""

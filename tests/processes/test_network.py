@@ -21,7 +21,7 @@ from tests.processes.load import running_load
 from tests.processes.program import Program, killed_at_the_end
 from tests.processes.relay import Relay, running_relays
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.more]
 on_hosts = pytest.mark.skipif(bool(namespaces.reason_to_skip()), reason=namespaces.reason_to_skip())
 
 ROOT = Path(__file__).parents[2]
@@ -107,7 +107,6 @@ async def test_leader_that_is_cut_off_from_its_peers_steps_down(hosts: Hosts) ->
     await wait_until(cluster.has_converged)
 
 
-@pytest.mark.more
 @on_hosts
 async def test_leader_that_receives_nothing_from_its_peers_is_replaced(hosts: Hosts) -> None:
     """Its packets still arrive, but TCP sends nothing new without acknowledgements."""
@@ -124,7 +123,6 @@ async def test_leader_that_receives_nothing_from_its_peers_is_replaced(hosts: Ho
     await wait_until(cluster.has_converged)
 
 
-@pytest.mark.more
 @on_hosts
 @pytest.mark.skipif(not namespaces.has_iptables(), reason='not installed: iptables')
 async def test_cluster_works_if_packets_are_lost(hosts: Hosts) -> None:
@@ -140,7 +138,6 @@ async def test_cluster_works_if_packets_are_lost(hosts: Hosts) -> None:
     await wait_until(cluster.has_converged)
 
 
-@pytest.mark.more
 @on_hosts
 @pytest.mark.usefixtures('netem')
 async def test_cluster_works_if_packets_are_delayed_and_lost(hosts: Hosts) -> None:
@@ -186,7 +183,6 @@ async def relayed_cluster(
         yield cluster, relays
 
 
-@pytest.mark.more
 @pytest.mark.parametrize('size', SIZES)
 async def test_cluster_works_over_slow_connections(size: int, tmp_path: Path) -> None:
     """A relay before each node delays all data by 10 to 40 ms in each direction."""
@@ -201,7 +197,6 @@ async def test_cluster_works_over_slow_connections(size: int, tmp_path: Path) ->
         await wait_until(cluster.has_converged)
 
 
-@pytest.mark.more
 async def test_cluster_forms_over_a_long_distance_with_the_heartbeat_that_the_log_advises(
     tmp_path: Path,
 ) -> None:
@@ -227,7 +222,6 @@ async def test_cluster_forms_over_a_long_distance_with_the_heartbeat_that_the_lo
             await wait_until(has_written)
 
 
-@pytest.mark.more
 @pytest.mark.parametrize('disturb', [Relay.cut, Relay.silence])
 async def test_no_call_waits_for_ever_if_connections_break(
     disturb: Callable[[Relay], None], tmp_path: Path

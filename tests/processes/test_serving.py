@@ -29,6 +29,8 @@ CLIENT_TOKEN = 'swordfish'  # noqa: S105 - only for these tests
 TIMEOUT = 40
 """Seconds that `consensual serve` may take to fail."""
 
+pytestmark = pytest.mark.more
+
 
 async def status_of(url: URL, **settings: Any) -> Any:
     async with RestClient([url], **settings) as client:
@@ -78,7 +80,6 @@ def run_serve(*arguments: object) -> tuple[int, str]:
     return done.returncode, done.stderr
 
 
-@pytest.mark.more
 @pytest.mark.asyncio
 async def test_restarted_node_stays_in_its_cluster_whatever_flags_it_gets(tmp_path: Path) -> None:
     (url, unused_url) = free_urls(2)
@@ -98,7 +99,6 @@ async def test_restarted_node_stays_in_its_cluster_whatever_flags_it_gets(tmp_pa
             assert (await client.ask('POST', '/get', {'key': 'k'}))['value'] == 1
 
 
-@pytest.mark.more
 @pytest.mark.asyncio
 @pytest.mark.parametrize('folder', ['data', 'other data'], ids=['files in use', 'address in use'])
 async def test_new_process_of_a_node_waits_until_the_old_one_has_ended(
@@ -121,7 +121,6 @@ async def test_new_process_of_a_node_waits_until_the_old_one_has_ended(
         assert await new.has_printed('serving')
 
 
-@pytest.mark.more
 @pytest.mark.asyncio
 async def test_data_of_another_node_are_refused(tmp_path: Path) -> None:
     (url, other) = free_urls(2)
@@ -145,7 +144,6 @@ async def test_folder_can_be_used_after_a_start_with_a_mistyped_url(tmp_path: Pa
         await wait_until_leader(process.url)
 
 
-@pytest.mark.more
 @pytest.mark.asyncio
 async def test_node_without_solo_or_join_logs_the_command_that_attaches_it(
     tmp_path: Path,
@@ -228,7 +226,6 @@ async def test_node_needs_no_program_for_a_class_with_commands(tmp_path: Path) -
             assert not (await cluster.verify()).differing
 
 
-@pytest.mark.more
 @pytest.mark.asyncio
 async def test_class_with_commands_is_served_alone_and_after_a_restart(tmp_path: Path) -> None:
     process = Process(
@@ -408,7 +405,6 @@ def write_certificates(folder: Path) -> tuple[Path, Path, Path]:
     return cert, key, ca
 
 
-@pytest.mark.more
 @pytest.mark.asyncio
 async def test_mutual_tls_refuses_clients_without_a_certificate(tmp_path: Path) -> None:
     cert, key, ca = write_certificates(tmp_path)
@@ -429,7 +425,6 @@ async def test_mutual_tls_refuses_clients_without_a_certificate(tmp_path: Path) 
         assert caught.value.status == FORBIDDEN  # the client does not trust the node
 
 
-@pytest.mark.more
 @pytest.mark.asyncio
 async def test_authority_without_mutual_tls_needs_tokens_and_no_client_certificate(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch

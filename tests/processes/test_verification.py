@@ -9,7 +9,7 @@ import pytest
 from consensual.cli.rest_client import DONE, FAILED
 from tests.processes.cluster import Process, free_urls, started_cluster, wait_until
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.more]
 
 HASH_SEEDS = 1, 1, 2
 """The third process iterates sets of strings in another order than the first two."""

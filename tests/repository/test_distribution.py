@@ -27,6 +27,8 @@ EXCLUDED = '.git', '.venv', '.hypothesis', '.*_cache', '__pycache__', '*.egg-inf
 LIMIT = 120
 """Seconds that a command may take."""
 
+pytestmark = pytest.mark.more
+
 
 def run(*command: object, cwd: Path, status: int = 0) -> str:
     """Run a command in the environment of a new shell; return its output."""
@@ -150,7 +152,6 @@ def test_links_in_the_package_description_are_absolute(built: Built) -> None:
     assert [path for path in paths if not (ROOT / path).exists()] == []
 
 
-@pytest.mark.more
 def test_package_works_without_extras(environment: Environment, tmp_path: Path) -> None:
     """A command that needs an extra names it."""
     python, consensual = environment.programs / 'python', environment.programs / 'consensual'
@@ -170,7 +171,6 @@ def test_package_works_without_extras(environment: Environment, tmp_path: Path) 
         assert len(output.splitlines()) == 1
 
 
-@pytest.mark.more
 def test_http_extra_installs_all_that_http_needs(
     environment: Environment, built: Built, tmp_path: Path
 ) -> None:
@@ -183,7 +183,6 @@ def test_http_extra_installs_all_that_http_needs(
     assert 'cannot be reached' in run(*command, cwd=tmp_path, status=3)
 
 
-@pytest.mark.more
 def test_tests_can_be_run_from_the_sdist(built: Built, tmp_path: Path) -> None:
     """Two small test files are enough to check this."""
     shutil.unpack_archive(built.sdist, tmp_path, filter='data')

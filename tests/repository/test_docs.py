@@ -19,7 +19,7 @@ TESTED_ELSEWHERE = 'storage.md'
 
 PAGES = [path for path in sorted(DOCS.rglob('*.md')) if '```' in path.read_text('utf-8')]
 FOLLOWED = [path for path in PAGES if path.relative_to(DOCS) != Path(TESTED_ELSEWHERE)]
-QUICK = 'embed', 'migration', 'state-machine'
+QUICK = ('state-machine',)
 """Pages that are tested in each run. The others take longer, and are tested with --more."""
 
 CLASSES_WITH_FAULTS = Simulation, SimulatedNode, Network, Disk

@@ -99,6 +99,7 @@ class ChatUser:
         return self._process.returncode, rest
 
 
+@pytest.mark.more
 def test_chat_shows_all_users_the_same_lines() -> None:
     """A new user sees earlier lines, and the chat continues after the first user has left."""
     urls = [free_url(), free_url()]

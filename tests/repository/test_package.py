@@ -1,10 +1,12 @@
-"""The package can be imported as documented, and its files and functions are small."""
+"""The package can be imported as documented, and its files are small."""
 
 import importlib
 import subprocess
 import sys
 from pathlib import Path
 from types import ModuleType
+
+import pytest
 
 import consensual.raft
 
@@ -30,6 +32,7 @@ def test_public_names_are_importable_from_raft() -> None:
     assert set(consensual.raft.__all__) <= set(dir(consensual.raft))
 
 
+@pytest.mark.more
 def test_each_module_can_be_imported_first() -> None:
     """A program may import any of them before the others, so no import cycle is allowed."""
     for module in (
