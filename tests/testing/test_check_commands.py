@@ -137,6 +137,24 @@ def test_class_can_be_defined_in_a_function(limit: int) -> None:
         check_commands(Local, [('remember', 'a')])
 
 
+def test_variable_that_refers_back_to_the_class_is_not_sent_again_and_again() -> None:
+    """From Python 3.14 on, each class with annotations has such a variable."""
+    sent: list[object] = []
+
+    class Counted:
+        def __reduce__(self) -> tuple[type, tuple[()]]:
+            sent.append(self)
+            return int, ()
+
+    class Local:
+        def count(self) -> int:
+            return len(known)
+
+    known = [Counted(), Local]
+    dumps(Local)
+    assert len(sent) == 1
+
+
 @pytest.mark.parametrize('initial', [3])
 def test_class_that_needs_an_argument_of_its_function_is_refused(initial: int) -> None:
     @dataclass

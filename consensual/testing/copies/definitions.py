@@ -22,7 +22,7 @@ from enum import Enum
 from importlib import import_module
 from io import BytesIO
 from pathlib import Path
-from types import FunctionType, ModuleType
+from types import CellType, FunctionType, ModuleType
 from typing import Any
 from uuid import UUID
 
@@ -60,17 +60,23 @@ def loads(data: bytes) -> Any:
     return pickle.loads(data)  # noqa: S301 - from `dumps`
 
 
-def dumps(value: Any) -> bytes:
+def dumps(value: Any, outer: tuple[CellType, ...] = ()) -> bytes:
     """Return a value for `loads` in another process.
+
+    outer: the variables that are being sent, and have this value as a part.
 
     Raises various errors if that is not possible.
     """
     file = BytesIO()
-    _Pickler(file).dump(value)
+    _Pickler(file, outer).dump(value)
     return file.getvalue()
 
 
 class _Pickler(pickle.Pickler):
+    def __init__(self, file: BytesIO, outer: tuple[CellType, ...]) -> None:
+        super().__init__(file)
+        self._outer = outer
+
     def reducer_override(self, value: Any) -> Any:
         """See `pickle.Pickler`."""
         if not isinstance(value, type | FunctionType):
@@ -95,9 +101,11 @@ class _Pickler(pickle.Pickler):
         for function in functions if '<locals>' in value.__qualname__ else ():
             cells = function.__closure__ or ()
             for variable, cell in zip(function.__code__.co_freevars, cells, strict=True):
-                with suppress(Exception):  # such as a list of open files
+                if any(cell is each for each in self._outer):
+                    raise pickle.PicklingError(f'{variable} refers to {value!r}, which uses it')
+                with suppress(Exception):  # such as that, or a list of open files
                     if isinstance(cell.cell_contents, DATA):
-                        variables[variable] = dumps(cell.cell_contents)
+                        variables[variable] = dumps(cell.cell_contents, (*self._outer, cell))
         name = value.__module__
         if name == '__main__':  # after `python -m package.module`, relative imports need that name
             name = f'{MAIN}{getattr(getattr(module, "__spec__", None), "name", "")}'
