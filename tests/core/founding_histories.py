@@ -28,7 +28,7 @@ from consensual.raft.core.events import (
 )
 from consensual.raft.core.log import Command
 from consensual.raft.core.message_codec import decode_reply, decode_request, encode
-from consensual.raft.core.messages import KINDS, ChangeMembership, Propose, Request
+from consensual.raft.core.messages import ChangeMembership, Propose, Request
 from consensual.raft.core.quorum import has_quorum
 from consensual.raft.core.routing import was_voter
 from tests.support.core import ELECTION_TIMEOUT, SETTINGS, Clock, Core, address, command
@@ -135,7 +135,7 @@ class History:
         if receiver is None or self._is_cut(sender, receiver):
             sender.step(RequestFailed(request))
         elif message.receiver is None:
-            message.call = receiver.call(decode_request(KINDS[type(request)], encode(request)))
+            message.call = receiver.call(decode_request(request.kind, encode(request)))
             message.receiver = receiver
             self.messages.append(message)
         elif message.receiver is not receiver:  # the receiver has crashed since

@@ -18,7 +18,6 @@ from consensual.raft.core.message_codec import (
     to_msgpack,
 )
 from consensual.raft.core.messages import (
-    KINDS,
     PROTOCOL_VERSION,
     REQUEST_TYPES,
     Accepted,
@@ -138,18 +137,18 @@ by_type = {'ids': lambda item: type(item).__name__}  # options of `parametrize`:
 @pytest.mark.parametrize('request_', REQUESTS, **by_type)
 def test_request_is_unchanged_after_json(request_):
     text = json.dumps(encode(request_))
-    assert decode_request(KINDS[type(request_)], json.loads(text)) == request_
+    assert decode_request(request_.kind, json.loads(text)) == request_
 
 
 @pytest.mark.parametrize('request_', REQUESTS, **by_type)
 def test_request_is_unchanged_after_msgpack(request_):
     """Also if a transport encodes the dict of `Sender.send`, which has text in place of bytes."""
     for data in (to_msgpack(request_), to_msgpack(encode(request_))):
-        assert decode_request_from_msgpack(KINDS[type(request_)], data) == request_
+        assert decode_request_from_msgpack(request_.kind, data) == request_
 
 
 def test_examples_cover_every_kind_of_request():
-    assert {KINDS[type(request)] for request in REQUESTS} == set(MessageKind) == set(REQUEST_TYPES)
+    assert {request.kind for request in REQUESTS} == set(MessageKind) == set(REQUEST_TYPES)
     assert {type(request) for request, _ in REPLIES} == set(REQUEST_RULES) == set(get_args(Request))
 
 
@@ -171,10 +170,10 @@ def test_reply_is_unchanged_after_json(request_, reply):
 def test_request_of_another_protocol_version_is_refused(request_, version):
     """The version is checked before all other fields, which may be invalid here."""
     message = {**encode(request_), 'version': version, 'term': 'none', 'new': 1}
-    refusal = decode_request(KINDS[type(request_)], message)
+    refusal = decode_request(request_.kind, message)
     assert isinstance(refusal, Refused)
     assert (refusal.reason, f'version {version!r}' in refusal.detail) == (Reason.VERSION, True)
-    assert decode_request_from_msgpack(KINDS[type(request_)], to_msgpack(message)) == refusal
+    assert decode_request_from_msgpack(request_.kind, to_msgpack(message)) == refusal
 
 
 def test_request_without_a_version_is_refused():
@@ -245,7 +244,7 @@ def test_missing_field_is_invalid(request_):
         if name in message:
             broken = {key: value for key, value in message.items() if key != name}
             with pytest.raises(InvalidMessage):
-                decode_request(KINDS[type(request_)], broken)
+                decode_request(request_.kind, broken)
 
 
 def test_configurations_cannot_be_proposed():
@@ -307,7 +306,7 @@ def test_request_with_a_random_field_is_decoded_or_invalid(request_, data):
     name = data.draw(st.sampled_from(sorted(message)))
     message[name] = data.draw(json_values)
     try:
-        decoded = decode_request(KINDS[type(request_)], message)
+        decoded = decode_request(request_.kind, message)
     except InvalidMessage:
         return
     assert isinstance(decoded, type(request_) | Refused)
@@ -347,7 +346,7 @@ def test_request_with_a_negative_number_is_invalid(request_):
     assert broken
     for message in broken:
         with pytest.raises(InvalidMessage):
-            decode_request(KINDS[type(request_)], message)
+            decode_request(request_.kind, message)
 
 
 @pytest.mark.parametrize(('request_', 'reply'), NUMBERED_REPLIES, **by_type)
@@ -380,12 +379,12 @@ def test_entry_with_a_negative_number_is_invalid(entry):
     """
     message = {**encode(NUMBERED_REQUESTS[0]), 'entries': [entry]}
     with pytest.raises(InvalidMessage):
-        decode_request(KINDS[AppendEntries], message)
+        decode_request(AppendEntries.kind, message)
 
 
 def test_examples_are_valid_without_the_negative_numbers():
     """Otherwise the tests above would pass for another reason."""
     for request in NUMBERED_REQUESTS:
-        assert decode_request(KINDS[type(request)], encode(request)) == request
+        assert decode_request(request.kind, encode(request)) == request
     for request, reply in NUMBERED_REPLIES:
         assert decode_reply(request, encode(reply)) == reply

@@ -12,7 +12,7 @@ from consensual.raft.core.configuration import Configuration
 from consensual.raft.core.effects import HardState, Stored
 from consensual.raft.core.events import RequestFailed
 from consensual.raft.core.message_codec import decode_reply, decode_request, encode
-from consensual.raft.core.messages import KINDS, Reply, Request
+from consensual.raft.core.messages import Reply, Request
 from consensual.raft.core.state import Settings
 from tests.support.core import ELECTION_TIMEOUT, SETTINGS, Clock, Core, stored
 
@@ -114,7 +114,7 @@ class Cluster:
         receiver = request.route.receiver
         if (sender.id, receiver) in self.cut or receiver not in self.cores:
             return sender.step(RequestFailed(request))
-        decoded = decode_request(KINDS[type(request)], encode(request))
+        decoded = decode_request(request.kind, encode(request))
         call = self.cores[receiver].call(decoded)
         self._unanswered[receiver, call] = sender, request
         return None

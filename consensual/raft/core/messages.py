@@ -451,4 +451,3 @@ class Reason:
 REQUEST_TYPES: Mapping[MessageKind, type[Request]] = {
     type_.kind: type_ for type_ in get_args(Request)
 }
-KINDS: Mapping[type, MessageKind] = {type_: kind for kind, type_ in REQUEST_TYPES.items()}
