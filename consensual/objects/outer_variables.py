@@ -86,7 +86,8 @@ def _functions_of(type_: type) -> Iterator[tuple[Any, bool]]:
         for value in vars(base).values():
             marked = getattr(value, MARK, None)
             function = value if marked is None else marked.function
-            if isinstance(function, FunctionType):
+            # From Python 3.13 on, each dataclass has `__replace__`, which compares by `is`.
+            if isinstance(function, FunctionType) and function.__module__ != 'dataclasses':
                 yield function, marked is not None and marked.is_command
 
 
