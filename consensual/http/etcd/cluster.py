@@ -7,6 +7,7 @@ from yarl import URL
 
 from consensual import raft
 from consensual.http.etcd.responses import without_defaults
+from consensual.raft.driver.validation import id_of as node_id_of
 
 VERSION = '3.5.21'
 """The version of etcd whose API this is.
@@ -25,8 +26,8 @@ def members_of(node: 'raft.Node') -> list[dict[str, Any]]:
     status = node.status
     return [
         {
-            'ID': id_of(_name_of(url)),
-            'name': _name_of(url),
+            'ID': id_of(node_id_of(url)),
+            'name': f'{url.host}:{url.port}',
             'peerURLs': [str(url).removesuffix('/')],
             'clientURLs': [str(url).removesuffix('/')],
         }
@@ -42,17 +43,13 @@ def status_of(node: 'raft.Node') -> dict[str, Any]:
         'dbSize': size,
         'dbSizeInUse': size,
         'errors': ['etcdserver: no leader'] if status.leader is None else [],
-        'isLearner': status.id in map(_name_of, status.learners),
+        'isLearner': status.id in map(node_id_of, status.learners),
     }
     return {
         'version': VERSION,
-        'leader': '0' if status.leader is None else id_of(_name_of(status.leader)),
+        'leader': '0' if status.leader is None else id_of(node_id_of(status.leader)),
         'raftIndex': str(status.commit_index),
         'raftTerm': str(status.term),
         'raftAppliedIndex': str(status.applied_index),
         **without_defaults(others),
     }
-
-
-def _name_of(url: URL) -> str:
-    return f'{url.host}:{url.port}'
