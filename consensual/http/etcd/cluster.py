@@ -3,8 +3,6 @@
 from hashlib import blake2b
 from typing import Any
 
-from yarl import URL
-
 from consensual import raft
 from consensual.http.etcd.responses import without_defaults
 from consensual.raft.driver.validation import id_of as node_id_of
