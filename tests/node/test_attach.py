@@ -115,6 +115,22 @@ async def test_attach_fails_if_a_new_node_is_unreachable(by: str, fault: Any) ->
         assert await cluster[by].attach_nodes(urls_of('cd')) is None
 
 
+@pytest.mark.parametrize('names', ['x', 'xy', 'xd'])
+async def test_member_of_another_cluster_cannot_be_attached(names: str) -> None:
+    """Two clusters never mix (design §4, Learners). The refusal does not block later changes."""
+    async with Cluster('ab', idle='dxy') as cluster:
+        assert await cluster['x'].solo() is None
+        assert await cluster['x'].attach_nodes(urls_of('y')) is None
+        await cluster['x'].execute('add', 'theirs')
+        text = await cluster['b'].attach_nodes(urls_of(names))
+        assert {'x', 'y'} & {*str(text).split()}
+        assert names_of(cluster['a'].status.voters) == 'ab'
+        assert await cluster['b'].execute('add', 1) == 1
+        assert await cluster['y'].execute('add', 'more') == 2
+        assert cluster.ledgers['y'].entries == ['theirs', 'more']
+        assert await cluster['b'].attach_nodes(urls_of('d')) is None
+
+
 def hang_once_filled(cluster: Cluster) -> Fault:
     """Return a fault: node c does not reply any more as soon as its log has entries."""
 

@@ -89,11 +89,21 @@ async def test_detaching_all_members_is_refused(names: str) -> None:
 
 @pytest.mark.parametrize('name', 'abc')
 async def test_detach_removes_the_node_from_its_cluster(name: str) -> None:
-    """The node keeps its history, and gets no later commands."""
+    """The node keeps its history and its term, refuses calls, and gets no later commands."""
     async with Cluster('abc') as cluster:
-        await cluster[name].execute('add', 1)
-        assert await cluster[name].detach() is None
-        assert cluster[name].status.role == 'detached'
+        node = cluster[name]
+        await node.execute('add', 1)
+        term = node.status.term
+        assert await node.detach() is None
+        assert node.status.role == 'detached'
+        with pytest.raises(NotMember, match=f'{name} is not a member of a cluster'):
+            await node.execute('add', 'refused')
+        with pytest.raises(NotMember, match=f'{name} is not a member of a cluster'):
+            await node.ensure_linearizable()
+        assert node.status.term >= term
+        await node.stop()
+        await node.start()
+        assert node.status.term >= term
         assert cluster.ledgers[name].entries == [1]
         rest = [other for other in 'abc' if other != name]
         assert names_of((await cluster.until_led(rest)).status.voters) == ''.join(rest)

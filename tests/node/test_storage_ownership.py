@@ -78,6 +78,12 @@ async def test_storage_without_data_accepts_another_node(is_reset: bool) -> None
         assert after.hard_state.incarnation != before.hard_state.incarnation
 
 
+async def test_attached_node_stores_its_id() -> None:
+    async with Cluster('ab') as cluster:
+        stored = cluster.storages['b'].copy_after_crash().load()
+        assert stored.hard_state.node_id == 'b'
+
+
 async def test_data_without_an_owner_belong_to_the_first_node_that_uses_them() -> None:
     """A storage class that is not from this library may load data without a node id."""
 

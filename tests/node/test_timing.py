@@ -98,7 +98,7 @@ async def test_detaching_the_leader_fails_no_command_on_other_nodes() -> None:
         calls = []
 
         async def write() -> None:
-            for number in range(200):
+            for number in range(400):
                 name = 'bcd'[number % 3]
                 calls.append(asyncio.create_task(cluster[name].execute('add', number)))
                 await asyncio.sleep(0.001)
@@ -107,6 +107,6 @@ async def test_detaching_the_leader_fails_no_command_on_other_nodes() -> None:
         await asyncio.sleep(0.1)
         assert await cluster['b'].detach_nodes(urls_of('a')) is None
         await writer
-        assert sorted(await asyncio.gather(*calls)) == [*range(1, 201)]
+        assert sorted(await asyncio.gather(*calls)) == [*range(1, 401)]
         await cluster.until_equal('bcd')
-        assert sorted(cluster.ledgers['d'].entries) == [*range(200)]
+        assert sorted(cluster.ledgers['d'].entries) == [*range(400)]

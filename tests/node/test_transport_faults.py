@@ -267,6 +267,7 @@ async def test_abandoned_commands_do_not_count_towards_the_limit(ending: str) ->
         assert all(count <= 2 for count in Counter(entries).values())
 
 
+@pytest.mark.more
 async def test_rolling_restart_fails_no_command_on_another_node() -> None:
     """A leader that is stopped transfers leadership first."""
     async with Cluster('abc') as cluster:
@@ -280,7 +281,7 @@ async def test_rolling_restart_fails_no_command_on_another_node() -> None:
                 await cluster['a'].execute('add', [task, number])
                 acknowledged.append([task, number])
                 number += 1
-                await asyncio.sleep(0.04)
+                await asyncio.sleep(0.01)
 
         workers = [asyncio.create_task(work(task)) for task in range(4)]
         for name in 'bcbcbc':

@@ -10,6 +10,7 @@ import pytest
 
 from consensual.testing.simulation.process import THREAD_TIME, Process
 from consensual.testing.simulation.virtual_clock import VirtualClock
+from tests.support.heap import only_new_objects
 
 Result = TypeVar('Result')
 
@@ -36,9 +37,9 @@ class Machine:
 
 @pytest.fixture(name='machine')
 def make_machine() -> Iterator[Machine]:
-    machine = Machine()
-    yield machine
-    gc.collect(1)  # report errors that were never retrieved, during this test
+    with only_new_objects():
+        yield Machine()
+        gc.collect()  # report errors that were never retrieved, during this test
 
 
 async def beat(process: Process, seen: list[float], seconds: float = 1.0) -> None:
