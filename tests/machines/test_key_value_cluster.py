@@ -1,6 +1,9 @@
-"""`KeyValueStore` is equal on all nodes of a cluster. See also `test_store_histories`."""
+"""`KeyValueStore` in simulated clusters with faults: linearizable, and equal on all nodes."""
 
+from collections.abc import Callable
+from itertools import count
 from random import Random
+from typing import Any
 
 import pytest
 
@@ -8,7 +11,13 @@ from consensual.machines import KeyValueStore
 from consensual.testing import (
     ClientRequest,
     Clients,
+    History,
+    KeyValue,
+    Result,
+    Returned,
     Simulation,
+    Violation,
+    check,
     draw_schedule,
     schedule_faults,
     settle,
@@ -16,7 +25,130 @@ from consensual.testing import (
 from tests.support.disk_losses import keeps_disks
 from tests.support.marks import seeds
 
+KEYS = 'a', 'b'
 SECONDS = 20.0
+
+
+class StoreModel(KeyValue):
+    """The key-value model of the testing kit, adapted to the results of `KeyValueStore`.
+
+    No value is written twice, so a version identifies a value. The model compares values where the
+    store compares versions.
+    """
+
+    def allows(self, request: Any, expected: Any, output: Any) -> bool:
+        return bool(self.without_versions(request, output) == expected)
+
+    def is_reading(self, request: Any, output: Any) -> bool:
+        return super().is_reading(request, self.without_versions(request, output))
+
+    def without_versions(self, request: Any, output: Any) -> Any:
+        """Return the result in the form that the model of the testing kit has."""
+        match request[0]:
+            case 'get':
+                return output and output['value']
+            case 'put':
+                return None
+            case 'delete':
+                return output['deleted']
+        return output['succeeded']
+
+
+def returned_versions(history: History) -> list[tuple[str, str, int]]:
+    """Return key, value and version of each result that has them, in the order of the calls."""
+    found = []
+    for operation in history:
+        match operation.request, operation.outcome:
+            case ('get', key), Returned({'value': value, 'version': version}):
+                found.append((key, value, version))
+            case ('put', key, value), Returned({'version': version}):
+                found.append((key, value, version))
+            case ('cas', key, _, value), Returned({'succeeded': True, 'version': version}):
+                found.append((key, value, version))
+    return found
+
+
+def request_generator(history: History) -> Callable[[Random], ClientRequest]:
+    """Return a function that draws requests. Conditions mostly use recently returned values."""
+    numbers = count()
+
+    def draw(random: Random) -> ClientRequest:
+        key, value = random.choice(KEYS), f'v{next(numbers)}'
+        known = [it for it in returned_versions(history) if it[0] == key][-3:]
+        # The last three are conditions of a `cas`: an old value, a version, or a missing key.
+        action = random.choice(['get', 'get', 'put', 'delete', 'value', 'version', 'new'])
+        if action == 'get':
+            return ClientRequest('get', {'key': key}, ('get', key), is_query=True)
+        if action == 'delete':
+            return ClientRequest('delete', {'key': key}, ('delete', key))
+        if action == 'put' or not known:
+            return ClientRequest('put', {'key': key, 'value': value}, ('put', key, value))
+        _, old, version = random.choice(known)
+        condition = {
+            'value': {'expected': old},
+            'version': {'version': version},
+            'new': {'expected': None},
+        }[action]
+        expected = None if action == 'new' else old
+        return ClientRequest(
+            'cas', {'key': key, 'value': value} | condition, ('cas', key, expected, value)
+        )
+
+    return draw
+
+
+def run_with_faults(seed: int, make_store: Callable[[], KeyValueStore]) -> tuple[History, Result]:
+    """Run clients and random faults; return their history, and the result of the check."""
+    with Simulation(make_store, seed=seed, snapshot_every=10, is_traced=False) as simulation:
+        simulation.start_cluster(3)
+        clients = Clients(simulation, request_generator(simulation.history), pause=0.3)
+        schedule_faults(simulation, draw_schedule(Random(seed), simulation.names, SECONDS))
+        simulation.run(SECONDS)
+        clients.stop()
+        settle(simulation)
+        return simulation.history, check(simulation.history, StoreModel())
+
+
+@pytest.mark.parametrize('seed', seeds(quick=1, total=12))
+def test_store_is_linearizable_under_faults(seed: int) -> None:
+    """Also, each version has one value, and a later write has a greater version.
+
+    Unlike in `test_store_histories`, the faults also lose disks and change the rates of clocks.
+    """
+    history, result = run_with_faults(seed, KeyValueStore)
+    assert result.is_linearizable, result
+    found = returned_versions(history)
+    assert found
+    assert len({version for _, _, version in found}) == len({value for _, value, _ in found})
+    assert len({version for _, _, version in found}) == len({*found})
+    writes = [
+        (operation.called, operation.returned, operation.outcome.value['version'])
+        for operation in history
+        if operation.request[0] == 'put' and isinstance(operation.outcome, Returned)
+    ]
+    for _, returned, version in writes:
+        assert all(later > version for called, _, later in writes if called > returned)
+
+
+class StoreWithoutConditions(KeyValueStore):
+    """Faulty store whose `cas` always writes."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        put = self.processors['put']
+
+        def cas(parameters: Any, *, context: Any) -> Any:
+            unconditional = {'key': parameters['key'], 'value': parameters['value']}
+            return {'succeeded': True} | put(unconditional, context=context)
+
+        self.processors = {**self.processors, 'cas': cas}
+
+
+@pytest.mark.more
+def test_check_detects_a_store_that_ignores_conditions() -> None:
+    """This shows that the test above can fail."""
+    _, result = run_with_faults(1, StoreWithoutConditions)
+    assert isinstance(result, Violation)
 
 
 def draw_request_with_ttl(random: Random) -> ClientRequest:
