@@ -14,12 +14,12 @@ import pytest
 
 from consensual import BlockingCluster
 from consensual.loop_thread import LoopThread
-from consensual.raft.errors import LockLost, NodeStopped
+from consensual.raft.errors import NodeStopped
 from tests.objects.clusters import LIMIT, blocking_node, output_of, start_thread
 from tests.objects.stock import Stock
 
-TTL = 0.3
-"""Seconds. A lock that is not renewed any more is free after this time."""
+TTL = 100 * LIMIT
+"""Seconds. No lock expires during a test, so it is free only if it was released."""
 
 
 class Interruption(Exception):
@@ -68,34 +68,44 @@ class Interrupted(AbstractContextManager[None]):
 
 @pytest.mark.filterwarnings('ignore::pytest.PytestUnraisableExceptionWarning')
 @pytest.mark.parametrize('keeps_errors', [False, pytest.param(True, marks=pytest.mark.more)])
-def test_lock_is_not_renewed_wherever_the_caller_was_interrupted(keeps_errors: bool) -> None:
-    """Python warns if the interruption comes before a coroutine is passed to the event loop.
+def test_lock_is_released_wherever_the_caller_was_interrupted(
+    keeps_errors: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """At the latest when the event loop next checks that it is needed, after a third of its ttl.
+
+    Python warns if the interruption comes before a coroutine is passed to the event loop.
 
     keeps_errors: a notebook keeps the last traceback, and so the objects in its frames. Then the
         lock is held for longer if `__exit__` was interrupted before its first line.
     """
     errors: list[Interruption] = []
+    pauses: list[float] = []
+
+    def shorten(seconds: float) -> asyncio.Timeout:
+        pauses.append(seconds)
+        return asyncio.timeout(0.01)
 
     def acquire() -> int:
-        with cluster.lock('printer') as token:
+        with cluster.lock('printer', ttl=TTL) as token:
             return token
 
+    monkeypatch.setattr('consensual.thread_lock.timeout', shorten)
+    monkeypatch.setattr('consensual.leases.RELEASE_TIMEOUT', LIMIT)
     with blocking_node() as cluster:
         for number in count():
             interrupted = Interrupted(number, skipped='__exit__' if keeps_errors else '')
             try:
                 with interrupted, cluster.lock('printer', ttl=TTL):
                     pass
-            except LockLost:  # the machine is busy
-                continue
             except Interruption as error:
                 if keeps_errors:
                     errors.append(error)
-            assert start_thread(acquire).result(LIMIT)  # never, if the lock is still renewed
+            assert start_thread(acquire).result(LIMIT)
             if not interrupted.was_called:
                 break
         errors.clear()
     assert number > 30
+    assert max(pauses) <= TTL / 3
 
 
 @pytest.mark.filterwarnings('ignore::pytest.PytestUnraisableExceptionWarning')
