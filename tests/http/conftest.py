@@ -28,3 +28,9 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         if isinstance(item, pytest.Function) and 'uvloop' in item.name:
             item.add_marker(pytest.mark.more)
+
+
+@pytest.fixture(autouse=True)
+def _keep_idle_connections(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise a test that waits until a connection is closed for another reason cannot fail."""
+    monkeypatch.setattr('consensual.http.receiver.IDLE_TIMEOUT', 3600.0)

@@ -105,7 +105,7 @@ async def test_client_that_does_not_read_is_disconnected(monkeypatch: pytest.Mon
 
         async def is_sent() -> bool:
             async with client.get('/backup') as response:
-                return response.status == 200
+                return len(await response.read()) > 30_000_000
 
         cluster.ledgers['a'].entries.append('x' * 30_000_000)  # more than the system buffers
         async with client.get('/backup') as unread:

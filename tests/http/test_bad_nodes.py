@@ -78,8 +78,12 @@ async def test_answers_with_unknown_request_numbers_are_ignored() -> None:
                 await client.query('entries')
 
 
-async def test_client_that_is_closed_while_it_changes_to_the_leader_leaves_no_connection() -> None:
+async def test_client_that_is_closed_while_it_changes_to_the_leader_leaves_no_connection(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """The follower does not react when the client disconnects from it."""
+    # A connection that was left open must not end by itself.
+    monkeypatch.setattr('consensual.http.client_connection.LOSS_LIMIT', 3600.0)
     leader, open_connections = free_url(), set[RawConnection]()
     is_disconnecting = asyncio.Event()
 

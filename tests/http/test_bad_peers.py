@@ -52,6 +52,17 @@ async def test_many_large_messages_can_be_sent_concurrently() -> None:
         assert replies == messages
 
 
+async def test_small_message_does_not_wait_for_large_ones() -> None:
+    """A heartbeat overtakes pieces of a snapshot that were sent before it."""
+    async with listening() as fake_node, sending_to(fake_node.url) as send:
+        await send({})  # opens the connection
+        large = [asyncio.create_task(send({'text': 'x' * MIB})) for _ in range(5)]
+        await asyncio.sleep(0)
+        await send({'small': True})
+        assert {'small': True} in [message for _, message in fake_node.arrived[:4]]
+        await asyncio.gather(*large)
+
+
 @pytest.mark.parametrize('is_connected', [False, True])
 async def test_messages_for_a_peer_that_does_not_read_are_limited(*, is_connected: bool) -> None:
     """Messages above the limit fail immediately. A cancelled message makes room for another."""

@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from functools import partial
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 from yarl import URL
@@ -143,11 +144,13 @@ async def test_lock_of_a_client_that_dies_is_free_after_its_ttl(
 
     async with connected(make_machine()) as (cluster, client):
         dying = await Client(cluster.seeds).__aenter__()
+        dying.execute = sent = AsyncMock(wraps=dying.execute)  # type: ignore[method-assign]
         holding = asyncio.create_task(hold_for_ever(dying))
         await has_lock.wait()
         waiting = asyncio.create_task(client.run_exclusively('x', get_token))
         await asyncio.sleep(ttl * 1.2)
         assert not waiting.done()  # the lock was renewed
+        assert {call.args[1].get('ttl') for call in sent.await_args_list} - {None} == {ttl}
         await dying.__aexit__()
         await waiting
         with pytest.raises(LockLost):

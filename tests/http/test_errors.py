@@ -16,6 +16,7 @@ from aiohttp.test_utils import make_mocked_request
 from consensual.http import requests
 from consensual.http.responses import json_errors
 from consensual.machines import KeyValueStore
+from tests.http.fuzz import raft_state_of
 from tests.http.serving import ask, served
 from tests.support.cluster import Cluster, hang, swallow_reply
 
@@ -162,7 +163,10 @@ async def test_conflicting_membership_changes_are_409() -> None:
         assert (await first).status == 502, 'c did not reply'
         cluster.network.remove(fault)
         await cluster['c'].solo()
+        before = [raft_state_of(cluster[name]) for name in 'ac']
         assert (await ask(client, 'POST', '/', ['memory://c'])).status == 409
+        assert raft_state_of(cluster['a'])[:3] == before[0][:3]  # its log may have grown
+        assert raft_state_of(cluster['c']) == before[1]
 
 
 async def test_request_for_another_cluster_is_421() -> None:

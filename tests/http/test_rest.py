@@ -22,6 +22,7 @@ from tests.node.test_restoring import make_restarted_node
 from tests.support.cluster import ELECTION_TIMEOUT, Cluster, Undescribed, join, lose_reply
 from tests.support.ledger import LedgerWithoutSnapshots
 from tests.support.storages import Gate
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
 
@@ -316,3 +317,16 @@ async def test_routes_can_be_installed_under_a_path_of_an_application() -> None:
                 assert await response.text() == 'hello'
             async with client.get('/none') as response:
                 assert (response.status, response.content_type) == (404, 'text/plain')
+
+
+async def test_command_is_cancelled_when_its_client_disconnects() -> None:
+    """Aiohttp does this only with the option `handler_cancellation`, which `Receiver` also sets."""
+    async with Cluster('ab') as cluster, served(cluster['b']) as client:
+        cluster.network.cut_off('b')
+        await until(lambda: cluster['b'].status.leader is None)
+        before = asyncio.all_tasks()
+        _, writer = await asyncio.open_connection(client.host, client.port)
+        writer.write(b'POST /add?timeout=60 HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\n1')
+        await until(lambda: len(asyncio.all_tasks() - before) >= 2)  # connection and request
+        writer.transport.abort()
+        await until(lambda: not asyncio.all_tasks() - before, 30)  # before the command times out

@@ -17,8 +17,11 @@ CONNECTIONS = 10
 
 
 @pytest.mark.asyncio(loop_factories=['asyncio'])  # uvloop has a class of its own
-async def test_memory_of_silent_tls_handshakes_is_free_without_the_garbage_collector() -> None:
+async def test_memory_of_silent_tls_handshakes_is_free_without_the_garbage_collector(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """Each handshake has a buffer of 256 KiB. The garbage collector may run much later."""
+    monkeypatch.setattr('consensual.http.port.HANDSHAKE_TIMEOUT', 3600.0)  # it must not free them
     url, context = free_url(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     trustme.CA().issue_cert('127.0.0.1').configure_cert(context)
     port = Port('127.0.0.1', url.port or 0, context)
