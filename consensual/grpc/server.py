@@ -1,5 +1,8 @@
 """The gRPC server of a node: checks each call, and passes it to a function of `EtcdApi`.
 
+grpcio listens on an inner port of the loopback interface. Clients connect to `GrpcPort`, which
+relays each connection to it. A connection is authorised after its first call with a valid token.
+
 Every method is registered as one with a stream of requests, which is the same on the wire. grpcio
 then calls the handler as soon as the headers have arrived, so the token is checked before a request
 is read.
@@ -75,7 +78,7 @@ CALL_LIMIT = 20_000
 """Largest number of open calls on all authorised connections."""
 
 UNAUTHORISED_CALL_LIMIT = 8
-"""Largest number of open calls on each other connection."""
+"""Largest number of open calls on one connection that is not authorised."""
 
 STREAM_LIMIT = 1000
 """Largest number of open calls on one connection. A client waits with further ones."""
@@ -103,7 +106,7 @@ _CODES = {code.value[0]: code for code in grpc.StatusCode}
 class GrpcServer(grpc.GenericRpcHandler):
     """Serves etcd's gRPC API for one node.
 
-    api: has the rules, the tokens, and the limits that the JSON API has, too.
+    api: answers the requests, and checks tokens and limits. The JSON API uses the same object.
     host, port: the address to listen on. An empty host means all addresses of this machine.
     ssl: the `SSLContext` for TLS. It is changed, so do not use it for another port.
     outgoing_ssl: the `SSLContext` for connections to other nodes.
@@ -124,7 +127,7 @@ class GrpcServer(grpc.GenericRpcHandler):
         if ssl is not None:
             ssl.set_alpn_protocols(['h2'])  # clients of gRPC require it
         self._api = api
-        self._number = port
+        self._port_number = port
         self._port = GrpcPort(host, port, ssl)
         self._members = Members(node, api, outgoing_ssl)
         self._health = Health(node, api.open_requests)
@@ -149,6 +152,7 @@ class GrpcServer(grpc.GenericRpcHandler):
         """Start listening. The node must be running. Raises `OSError`, as `Port.open` does."""
         getLogger('grpc._cython.cygrpc').addFilter(_is_worth_logging)
         # Other processes of this machine must not use up the file descriptors at the inner port.
+        # An eighth leaves most of them to the other ports and to the storage.
         limit = 'grpc.max_allowed_incoming_connections', count_descriptors() // 8
         self._server = aio.server(handlers=[self], options=(*OPTIONS, limit))
         try:
@@ -161,7 +165,7 @@ class GrpcServer(grpc.GenericRpcHandler):
         except BaseException:
             await self.stop()
             raise
-        self._api.grpc_port = self._number
+        self._api.grpc_port = self._port_number
         self._observing = create_task(self._health.observe())
 
     async def drain(self, timeout: float) -> None:
@@ -226,13 +230,13 @@ class GrpcServer(grpc.GenericRpcHandler):
                 if requires_leader:
                     await stack.enter_async_context(self._health.with_leader.until_closed())
                 await self._streams[path](call.read_all(), call.send)
-        except OSError:  # the client is disconnected
+        except OSError:  # the client has left, or was disconnected because it does not read
             code, text = UNAVAILABLE, 'etcdserver: the client does not read'
         except EtcdError as error:
             code, text = error.code, str(error)
         except ConsensualError as error:
-            # Clients in Go give a watch up after any other code, and after the text `NO_LEADER`.
-            # With this error, they continue it at another member.
+            # With this code, etcd's client continues a watch at another member. It would end the
+            # watch after any other code, and after etcd's own text for a missing leader.
             code, text = UNAVAILABLE, f'etcdserver: {error}'
         else:
             return
@@ -246,7 +250,7 @@ class GrpcServer(grpc.GenericRpcHandler):
         path, method = PATHS[name], METHODS[name]
         relay = self._port.by_peer.get(context.peer())
         if relay is None:
-            raise EtcdError(UNAVAILABLE, f'etcdserver: connect to port {self._number} instead')
+            raise EtcdError(UNAVAILABLE, f'etcdserver: connect to port {self._port_number} instead')
         metadata: dict[str, Any] = dict(context.invocation_metadata() or ())
         if 'origin' in metadata:
             raise EtcdError(PERMISSION_DENIED, 'etcdserver: requests of web pages are not allowed')
@@ -258,8 +262,11 @@ class GrpcServer(grpc.GenericRpcHandler):
         requires_leader = metadata.get('hasleader') == 'true'
         if requires_leader:
             self._health.with_leader.check()
-        is_counted = relay.is_authorised
-        if self._call_count >= CALL_LIMIT if is_counted else relay.calls >= UNAUTHORISED_CALL_LIMIT:
+        if is_authorised := relay.is_authorised:
+            is_full = self._call_count >= CALL_LIMIT
+        else:
+            is_full = relay.calls >= UNAUTHORISED_CALL_LIMIT
+        if is_full:
             raise Overloaded('too many calls are open on this node: use another one')
         limit = MESSAGE_LIMIT if method.has_many_responses else REQUEST_LIMIT
         call = Call(self._api, method, context, relay, LOGIN_LIMIT if is_public else limit)
@@ -269,13 +276,13 @@ class GrpcServer(grpc.GenericRpcHandler):
 
         def end(_: object) -> None:
             self._tasks.remove(task)
-            self._call_count -= is_counted
+            self._call_count -= is_authorised
             relay.end_call()
             call.release()
 
         self._tasks.add(task)
         self._begun += 1
-        self._call_count += is_counted
+        self._call_count += is_authorised
         relay.calls += 1
         task.add_done_callback(end)
         return call, requires_leader

@@ -83,7 +83,7 @@ class BlockingClient(BlockingLocks):
         )
 
     def object(self, type_: type) -> Any:
-        """Return an object with the commands and queries of the object that the nodes replicate.
+        """Return a proxy for the replicated object, with its commands and queries.
 
         type_: see `Client.object`, also for the errors raised.
 

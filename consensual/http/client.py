@@ -223,7 +223,7 @@ class Client(Locks):
         return msgspec.convert(result, NodeStatus, dec_hook=_decode_url)
 
     def object(self, type_: type[S]) -> S:
-        """Return an object with the commands and queries of the object that the nodes replicate.
+        """Return a proxy for the replicated object, with its commands and queries.
 
         type_: its class, the same as on the nodes.
 

@@ -151,7 +151,8 @@ class Sender(_Sender):
             async with timeout(CONNECT_TIMEOUT):
                 http = await open_http(url / PEER_PATH, self._ssl)
                 try:
-                    await http.upgrade(await self._handshake.run(url, http.request), connection)
+                    response = await self._handshake.run(url, http.request)
+                    await http.upgrade(response, connection)
                 except BaseException:
                     http.abort()
                     raise
@@ -253,7 +254,8 @@ class _Peer:
         connection.ended.add_done_callback(self._handle_end)
         for number, (kind, data) in self._waiting.items():
             connection.send(kind, number, data)
-        return self._waiting.clear()
+        self._waiting.clear()
+        return None
 
     def _handle_reply(self, kind: int, number: int, data: bytes) -> None:
         self._back_off = BACK_OFF  # only now, because a node can accept a connection and then fail

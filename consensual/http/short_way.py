@@ -33,8 +33,9 @@ HEAD_LIMIT, HEAD_COUNT = 1 << 13, 8
 """Bytes of a head that a connection remembers at most, and the number of such heads."""
 
 WAIT_TIME = 0.5
-"""Seconds after which the loop ends if no whole request has arrived, at least; at most twice as
-many. The timeouts of aiohttp begin after that."""
+"""Seconds between two checks of the loop. It ends if no whole request has arrived between them.
+
+The timeouts of aiohttp begin after that."""
 
 _LENGTH = re.compile(rb'\r\n[Cc]ontent-[Ll]ength: (0|[1-9][0-9]{0,8})\r\n')
 _UNUSUAL = 'Content-Encoding', 'Expect', 'Transfer-Encoding', 'Upgrade'
@@ -44,7 +45,7 @@ Head = tuple[bytes, bytes]
 """The bytes of a head before the digits of its `Content-Length`, and those after them."""
 
 Call = tuple[web.Request, Handler]
-"""A request that aiohttp has read, and its handler with the middlewares for a repeated one."""
+"""A request that aiohttp has read, and the handler, with middlewares, for its repetitions."""
 
 
 class _Sent(web.StreamResponse):
@@ -78,10 +79,11 @@ def answer_repeated_requests(middlewares: Sequence[Middleware]) -> Middleware:
 class ShortWayProtocol(HTTPProtocol):
     """Receives the requests on one connection, and passes to aiohttp those that are not repeated.
 
-    The loop may take data only if aiohttp has no part of a request. So `_passed` counts the bytes
-    that aiohttp has got since the end of its previous request, and `_start` has the first of them.
-    If they are not exactly one request, as after pipelining, `_passed` never becomes 0 again.
+    The loop may take data only if aiohttp has no part of a request.
 
+    `_passed`: the number of bytes that aiohttp has got since the end of its previous request. If
+        they are not exactly one request, as after pipelining, it never becomes 0 again.
+    `_start`: the beginning of these bytes, up to `HEAD_LIMIT`.
     `_next`: the loop waits for this future. `_received` has what has arrived meanwhile.
     """
 
@@ -116,7 +118,7 @@ class ShortWayProtocol(HTTPProtocol):
         self._timer = loop.call_later(WAIT_TIME, self._check_progress, None)
         try:
             while True:
-                request[BODY] = b''  # a remembered request would keep it in memory
+                request[BODY] = b''  # otherwise `_calls` would keep the body in memory
                 self._next = loop.create_future()
                 if (call := await self._next) is None:
                     return _Sent()
@@ -129,15 +131,20 @@ class ShortWayProtocol(HTTPProtocol):
             self._timer.cancel()
 
     def _end_request(self, request: web.Request) -> Optional[Head]:
-        """Count from 0 again if aiohttp has got only this request. Return its head if usual."""
+        """Return the head of a request that aiohttp has handled; None if it cannot be repeated.
+
+        Resets `_passed` if aiohttp has got no bytes but those of this request.
+        """
         end = self._start.find(END_OF_HEADERS) + len(END_OF_HEADERS)
         head = self._start[:end]
+        # If aiohttp has counted other lines than these, it may have found another end of the head.
+        lines = len(request.raw_headers) + 2  # with the request line and the empty line
         if (
             not request.content.is_eof()
             or 'Transfer-Encoding' in request.headers
             or self._passed != end + (request.content_length or 0)
-            # Otherwise aiohttp has found other lines, and perhaps another end of the head.
-            or not head.count(b'\n') == head.count(b'\r\n') == len(request.raw_headers) + 2
+            or head.count(b'\n') != lines
+            or head.count(b'\r\n') != lines
         ):
             return None
         self._passed, self._start = 0, b''
@@ -156,9 +163,9 @@ class ShortWayProtocol(HTTPProtocol):
         transport = self.transport
         body = response.body if type(response) is web.Response else None
         if (
-            type(body) is not bytes  # a stream, or a large body that `UnreadAnswers` counts
+            type(body) is not bytes  # a stream, or a large body that is sent in pieces
             or response.status != 200
-            or len(response.headers) != 1
+            or len(response.headers) != 1  # there are others than Content-Type
             or self._passed
             or self._is_closing
             or transport is None
@@ -180,9 +187,10 @@ class ShortWayProtocol(HTTPProtocol):
             return self._end_loop()
         call = self._calls.get((data[: length.start(1)], data[length.end(1) : end]))
         size = int(length[1])
-        if call is None or size > PIECE or len(data) > end + size:
+        is_large, is_pipelined = size > PIECE, len(data) > end + size
+        if call is None or is_large or is_pipelined:
             return self._end_loop()
-        if len(data) == end + size:  # some clients send the body separately
+        if len(data) == end + size:  # otherwise wait for the rest of the body
             self._received, call[0][BODY] = b'', data[end:]
             self._next.set_result(call)
         return None

@@ -42,6 +42,7 @@ def has_committed_in_own_term(state: State, leader: Leader) -> bool:
 def is_commit_index_current(state: State) -> bool:
     """Return whether this node knows that an entry of the current term is committed.
 
-    Then it also knows that all entries of earlier terms in its log are committed.
+    Then it also knows that all entries of earlier terms in its log are committed. Unlike
+    `has_committed_in_own_term`, this also works on a node that is not the leader.
     """
     return state.log.term_at(state.commit_index) == state.current_term

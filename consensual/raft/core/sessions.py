@@ -1,7 +1,8 @@
 """Client sessions: a command is applied once, even if a retry is in the log, too (thesis §6.3).
 
 A client opens a session, and numbers its commands in it. A retry has the same number as the first
-copy. So every node can recognise it, and use the stored outcome instead of applying it again.
+copy. So every node can recognise it, and use the stored outcome instead of applying it again. Each
+command also has the lowest number whose outcome the client still needs: `lowest_pending`.
 
 The sessions are part of the replicated state. Each node changes them in log order only, so all
 nodes have the same ones. The driver defines the type of an outcome.
@@ -28,7 +29,8 @@ def acknowledge(session_id: int, newest: int) -> Command:
 
     newest: the number of the last command whose outcome is dropped.
     """
-    return Command(session_id, newest, newest + 1, '@acknowledge', 'null')
+    sequence, lowest_pending = newest, newest + 1
+    return Command(session_id, sequence, lowest_pending, '@acknowledge', 'null')
 
 
 @dataclass(slots=True, eq=False)
@@ -64,8 +66,9 @@ class Sessions(Generic[Outcome]):
     """The sessions of all clients.
 
     capacity: the maximum number of sessions.
-    batched: the number of commands in all batches so far, without the first one of each. Added to
-        the index of the next entry, it gives `Context.index` of the first command in that entry.
+    batched: how many more commands than entries were applied, because an entry can be a batch of
+        commands. A batch of five adds 4. The driver counts this, and numbers the commands by it. It
+        is kept here because snapshots store it with the sessions.
     """
 
     __slots__ = '_capacity', '_sessions', 'batched'

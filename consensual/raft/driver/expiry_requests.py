@@ -1,7 +1,7 @@
-"""Has the leader send the command `expire` when something in the state machine expires.
+"""Sends the command `expire` from the leader when something in the state machine expires.
 
 See `Expiring` in `ports`. Every node computes the same expiry times, but only the leader acts on
-them, and the others follow by applying its command.
+them, and the others follow by applying its command. Any other command deletes expired data, too.
 """
 
 from asyncio import Future
@@ -20,7 +20,7 @@ INTERVAL = 0.05
 """Shortest time between two commands, in seconds. So expiries in quick succession share one."""
 
 BACKLOG_INTERVAL = 0.005
-"""The same while a command leaves something that had expired before, because it was too much.
+"""The shortest time while more has expired than one command deletes.
 
 In the pause, the nodes apply the commands of callers.
 """
@@ -47,18 +47,21 @@ class ExpiryRequests(RunPart):
         if self._machine is None or self._call is not None:
             return
         state = self._runtime.state
-        expiry = self._machine.next_expiry if state.leader == state.id and state.is_open else None
+        may_send = state.leader == state.id and state.is_open  # not while the cluster is founded
+        expiry = self._machine.next_expiry if may_send else None
         if expiry is None:
             return self._timer.set(None)
         now = self._runtime.loop.time()
         interval = BACKLOG_INTERVAL if expiry <= self._seen_time else INTERVAL
+        # `expiry` is a time of the cluster. `state.now` is the time of the event loop at which the
+        # core last ran, and `cluster_time` that of the cluster at the same moment.
         time = max(state.now + expiry - cluster_time(state), self._last_sent + interval)
         if time > now:
             return self._timer.set(time)
         self._last_sent, self._seen_time = now, cluster_time(state)
         try:
             self._call = self._commands.submit(EXPIRE, 'null', TIMEOUT)
-        except Overloaded:  # too many commands are waiting; each of them also ends what has expired
+        except Overloaded:  # too many commands are waiting; each of them also deletes expired data
             self._seen_time = -inf
             return self._timer.set(now + INTERVAL)
         return self._call.future.add_done_callback(self._end)

@@ -3,7 +3,7 @@
 The events that arrive in one iteration of the event loop are processed together, in one turn. So
 100 commands can cause one write, one fsync and one message per peer. A turn (`_turn`):
 
-1. The parts of the run send requests for waiting calls, or add events.
+1. The other parts of the driver (see `RunPart`) send requests for waiting calls, or add events.
 2. The core processes all events.
 3. Messages are sent, then a write is started. Replies that depend on it wait until it is durable.
 4. Committed entries are applied to the state machine.
@@ -67,9 +67,10 @@ class RaftRuntime:
     """Runs the Raft core of a node from one start to the next stop.
 
     state: that of the Raft core, from the start on. Do not modify it.
-    recovered_index: the last log entry that was loaded from the storage at the start and is still
-        in the log. A leader may have replaced later ones; a reset erases all.
-    parts, make_report: `Run` sets them. The function returns this node's `MemberReport` as JSON.
+    recovered_index: the entries up to this one were loaded from the storage, so they are from
+        before this start. It decreases if a leader replaces some of them, or the log is erased.
+    parts: are called in each turn. Must be set before the start.
+    make_report: returns this node's `MemberReport` as JSON text. Must be set before the start.
     on_change: called after a turn that changed role, term, leader or membership.
     on_failure: called once, if an error stops the node.
     """
@@ -126,7 +127,7 @@ class RaftRuntime:
 
     async def start(self) -> None:
         """Load the data from the storage, create the core, and schedule the first turn."""
-        try:
+        try:  # wait while a process that is ending still has the storage
             stored = await take_over(
                 lambda: result_of(self._storage.load()), lambda it: isinstance(it, StorageLocked)
             )
@@ -151,7 +152,7 @@ class RaftRuntime:
         self.schedule()
 
     def _check_stored(self, stored: Stored) -> Optional[Stored]:
-        """Return the data if they are this node's; None if it begins with a new incarnation."""
+        """Return the data if they are this node's; None for an empty storage of another node."""
         me = self.address
         owner = stored.hard_state.node_id or me.id  # '' if the storage does not name its owner
         if owner != me.id and not stored.is_empty:
@@ -334,6 +335,7 @@ class RaftRuntime:
         """Wait until the current log, term and vote are durable, or raise if the node stops."""
         self.raise_if_stopped()
         durability = self.state.durability
+        # Writes are numbered. `barrier` is the number of the one that has the latest change.
         if durability.barrier > durability.durable_number:
             future: Future[None] = self.loop.create_future()
             self._until_durable.append((durability.barrier, future))
@@ -369,7 +371,7 @@ class RaftRuntime:
 
         Messages go first, because a leader sends entries while it writes them (thesis §10.2.1).
         """
-        # Entries that were replaced or erased in this turn are not durable yet.
+        # If this turn has replaced or erased loaded entries, `durable_index` is now below them.
         self.recovered_index = min(self.recovered_index, self.state.durability.durable_index)
         while True:
             effects = self._raft.take_effects(now)
@@ -418,7 +420,7 @@ class RaftRuntime:
             state.current_term,
             state.leader,
             state.latest_configuration,
-            state.is_open,
+            state.is_open,  # the cluster is founded, and accepts commands
             state.me,
         )
         if status != self._published_status:
