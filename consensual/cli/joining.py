@@ -8,6 +8,7 @@ alone, nothing here is needed: the nodes found their cluster themselves; see `ra
 import asyncio
 import logging
 from contextlib import suppress
+from ssl import SSLContext
 from typing import Optional
 
 from yarl import URL
@@ -63,13 +64,18 @@ async def read_backup_to_restore(node: Node, config: Config) -> Optional[Stored]
 
 
 async def join_or_create_cluster(
-    node: Node, config: Config, secrets: Secrets, backup: Optional[Stored]
+    node: Node,
+    config: Config,
+    secrets: Secrets,
+    context: Optional[SSLContext],
+    backup: Optional[Stored],
 ) -> None:
     """Create or join a cluster if the node has no data; then log reminders until it is cancelled.
 
     The settings `solo`, `join` and `restore` have no effect on a node with data: it continues in
     its cluster.
 
+    context: for connections to other nodes, if they use TLS.
     backup: the new cluster begins with it; None for an empty cluster.
     """
     others = config.join
@@ -78,7 +84,6 @@ async def join_or_create_cluster(
     if _is_empty(node) and others:
         # Only operators may attach nodes. Without an operator token, the client token is enough.
         token = secrets.client if secrets.operator is None else secrets.operator
-        context = config.tls.client_context() if config.tls else None
         async with RestClient(others, token=token, context=context) as client:
             if _begins_cluster(config) and not await _ask_whether_cluster_exists(node, client):
                 await _create_cluster(node, backup)

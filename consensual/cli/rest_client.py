@@ -389,12 +389,13 @@ def _run_command(
     options.is_timeout_given = options.timeout is not None
     options.timeout = options.timeout or default_timeout
 
-    async def connect_and_run() -> int:
-        async with client_of(options) as client:
+    async def connect_and_run(client: RestClient) -> int:
+        async with client:
             return await command(client, options)
 
     try:
-        return asyncio.run(connect_and_run())
+        # Files are read before the event loop runs. Within it, Ctrl-C does not interrupt a read.
+        return asyncio.run(connect_and_run(client_of(options)))
     except (RequestError, ConfigError, InvalidParameters, PermissionError) as error:
         status = error.status if isinstance(error, RequestError) else MISUSED
         hint = '; is a node running there? Pass another one with --node'

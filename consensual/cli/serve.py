@@ -159,6 +159,7 @@ async def serve(config: Config, secrets: Secrets, machine: Any) -> int:
         allowed_hosts=config.allow_host,
         insecure=config.insecure,
     )
+    context = config.tls.client_context() if config.tls else None  # now: its files may change
     ports = Ports(node, receiver, config, secrets)
     async with sender, node:
         backup = await read_backup_to_restore(node, config)
@@ -171,7 +172,9 @@ async def serve(config: Config, secrets: Secrets, machine: Any) -> int:
         logger.info('serving %s on %s:%s, data in %s', config.url, host, port, config.data_dir)
         if config.grpc is not None:
             logger.info("serving etcd's gRPC API on %s", config.grpc)
-        joining = asyncio.create_task(join_or_create_cluster(node, config, secrets, backup))
+        joining = asyncio.create_task(
+            join_or_create_cluster(node, config, secrets, context, backup)
+        )
         verifying = asyncio.create_task(verify_regularly(node, config.verify_every))
         preparing = asyncio.create_task(keep_prepared(node, machine))
         del backup  # it may be large, and this function runs as long as the node
