@@ -248,3 +248,13 @@ async def test_client_calls_fail_on_a_node_that_is_not_running() -> None:
         with pytest.raises(NodeStopped):
             submit(cluster['a'], 1, sequence=0, value=1)
         assert cluster['a'].client_sessions.leader is None
+
+
+async def test_repr_of_a_call_does_not_show_its_parameters() -> None:
+    """Error reporters record the `repr` of local variables."""
+    async with Cluster('a') as cluster:
+        sessions = cluster['a'].client_sessions
+        session = await sessions.open_session(timeout=5.0).future
+        call = sessions.execute('add', '"sesame"', session=session, sequence=0, lowest=0, timeout=5)
+        assert repr(call) == "PendingCommand('add', 11 characters)"
+        await call.future

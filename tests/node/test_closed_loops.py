@@ -5,6 +5,7 @@ command, the state may be half changed.
 """
 
 import asyncio
+import gc
 from typing import Any
 
 import pytest
@@ -92,3 +93,20 @@ def test_node_cannot_restart_if_its_loop_was_closed_within_a_processor(
     second_loop.run_until_complete(restart())
     assert not call.done()
     assert applied == []
+
+
+def test_call_that_waited_on_a_closed_loop_is_dropped_without_an_error(
+    loop: BlockableLoop, second_loop: BlockableLoop
+) -> None:
+    """The garbage collector ends its coroutine, which must not use the loop then."""
+    node = Cluster('').make('a', state_machine=Ledger())
+    assert loop.run_until_complete(node.solo()) is None
+    call = loop.create_task(node.verify())
+    loop.call_soon(loop.stop)
+    loop.run_forever()
+    loop.close()
+    second_loop.run_until_complete(node.stop())
+    assert not call.done()
+    call.get_coro().close()
+    del call
+    gc.collect()

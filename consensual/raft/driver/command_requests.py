@@ -77,6 +77,9 @@ class PendingCommand(LeaderCall):
     is_proposed: bool = False
     unfit_since: Optional[int] = None
 
+    def __repr__(self) -> str:  # without the parameters, which may be secret
+        return f'PendingCommand({self.action!r}, {self.size} characters)'
+
     def abandon(self) -> bool:
         """Stop waiting. Return whether the command was sent to a leader, so it may be applied."""
         self.future.cancel()

@@ -162,7 +162,7 @@ class Verifier(RunPart):
         except SessionLost:  # as expected
             return
         finally:
-            call.abandon()
+            self._commands.abandon(call)  # this does not use the event loop, which may be closed
 
     async def _collect(self, index: int, deadline: float) -> dict[URL, MemberReport]:
         """Return the reports of all members, once they have the digest or cannot have it."""
