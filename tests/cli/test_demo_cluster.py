@@ -1,6 +1,5 @@
 """The toy cluster of both demos: nodes that are killed, cut off, detached and attached."""
 
-import asyncio
 import json
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -26,7 +25,6 @@ async def started_demo(size: int = 3) -> AsyncIterator[Controls]:
     await controls.start()
     controls.cluster.network.latency = 0.0
     yield controls
-    await asyncio.sleep(0)  # let the last call begin: Python would warn that it was never awaited
     await controls.close()
 
 

@@ -194,6 +194,7 @@ class Controls:
         task = asyncio.create_task(self._report_outcome(description, success, call))
         self._calls.add(task)
         task.add_done_callback(self._calls.discard)
+        task.add_done_callback(lambda _: call.close())  # if it was cancelled before it began
 
     async def _report_outcome(
         self, description: str, success: str, call: Coroutine[Any, Any, Any]
