@@ -25,6 +25,9 @@ class StoredState:
         self._log_range = LogRange()
         self._entries: list[Entry] = []
 
+    def __repr__(self) -> str:
+        return f'StoredState({self.hard_state}, {len(self._entries)} from {self.first_index} on)'
+
     @property
     def first_index(self) -> int:
         """The index of the first entry in the log; if the log is empty, that of the next entry."""
