@@ -31,7 +31,8 @@ from consensual.raft.core.message_codec import decode_reply, decode_request, enc
 from consensual.raft.core.messages import ChangeMembership, Propose, Request
 from consensual.raft.core.quorum import has_quorum
 from consensual.raft.core.routing import was_voter
-from tests.support.core import ELECTION_TIMEOUT, SETTINGS, Clock, Core, address, command
+from tests.support.core import Clock, Core
+from tests.support.core_values import ELECTION_TIMEOUT, SETTINGS, address, command
 
 STEPS = 1000
 """Maximum number of random steps in a history. Without faults, founding takes about 100."""

@@ -10,15 +10,9 @@ from msgspec.structs import replace
 from consensual.raft.core.events import SoloRequested
 from consensual.raft.core.log import Entry, NoOp
 from consensual.raft.core.messages import AppendEntries
-from tests.support.core import (
-    ELECTION_TIMEOUT,
-    Core,
-    append_entries,
-    follower_core,
-    leader_core,
-    stored,
-)
+from tests.support.core import Core, follower_core, leader_core
 from tests.support.core_cluster import Cluster
+from tests.support.core_values import ELECTION_TIMEOUT, append_entries, stored
 
 
 def time_stamps(core: Core) -> list[float]:

@@ -4,8 +4,8 @@ from random import Random
 
 import pytest
 
-from tests.support.core import ATTACH_TIMEOUT, ELECTION_TIMEOUT, HEARTBEAT
 from tests.support.core_snapshots import SnapshotCluster, SnapshotCore
+from tests.support.core_values import ATTACH_TIMEOUT, ELECTION_TIMEOUT, HEARTBEAT
 from tests.support.marks import seeds
 
 

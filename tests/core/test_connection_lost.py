@@ -6,14 +6,12 @@ The leader is node b, unless a test says otherwise: `append_entries` is a messag
 
 from consensual.raft.core.events import ConnectionLost
 from consensual.raft.core.messages import Reason, Refused
-from tests.support.core import (
+from tests.support.core import Core, follower_core, leader_core
+from tests.support.core_values import (
     ELECTION_TIMEOUT,
     HEARTBEAT,
-    Core,
     append_entries,
     configuration,
-    follower_core,
-    leader_core,
     request_pre_vote,
 )
 

@@ -6,7 +6,8 @@ from msgspec.structs import replace
 from consensual.raft.core.joint import DETACHED_LIMIT
 from consensual.raft.core.messages import ChangeMembership
 from consensual.raft.core.program import Program
-from tests.support.core import SETTINGS, Core, address, route, stored
+from tests.support.core import Core
+from tests.support.core_values import SETTINGS, address, route, stored
 
 EARLIER = tuple(f'n{number}' for number in range(DETACHED_LIMIT))
 IN_USE = Program(2)

@@ -1,8 +1,9 @@
 """The same inputs produce the same outputs (docs/design.md §3)."""
 
 from consensual.raft.core.messages import Inquire
-from tests.support.core import ELECTION_TIMEOUT, leader_core
+from tests.support.core import leader_core
 from tests.support.core_cluster import Cluster
+from tests.support.core_values import ELECTION_TIMEOUT
 
 NEW_NODES = 'defghijklmnopqrst'
 """One-letter names. A set of so many would hardly be in this order by chance."""

@@ -20,18 +20,8 @@ from consensual.raft.core.messages import (
     VoteReply,
 )
 from consensual.raft.errors import InvariantViolated
-from tests.support.core import (
-    Core,
-    acknowledge,
-    append_entries,
-    follower_core,
-    leader_core,
-    log_of,
-    request_vote,
-    route,
-    settled_leader,
-    vote,
-)
+from tests.support.core import Core, follower_core, leader_core, settled_leader
+from tests.support.core_values import acknowledge, append_entries, log_of, request_vote, route, vote
 
 
 def slow_core(terms=(1,), **options) -> Core:

@@ -13,7 +13,7 @@ import pytest
 from consensual.raft.core.founding import find_obstacles
 from consensual.raft.core.messages import Reason, Refused
 from tests.core.founding_histories import History, run
-from tests.support.core import ELECTION_TIMEOUT
+from tests.support.core_values import ELECTION_TIMEOUT
 from tests.support.marks import seeds
 
 

@@ -14,7 +14,7 @@ from consensual.raft.core.founding import find_obstacles
 from consensual.raft.core.log import Command
 from consensual.raft.errors import InvariantViolated
 from tests.core.founding_histories import History
-from tests.support.core import ELECTION_TIMEOUT
+from tests.support.core_values import ELECTION_TIMEOUT
 
 FOUNDING_STEPS = 60
 """Steps after which the cluster is open, and a command is applied."""

@@ -24,21 +24,18 @@ from consensual.raft.core.messages import (
     TransferLeadership,
 )
 from consensual.raft.core.state import Settings
-from tests.support.core import (
+from tests.support.core import Core, follower_core, leader_core, settled_leader
+from tests.support.core_cluster import Cluster
+from tests.support.core_values import (
     ATTACH_TIMEOUT,
     ELECTION_TIMEOUT,
     HEARTBEAT,
-    Core,
     append_entries,
-    follower_core,
-    leader_core,
     log_of,
     request_pre_vote,
     request_vote,
     route,
-    settled_leader,
 )
-from tests.support.core_cluster import Cluster
 
 TO_A = route('b', 'a')
 # The first three have a later term than node a, which must not adopt it from a refused message.

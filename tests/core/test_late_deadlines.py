@@ -7,15 +7,13 @@ import pytest
 
 from consensual.raft.core.events import DeadlineReached
 from consensual.raft.core.messages import Accepted, AppendEntries, Inquire, Reason, Refused
-from tests.support.core import (
+from tests.support.core import Core, follower_core, settled_leader
+from tests.support.core_values import (
     ATTACH_TIMEOUT,
     ELECTION_TIMEOUT,
     HEARTBEAT,
-    Core,
     configuration,
-    follower_core,
     request_pre_vote,
-    settled_leader,
     stored,
 )
 

@@ -20,18 +20,15 @@ from consensual.raft.core.messages import (
     Route,
     TimeoutNow,
 )
-from tests.support.core import (
+from tests.support.core import Core, follower_core, leader_core, settled_leader
+from tests.support.core_values import (
     ELECTION_TIMEOUT,
-    Core,
     acknowledge,
     append_entries,
     configuration,
-    follower_core,
-    leader_core,
     log_of,
     member,
     reject,
-    settled_leader,
     vote,
 )
 

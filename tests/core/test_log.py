@@ -18,7 +18,7 @@ from consensual.raft.core.log import (
     payload_size,
 )
 from consensual.raft.errors import InvariantViolated
-from tests.support.core import address, command, configuration, log_of, member
+from tests.support.core_values import address, command, configuration, log_of, member
 
 terms = st.lists(st.integers(1, 5), max_size=12).map(sorted)
 

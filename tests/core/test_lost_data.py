@@ -23,24 +23,23 @@ from consensual.raft.core.messages import (
     RequestPreVote,
     RequestVote,
 )
-from tests.support.core import (
-    ATTACH_TIMEOUT,
-    ELECTION_TIMEOUT,
-    HEARTBEAT,
-    Core,
-    append_entries,
-    follower_core,
-    log_of,
-    member,
-    request_vote,
-    route,
-    vote,
-)
+from tests.support.core import Core, follower_core
 from tests.support.core_snapshots import (
     TEN,
     SnapshotCluster,
     cluster_with_commands,
     voter_incarnations,
+)
+from tests.support.core_values import (
+    ATTACH_TIMEOUT,
+    ELECTION_TIMEOUT,
+    HEARTBEAT,
+    append_entries,
+    log_of,
+    member,
+    request_vote,
+    route,
+    vote,
 )
 
 

@@ -46,7 +46,7 @@ from consensual.raft.core.messages import (
 from consensual.raft.core.program import RELEASE
 from consensual.raft.core.raft import REQUEST_RULES
 from consensual.raft.errors import InvalidMessage
-from tests.support.core import (
+from tests.support.core_values import (
     address,
     append_entries,
     command,

@@ -27,13 +27,12 @@ from consensual.raft.core.shapes import describe_names
 from consensual.raft.core.snapshots import is_due
 from consensual.raft.core.upgrades import UPGRADE_DELAY
 from consensual.raft.errors import ProgramOutdated
-from tests.support.core import (
+from tests.support.core import Core, follower_core
+from tests.support.core_values import (
     SETTINGS,
-    Core,
     address,
     append_entries,
     configuration,
-    follower_core,
     log_of,
     member,
     stored,

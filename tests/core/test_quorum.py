@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from consensual.raft.core.quorum import has_quorum, quorum_value
-from tests.support.core import member
+from tests.support.core_values import member
 
 groups = st.lists(st.sampled_from('abcdefg'), unique=True, max_size=5).map(
     lambda ids: tuple(map(member, ids))

@@ -10,17 +10,7 @@ from consensual.raft.core.effects import HardState, Stored
 from consensual.raft.core.events import RequestFailed
 from consensual.raft.core.log import Reconfiguration
 from consensual.raft.core.messages import Accepted, AppendEntries, Inquire, Reason, Refused, Route
-from tests.support.core import (
-    ATTACH_TIMEOUT,
-    ELECTION_TIMEOUT,
-    acknowledge,
-    configuration,
-    leader_core,
-    member,
-    request_pre_vote,
-    request_vote,
-    settled_leader,
-)
+from tests.support.core import leader_core, settled_leader
 from tests.support.core_snapshots import (
     TEN,
     SnapshotCluster,
@@ -29,6 +19,15 @@ from tests.support.core_snapshots import (
     snapshot_of,
     stored_with,
     voter_incarnations,
+)
+from tests.support.core_values import (
+    ATTACH_TIMEOUT,
+    ELECTION_TIMEOUT,
+    acknowledge,
+    configuration,
+    member,
+    request_pre_vote,
+    request_vote,
 )
 
 B2 = member('b', life=2)

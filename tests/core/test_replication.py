@@ -8,21 +8,18 @@ from consensual.raft.core.events import RequestFailed
 from consensual.raft.core.log import payload_size
 from consensual.raft.core.messages import Accepted, AppendEntries, Propose, Reason, Refused
 from consensual.raft.core.state import Settings
-from tests.support.core import (
+from tests.support.core import Core, follower_core, leader_core, settled_leader
+from tests.support.core_cluster import Cluster
+from tests.support.core_values import (
     ATTACH_TIMEOUT,
     ELECTION_TIMEOUT,
     HEARTBEAT,
-    Core,
     acknowledge,
     append_entries,
     command,
-    follower_core,
-    leader_core,
     log_of,
     route,
-    settled_leader,
 )
-from tests.support.core_cluster import Cluster
 
 LOG = [1, 1, 2, 2, 2, 3, 3, 4]
 """The terms of the entries in a leader's log. `[0, *LOG][index]` is the term at an index."""

@@ -3,14 +3,8 @@
 from consensual.raft.core.events import RequestFailed
 from consensual.raft.core.messages import AppendEntries, ReadIndexReply
 from consensual.raft.core.progress import FIRST_WINDOW, LARGE, InFlight
-from tests.support.core import (
-    ELECTION_TIMEOUT,
-    HEARTBEAT,
-    Core,
-    acknowledge,
-    reject,
-    settled_leader,
-)
+from tests.support.core import Core, settled_leader
+from tests.support.core_values import ELECTION_TIMEOUT, HEARTBEAT, acknowledge, reject
 
 TEXT = 'x' * 4 * FIRST_WINDOW
 """A command that is larger than the window."""

@@ -8,14 +8,6 @@ import json
 import pytest
 
 from consensual.raft.core.events import LeaveRequested, ResetRequested, SoloRequested
-from tests.support.core import (
-    ELECTION_TIMEOUT,
-    SETTINGS,
-    append_entries,
-    configuration,
-    log_of,
-    stored,
-)
 from tests.support.core_snapshots import (
     TEN,
     SnapshotCore,
@@ -23,6 +15,14 @@ from tests.support.core_snapshots import (
     pieces_of,
     snapshot_follower,
     snapshot_of,
+)
+from tests.support.core_values import (
+    ELECTION_TIMEOUT,
+    SETTINGS,
+    append_entries,
+    configuration,
+    log_of,
+    stored,
 )
 
 

@@ -7,19 +7,7 @@ from consensual.raft.core.configuration import Configuration
 from consensual.raft.core.events import DeadlineReached
 from consensual.raft.core.log import Reconfiguration
 from consensual.raft.core.messages import InstallSnapshot, Reason, Refused, VoteReply
-from tests.support.core import (
-    ATTACH_TIMEOUT,
-    ELECTION_TIMEOUT,
-    HEARTBEAT,
-    Core,
-    append_entries,
-    configuration,
-    log_of,
-    request_pre_vote,
-    request_vote,
-    route,
-    stored,
-)
+from tests.support.core import Core
 from tests.support.core_snapshots import (
     SMALL,
     TEN,
@@ -29,6 +17,18 @@ from tests.support.core_snapshots import (
     pieces_of,
     snapshot_of,
     stored_with,
+)
+from tests.support.core_values import (
+    ATTACH_TIMEOUT,
+    ELECTION_TIMEOUT,
+    HEARTBEAT,
+    append_entries,
+    configuration,
+    log_of,
+    request_pre_vote,
+    request_vote,
+    route,
+    stored,
 )
 
 

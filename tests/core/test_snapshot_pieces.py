@@ -8,8 +8,8 @@ from msgspec.structs import replace
 from consensual.raft.core.message_codec import decode_request, encode
 from consensual.raft.core.messages import MessageKind, Reason, Refused
 from consensual.raft.errors import InvalidMessage
-from tests.support.core import ELECTION_TIMEOUT, stored
 from tests.support.core_snapshots import CHUNK, TEN, SnapshotCore, pieces_of, snapshot_of
+from tests.support.core_values import ELECTION_TIMEOUT, stored
 
 SNAPSHOT = snapshot_of(['a long enough text', 'another long text', 'the last one'], index=9)
 """A snapshot of the entries up to 9, all of term 1."""

@@ -23,7 +23,6 @@ from consensual.raft.core.messages import (
     Request,
 )
 from consensual.raft.core.progress import Flow
-from tests.support.core import ELECTION_TIMEOUT, HEARTBEAT, acknowledge, reject, stored
 from tests.support.core_snapshots import (
     CHUNK,
     TEN,
@@ -36,6 +35,7 @@ from tests.support.core_snapshots import (
     pass_time,
     snapshot_leader,
 )
+from tests.support.core_values import ELECTION_TIMEOUT, HEARTBEAT, acknowledge, reject, stored
 
 PADDING = 20 * CHUNK
 """Bytes that are added to a snapshot, so that it has many chunks."""

@@ -12,7 +12,6 @@ from consensual.raft.core.log import ENTRY_OVERHEAD
 from consensual.raft.core.messages import AppendEntries, InstallSnapshot
 from consensual.raft.core.progress import Flow
 from consensual.raft.core.snapshots import LARGE_LOG, is_due
-from tests.support.core import acknowledge, append_entries, log_of, reject
 from tests.support.core_snapshots import (
     EVERY,
     SMALL,
@@ -26,6 +25,7 @@ from tests.support.core_snapshots import (
     snapshot_of,
     stored_with,
 )
+from tests.support.core_values import acknowledge, append_entries, log_of, reject
 
 # when a snapshot is due
 

@@ -20,17 +20,8 @@ from consensual.raft.core.log import NoOp
 from consensual.raft.core.messages import Reason, Refused
 from consensual.raft.core.raft import Raft
 from consensual.raft.errors import MembershipChangeInProgress, NodeNotEmpty, NotMember
-from tests.support.core import (
-    SETTINGS,
-    Core,
-    address,
-    append_entries,
-    configuration,
-    follower_core,
-    leader_core,
-    settled_leader,
-    stored,
-)
+from tests.support.core import Core, follower_core, leader_core, settled_leader
+from tests.support.core_values import SETTINGS, address, append_entries, configuration, stored
 
 
 def test_solo_makes_a_new_node_the_leader_of_a_new_cluster():

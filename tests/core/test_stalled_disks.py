@@ -7,16 +7,9 @@ entries that are durable already.
 import pytest
 
 from consensual.raft.core.messages import AppendEntries, WriteInProgress
-from tests.support.core import (
-    ELECTION_TIMEOUT,
-    HEARTBEAT,
-    Core,
-    append_entries,
-    follower_core,
-    leader_core,
-    log_of,
-)
+from tests.support.core import Core, follower_core, leader_core
 from tests.support.core_cluster import Cluster
+from tests.support.core_values import ELECTION_TIMEOUT, HEARTBEAT, append_entries, log_of
 
 
 def stalled_follower(seconds: float) -> Core:

@@ -3,8 +3,9 @@
 `Cluster({'a': [1], 'b': [1]})` has the nodes a and b. Each log has one entry, of term 1.
 """
 
-from tests.support.core import ELECTION_TIMEOUT, Core, follower_core, stored
+from tests.support.core import Core, follower_core
 from tests.support.core_cluster import Cluster
+from tests.support.core_values import ELECTION_TIMEOUT, stored
 
 
 def test_cluster_elects_one_leader():

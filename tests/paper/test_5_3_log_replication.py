@@ -6,8 +6,8 @@ A log is written as the terms of its entries.
 import pytest
 
 from consensual.raft.core.messages import AppendEntries
-from tests.support.core import ELECTION_TIMEOUT, log_of
 from tests.support.core_cluster import Cluster
+from tests.support.core_values import ELECTION_TIMEOUT, log_of
 
 LEADER = [1, 1, 1, 4, 4, 5, 5, 6, 6, 6]
 FOLLOWERS = {

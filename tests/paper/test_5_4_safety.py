@@ -5,16 +5,16 @@ A log is written as the terms of its entries.
 
 from consensual.raft.core.messages import AppendEntries, RequestPreVote, RequestVote
 from consensual.raft.core.state import Settings
-from tests.support.core import (
+from tests.support.core import leader_core
+from tests.support.core_cluster import Cluster
+from tests.support.core_values import (
     ATTACH_TIMEOUT,
     ELECTION_TIMEOUT,
     HEARTBEAT,
     SETTINGS,
     acknowledge,
-    leader_core,
     reject,
 )
-from tests.support.core_cluster import Cluster
 
 ONE_BY_ONE = Settings(HEARTBEAT, ELECTION_TIMEOUT, ATTACH_TIMEOUT, message_limit=1)
 """One entry per message: a message has at least one, even if that exceeds the limit in bytes."""

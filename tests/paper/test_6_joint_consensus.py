@@ -16,20 +16,17 @@ from consensual.raft.core.messages import (
     RequestVote,
     WriteInProgress,
 )
-from tests.support.core import (
+from tests.support.core import Core, follower_core, leader_core, settled_leader
+from tests.support.core_cluster import Cluster
+from tests.support.core_values import (
     ELECTION_TIMEOUT,
-    Core,
     acknowledge,
     address,
     append_entries,
     configuration,
-    follower_core,
-    leader_core,
     log_of,
-    settled_leader,
     vote,
 )
-from tests.support.core_cluster import Cluster
 
 JOINT = {2: configuration('ade', outgoing='abc')}
 """C_old,new is the second entry of the log."""

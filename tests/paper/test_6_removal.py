@@ -17,20 +17,18 @@ from consensual.raft.core.messages import (
     RequestPreVote,
     TimeoutNow,
 )
-from tests.support.core import (
+from tests.support.core import Core, follower_core, settled_leader
+from tests.support.core_cluster import Cluster
+from tests.support.core_values import (
     ELECTION_TIMEOUT,
-    Core,
     acknowledge,
     address,
     append_entries,
     configuration,
-    follower_core,
     request_pre_vote,
     request_vote,
     route,
-    settled_leader,
 )
-from tests.support.core_cluster import Cluster
 
 
 def removed_leader() -> Core:

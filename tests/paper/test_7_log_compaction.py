@@ -8,14 +8,6 @@ from msgspec.structs import replace
 
 from consensual.raft.core.log import Reconfiguration
 from consensual.raft.core.messages import AppendEntries, InstallSnapshot
-from tests.support.core import (
-    ELECTION_TIMEOUT,
-    append_entries,
-    configuration,
-    log_of,
-    request_vote,
-    stored,
-)
 from tests.support.core_snapshots import (
     EVERY,
     TEN,
@@ -28,6 +20,14 @@ from tests.support.core_snapshots import (
     snapshot_leader,
     snapshot_of,
     stored_with,
+)
+from tests.support.core_values import (
+    ELECTION_TIMEOUT,
+    append_entries,
+    configuration,
+    log_of,
+    request_vote,
+    stored,
 )
 
 SNAPSHOT = snapshot_of(TEN, index=6, term=3, time=2.5, position=(5, 2), voters='abcd')

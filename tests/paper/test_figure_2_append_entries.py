@@ -8,7 +8,8 @@ import pytest
 
 from consensual.raft.core.messages import AppendEntriesReply
 from consensual.raft.errors import InvariantViolated
-from tests.support.core import ELECTION_TIMEOUT, Core, append_entries, follower_core, log_of, route
+from tests.support.core import Core, follower_core
+from tests.support.core_values import ELECTION_TIMEOUT, append_entries, log_of, route
 
 BACK = route('a', 'b')
 

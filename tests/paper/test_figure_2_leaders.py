@@ -11,17 +11,15 @@ from consensual.raft.core.events import RequestFailed
 from consensual.raft.core.log import NoOp
 from consensual.raft.core.messages import Accepted, AppendEntries, Propose, Reason, Refused
 from consensual.raft.errors import InvariantViolated
-from tests.support.core import (
+from tests.support.core import follower_core, leader_core, settled_leader
+from tests.support.core_values import (
     HEARTBEAT,
     acknowledge,
     append_entries,
     command,
-    follower_core,
-    leader_core,
     log_of,
     reject,
     route,
-    settled_leader,
 )
 
 

@@ -7,7 +7,8 @@ The receiver is node a. `follower_core([1, 1, 2])` has a log of three entries wi
 import pytest
 
 from consensual.raft.core.messages import VoteReply
-from tests.support.core import ELECTION_TIMEOUT, Core, follower_core, request_vote, route
+from tests.support.core import Core, follower_core
+from tests.support.core_values import ELECTION_TIMEOUT, request_vote, route
 
 
 def test_vote_is_refused_if_the_candidates_term_is_earlier():

@@ -8,12 +8,10 @@ import pytest
 
 from consensual.raft.core.events import DeadlineReached
 from consensual.raft.core.messages import AppendEntries, AppendEntriesReply, RequestVote, VoteReply
-from tests.support.core import (
+from tests.support.core import Core, follower_core, leader_core
+from tests.support.core_values import (
     ELECTION_TIMEOUT,
-    Core,
     append_entries,
-    follower_core,
-    leader_core,
     log_of,
     reject,
     request_vote,

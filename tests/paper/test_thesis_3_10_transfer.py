@@ -15,16 +15,15 @@ from consensual.raft.core.messages import (
     TimeoutNow,
     TransferLeadership,
 )
-from tests.support.core import (
+from tests.support.core import follower_core, settled_leader
+from tests.support.core_cluster import Cluster
+from tests.support.core_values import (
     ELECTION_TIMEOUT,
     acknowledge,
     append_entries,
-    follower_core,
     request_vote,
     route,
-    settled_leader,
 )
-from tests.support.core_cluster import Cluster
 
 
 def test_target_with_a_complete_log_gets_timeout_now_at_once():

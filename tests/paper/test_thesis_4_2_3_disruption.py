@@ -7,21 +7,18 @@ the index and the term of an entry.
 import pytest
 
 from consensual.raft.core.messages import AppendEntries, Reason, Refused
-from tests.support.core import (
+from tests.support.core import Core, follower_core, leader_core, settled_leader
+from tests.support.core_cluster import Cluster
+from tests.support.core_values import (
     ELECTION_TIMEOUT,
     HEARTBEAT,
-    Core,
     acknowledge,
     append_entries,
     configuration,
-    follower_core,
-    leader_core,
     reject,
     request_pre_vote,
     request_vote,
-    settled_leader,
 )
-from tests.support.core_cluster import Cluster
 
 
 @pytest.mark.parametrize('make_request', [request_vote, request_pre_vote])

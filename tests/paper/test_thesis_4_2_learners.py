@@ -19,23 +19,21 @@ from consensual.raft.core.messages import (
     Route,
 )
 from consensual.raft.core.state import Settings
-from tests.support.core import (
+from tests.support.core import Core, follower_core, settled_leader
+from tests.support.core_cluster import Cluster
+from tests.support.core_values import (
     ATTACH_TIMEOUT,
     ELECTION_TIMEOUT,
     HEARTBEAT,
     SETTINGS,
-    Core,
     acknowledge,
     address,
     append_entries,
     configuration,
-    follower_core,
     log_of,
     reject,
     request_vote,
-    settled_leader,
 )
-from tests.support.core_cluster import Cluster
 
 LEARNER = {2: configuration('abc', learners='d')}
 """The second entry of the log makes d a learner."""

@@ -6,18 +6,15 @@ That of `settled_leader()` is committed.
 
 from consensual.raft.core.events import RequestFailed, RequestReceived
 from consensual.raft.core.messages import AppendEntries, ReadIndex, ReadIndexReply, Reason, Refused
-from tests.support.core import (
+from tests.support.core import Core, follower_core, leader_core, settled_leader
+from tests.support.core_values import (
     ELECTION_TIMEOUT,
     HEARTBEAT,
-    Core,
     acknowledge,
     append_entries,
-    follower_core,
-    leader_core,
     reject,
     request_vote,
     route,
-    settled_leader,
 )
 
 

@@ -7,16 +7,16 @@ The tested server is node a. `follower_core([1, 1, 2])` has a log of three entri
 import pytest
 
 from consensual.raft.core.messages import Reason, Refused, RequestPreVote, RequestVote, VoteReply
-from tests.support.core import (
+from tests.support.core import follower_core
+from tests.support.core_cluster import Cluster
+from tests.support.core_values import (
     ELECTION_TIMEOUT,
     append_entries,
-    follower_core,
     request_pre_vote,
     request_vote,
     route,
     vote,
 )
-from tests.support.core_cluster import Cluster
 
 
 def test_pre_vote_does_not_change_the_term():

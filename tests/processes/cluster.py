@@ -14,9 +14,9 @@ from typing import Any, Optional, Self
 from yarl import URL
 
 from consensual.cli.rest_client import RequestError, RestClient
-from consensual.raft.driver.ports import result_of
 from consensual.testing.free_ports import free_url
 from tests.processes.program import Program, killed_at_the_end
+from tests.support.waiting import until
 
 HEARTBEAT = 0.1
 PAUSE = 0.02
@@ -130,14 +130,9 @@ class Cluster:
         )
 
 
-async def wait_until(condition: Callable[[], object], seconds: Optional[float] = None) -> None:
-    """Wait until a function, which may be async, returns a true value.
-
-    seconds: raises `TimeoutError` after that time. Without it, the test must have a timeout.
-    """
-    async with asyncio.timeout(seconds):
-        while not await result_of(condition()):  # noqa: ASYNC110 - there is no event to wait for
-            await asyncio.sleep(PAUSE)
+async def wait_until(condition: Callable[[], object], seconds: float = 600.0) -> None:
+    """Wait as `until` does, but longer and with longer pauses: a condition may ask all nodes."""
+    await until(condition, seconds, pause=PAUSE)
 
 
 def free_urls(size: int) -> list[URL]:

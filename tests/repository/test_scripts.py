@@ -52,7 +52,7 @@ exit $LASTEXITCODE
 """
 
 
-@pytest.fixture(params=SCRIPTS)
+@pytest.fixture(params=['run-tests.sh', pytest.param('run-tests.ps1', marks=pytest.mark.more)])
 def script(request: pytest.FixtureRequest, tmp_path: Path) -> list[str]:
     """Return the command that runs the script, in a folder where programs only record calls.
 

@@ -14,7 +14,8 @@ from consensual.raft.core.events import RequestFailed
 from consensual.raft.core.message_codec import decode_reply, decode_request, encode
 from consensual.raft.core.messages import Reply, Request
 from consensual.raft.core.state import Settings
-from tests.support.core import ELECTION_TIMEOUT, SETTINGS, Clock, Core, stored
+from tests.support.core import Clock, Core
+from tests.support.core_values import ELECTION_TIMEOUT, SETTINGS, stored
 
 
 class Cluster:

@@ -23,11 +23,12 @@ from consensual.raft.core.messages import (
 )
 from consensual.raft.core.state import Settings
 from consensual.storage.stored_state import StoredState
-from tests.support.core import (
+from tests.support.core import Core
+from tests.support.core_cluster import Cluster
+from tests.support.core_values import (
     ATTACH_TIMEOUT,
     ELECTION_TIMEOUT,
     HEARTBEAT,
-    Core,
     command,
     configuration,
     log_of,
@@ -35,7 +36,6 @@ from tests.support.core import (
     route,
     stored,
 )
-from tests.support.core_cluster import Cluster
 
 EVERY, CHUNK, WINDOW = 4, 16, 3
 """The settings `snapshot_every`, `chunk_limit` (in bytes) and `chunks_in_flight`."""
