@@ -42,8 +42,8 @@ RETAINED = (
         'results_are_given_up_before_they_exist',
         Edit(
             SESSIONS,
-            "    return Command(session_id, newest, newest + 1, '@acknowledge', 'null')",
-            "    return Command(session_id, newest, newest + 2, '@acknowledge', 'null')",
+            'lowest_pending = newest, newest + 1',
+            'lowest_pending = newest, newest + 2',
         ),
         'the leader acknowledges only results of commands that were applied',
         0,
