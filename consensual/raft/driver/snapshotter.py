@@ -7,6 +7,7 @@ A backup is made in the same way, but returned to the caller, and the log is not
 """
 
 from asyncio import Future, Task, sleep, wait
+from functools import partial
 from secrets import token_hex
 from typing import Optional
 
@@ -16,11 +17,15 @@ from consensual.raft.core import routing, snapshots
 from consensual.raft.core.configuration import Incarnation
 from consensual.raft.core.effects import Stored
 from consensual.raft.core.events import SnapshotTaken
+from consensual.raft.driver.ports import has_succeeded
 from consensual.raft.driver.run_part import RunPart
 from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.driver.snapshot_codec import join_lines
 from consensual.raft.driver.state_copies import Copy
 from consensual.raft.errors import ConsensualError, NotMember, SnapshotFailed
+
+Begun = Optional[tuple[int, Incarnation, Future[Copy]]]
+"""The index and the incarnation of a snapshot, and its copy of the state; None if none is taken."""
 
 
 class Snapshotter(RunPart):
@@ -114,21 +119,17 @@ class Snapshotter(RunPart):
         # A reset changes the incarnation, so the core can tell that the snapshot is out of date.
         beginning = self._applier.call_between_commands(self._begin_copy, is_copy=True)
         self._taking = self._runtime.loop.create_task(self._take(began_at, beginning))
-        self._taking.add_done_callback(self._end)
+        self._taking.add_done_callback(partial(self._end, beginning))
         return self._taking
 
-    def _begin_copy(self) -> 'Optional[tuple[int, Incarnation, Future[Copy]]]':
+    def _begin_copy(self) -> Begun:
         self._applier.machine.check_snapshot_support()
         state, index = self._runtime.state, self._applier.applied_index
         if not state.snapshot_index < index <= state.commit_index:
             return None  # nothing new to compact, or the core has just been reset
         return index, state.incarnation, self._applier.copy(join_lines, has_sessions=True)
 
-    async def _take(
-        self,
-        began_at: float,
-        beginning: 'Future[Optional[tuple[int, Incarnation, Future[Copy]]]]',
-    ) -> None:
+    async def _take(self, began_at: float, beginning: Future[Begun]) -> None:
         runtime = self._runtime
         if (begun := await beginning) is None:
             return
@@ -139,9 +140,14 @@ class Snapshotter(RunPart):
         runtime.add_event(SnapshotTaken(incarnation, index, data, checksum))
         await sleep(0)  # until the core has processed the event, in the turn that is scheduled now
 
-    def _end(self, taking: 'Task[None]') -> None:
+    def _end(self, beginning: Future[Begun], taking: 'Task[None]') -> None:
         self._taking = None
-        if not taking.cancelled() and (error := taking.exception()) is not None:
+        if taking.cancelled():
+            # It may not have awaited these yet. Then asyncio would log their errors.
+            beginning.cancel()
+            if has_succeeded(beginning) and (begun := beginning.result()) is not None:
+                begun[2].cancel()
+        elif (error := taking.exception()) is not None:
             # Keep the log, and retry after another `snapshot_every` entries.
             settings = self._runtime.settings
             self._retry_at_count = self._applier.applied_count + settings.snapshot_every
