@@ -185,6 +185,13 @@ def test_new_cluster_begins_with_the_state_of_a_backup():
     assert state.cluster_id != ''
 
 
+def test_new_cluster_begins_in_a_later_epoch_than_its_backup():
+    """§5.3: terms never decrease along a log, also if the old cluster was restored itself."""
+    core = Core('a')
+    core.step(replace(BACKUP, term=2_000_003))
+    assert (core.role, core.state.current_term) == ('leader', 3_000_000)
+
+
 def test_clock_of_a_restored_cluster_continues_from_the_backup():
     """The time that the node was empty does not count. Otherwise leases would end too early."""
     core = Core('a')

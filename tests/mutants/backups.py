@@ -17,7 +17,7 @@ BACKED_UP = (
         Edit(SOLO, '    state.enter_term(max(state.current_term, backup.term))', '    pass'),
         'terms never decrease along a log (§5.3)',
         0,
-        killed_by=(SOLO_TESTS, 'test_new_cluster_begins_with_the_state_of_a_backup'),
+        killed_by=(SOLO_TESTS, 'test_new_cluster_begins_in_a_later_epoch_than_its_backup'),
     ),
     Mutant(
         'backup_without_a_read',
