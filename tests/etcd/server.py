@@ -66,6 +66,10 @@ class Server:
 
     def run(self, steps: Sequence[Step]) -> Answers:
         """Take these steps; return the answer to each, and the events of all keys."""
+        # consensual closes a connection after 30 s without a request, and other tests may have run.
+        if isinstance(self._connection, Connection):
+            self._connection.close()
+            self._connection = connect(self._url, self._timeout)
         base = self._base
         before = [Request('lease/revoke', {'ID': lease}) for lease in self._leases]
         after = [Request('kv/put', {'key': LAST}), Request('kv/deleterange', EVERYTHING)]
