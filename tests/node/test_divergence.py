@@ -329,3 +329,15 @@ async def test_snapshot_in_the_middle_of_an_interval_raises_no_alarm(
         await asyncio.sleep(NOTICED)
         assert cluster.counters['c'].restores == 1
         assert 'not the same' not in caplog.text
+
+
+async def test_command_that_ends_during_a_stop_starts_no_comparison() -> None:
+    """Its outcome would start the task that writes checksums, which would outlive the node."""
+    tasks = asyncio.all_tasks()
+    async with Cluster('ab', processors={'wait': asyncio.sleep}) as cluster:
+        await cluster.until(lambda: 'consensual 2' in cluster['a'].status.in_use)
+        await asyncio.sleep(10)  # until earlier outcomes are compared
+        command = asyncio.create_task(cluster['a'].enqueue('wait', 5))
+        await asyncio.sleep(1)
+        await asyncio.gather(cluster['a'].stop(), cluster['b'].stop(), command)
+        assert asyncio.all_tasks() == tasks

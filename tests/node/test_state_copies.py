@@ -4,6 +4,7 @@ Here every state counts as large, because `PAUSE` is zero.
 """
 
 import asyncio
+import gc
 import logging
 import os
 import signal
@@ -20,7 +21,7 @@ from consensual.machines import KeyValueStore
 from consensual.raft import Node, communication
 from consensual.raft.driver import regular_verification, slices, state_copies
 from consensual.raft.driver.batches import Batches, Divided
-from consensual.raft.errors import SnapshotFailed
+from consensual.raft.errors import NodeStopped, SnapshotFailed
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
@@ -219,6 +220,25 @@ async def test_copy_in_slices_ends_when_the_node_stops() -> None:
         await node.start()
         await node.execute('say', 'later')
         assert machine.words == ['one', 'two', 'three', 'later']
+
+
+async def test_stop_as_a_snapshot_begins_leaves_no_error_that_is_never_retrieved() -> None:
+    """The task of the snapshot is cancelled before its first step, while the copy is being made."""
+    errors: list[str] = []
+    asyncio.get_running_loop().set_exception_handler(lambda _, it: errors.append(it['message']))
+
+    async def stop_and_take() -> None:
+        async with open_node(Words(), may_fork=False) as node:
+            stopping = asyncio.create_task(node.stop())
+            taking = asyncio.create_task(node.take_snapshot())
+            await stopping
+            with pytest.raises(NodeStopped):
+                await taking
+
+    await stop_and_take()
+    await asyncio.sleep(0)
+    gc.collect()
+    assert errors == []
 
 
 async def test_state_is_restored_in_slices_and_changes_at_the_end() -> None:

@@ -143,10 +143,12 @@ class Snapshotter(RunPart):
     def _end(self, beginning: Future[Begun], taking: 'Task[None]') -> None:
         self._taking = None
         if taking.cancelled():
-            # It may not have awaited these yet. Then asyncio would log their errors.
+            # A task that is cancelled before its first step has awaited neither future. Cancel
+            # them, or asyncio logs their errors as never retrieved.
             beginning.cancel()
             if has_succeeded(beginning) and (begun := beginning.result()) is not None:
-                begun[2].cancel()
+                _, _, copying = begun
+                copying.cancel()
         elif (error := taking.exception()) is not None:
             # Keep the log, and retry after another `snapshot_every` entries.
             settings = self._runtime.settings

@@ -139,8 +139,6 @@ class StateCopies:
 
     def _end_slices(self, reading: 'Future[list[bytes]]') -> None:
         self._in_slices.discard(reading)
-        if not reading.cancelled():
-            reading.exception()  # or asyncio logs it if the copy was cancelled before it began
         if not self._in_slices and self.is_pausing:
             self.is_pausing = False
             self._on_resume()
