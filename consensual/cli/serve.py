@@ -159,7 +159,8 @@ async def serve(config: Config, secrets: Secrets, machine: Any) -> int:
         allowed_hosts=config.allow_host,
         insecure=config.insecure,
     )
-    context = config.tls.client_context() if config.tls else None  # now: its files may change
+    # Read the TLS files now. When the node asks to join, they may have been replaced or removed.
+    context = config.tls.client_context() if config.tls else None
     ports = Ports(node, receiver, config, secrets)
     async with sender, node:
         backup = await read_backup_to_restore(node, config)

@@ -152,7 +152,7 @@ class GrpcServer(grpc.GenericRpcHandler):
         """Start listening. The node must be running. Raises `OSError`, as `Port.open` does."""
         getLogger('grpc._cython.cygrpc').addFilter(_is_worth_logging)
         # Other processes of this machine must not use up the file descriptors at the inner port.
-        # An eighth leaves most of them to the other ports and to the storage.
+        # They get an eighth at most.
         limit = 'grpc.max_allowed_incoming_connections', count_descriptors() // 8
         self._server = aio.server(handlers=[self], options=(*OPTIONS, limit))
         try:

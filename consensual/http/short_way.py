@@ -165,7 +165,7 @@ class ShortWayProtocol(HTTPProtocol):
         if (
             type(body) is not bytes  # a stream, or a large body that is sent in pieces
             or response.status != 200
-            or len(response.headers) != 1  # there are others than Content-Type
+            or len(response.headers) != 1  # it has more headers than Content-Type
             or self._passed
             or self._is_closing
             or transport is None

@@ -89,7 +89,7 @@ async def test_page_that_is_opened_again_does_not_show_old_problems() -> None:
 
 
 async def test_page_that_is_opened_again_knows_that_a_member_is_still_dead() -> None:
-    """What the other members do is unknown until they were asked again. That is no event."""
+    """A member has the role 'unknown' until it is asked again. The page adds no event for this."""
     async with viewed() as (cluster, page):
         await cluster['c'].stop()
         assert await page.until_problems(1) == ['c does not reply.']

@@ -233,8 +233,8 @@ OUT_OF_REACH = (
         'informs_one_of_two_waiting_callers',
         Edit(
             'driver/command_requests.py',
-            'if self._duplicates else (call,):',
-            'if False else (call,):',
+            '(call, *self._duplicates.pop(call.key, ())):',
+            '(call,):',
         ),
         'the soak test has no clients in other processes',
         300,

@@ -57,7 +57,7 @@ Key = Union[tuple[int, int], str]
 class PendingCommand(LeaderCall):
     """One command, or request for a new session, that a caller waits for.
 
-    owner: the requests that it is one of.
+    owner: sends the command, and completes the call.
     size: the number of characters in its log entry, approximately.
     is_complete: its text has all fields; see `CheckedText`.
     payload: the content of its log entry; None until the command has a sequence number.
@@ -81,7 +81,7 @@ class PendingCommand(LeaderCall):
         return f'PendingCommand({self.action!r}, {self.size} characters)'
 
     def abandon(self) -> bool:
-        """Stop waiting. Return whether the command was sent to a leader, so it may be applied."""
+        """Cancel the call. Return whether it was sent to a leader, so that it may be applied."""
         self.future.cancel()
         if self.future.cancelled():
             self.owner.abandon(self)
@@ -126,7 +126,7 @@ class CommandRequests(LeaderRequests[PendingCommand]):
     def submit(self, action: str, text: str, timeout: float) -> PendingCommand:
         """Add a command. The future of the returned object receives the result or error.
 
-        If the caller stops waiting, it must call `abandon` of that object.
+        If the caller stops waiting, it must call `abandon`.
         """
         size = len(action) + len(text)
         future, timeout, deadline, cluster_id = self._begin(timeout)
@@ -379,7 +379,7 @@ class CommandRequests(LeaderRequests[PendingCommand]):
 
     def _resolve(self, call: PendingCommand, outcome: Outcome) -> None:
         """Complete a call and its duplicates with the outcome."""
-        for one in (call, *self._duplicates.pop(call.key, ())) if self._duplicates else (call,):
+        for one in (call, *self._duplicates.pop(call.key, ())):
             self._forget(one)
             if not one.future.done():
                 if outcome.error is None:

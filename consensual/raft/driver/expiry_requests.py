@@ -47,7 +47,7 @@ class ExpiryRequests(RunPart):
         if self._machine is None or self._call is not None:
             return
         state = self._runtime.state
-        may_send = state.leader == state.id and state.is_open  # not while the cluster is founded
+        may_send = state.leader == state.id and state.is_open  # open: founding is complete
         expiry = self._machine.next_expiry if may_send else None
         if expiry is None:
             return self._timer.set(None)

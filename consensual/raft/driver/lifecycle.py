@@ -52,7 +52,7 @@ class Run:
         self.verifier = Verifier(runtime, commands, reports)
         self.upgrades = Upgrades(runtime, reports, self.verifier, self.membership_requests)
         runtime.make_report = reports.encode
-        # Those that add commands, or look at them, come before the part that sends and ends them.
+        # Parts that add or count commands come before `command_requests`, which sends them.
         runtime.parts = runtime.applier.parts = (
             self.verifier,
             Divergence(runtime, reports, self.verifier),

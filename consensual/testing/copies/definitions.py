@@ -103,7 +103,7 @@ class _Pickler(pickle.Pickler):
             for variable, cell in zip(function.__code__.co_freevars, cells, strict=True):
                 if any(cell is each for each in self._outer):
                     raise pickle.PicklingError(f'{variable} refers to {value!r}, which uses it')
-                with suppress(Exception):  # such as that, or a list of open files
+                with suppress(Exception):  # leave out such a variable, or a list of open files
                     if isinstance(cell.cell_contents, DATA):
                         variables[variable] = dumps(cell.cell_contents, (*self._outer, cell))
         name = value.__module__
