@@ -1,4 +1,4 @@
-"""Backup files: the database of a node that has only a snapshot and no log.
+"""Backup files. A backup has the format of a node's SQLite file, with a snapshot and no entries.
 
 `Operations.back_up` returns the data of such a file, and `Operations.restore` takes them.
 """
@@ -40,7 +40,9 @@ def write_backup(path: Path, backup: Stored, *, replace: bool = False) -> None:
     temporary = path.with_name(f'{path.name}.{token_hex(4)}.part')
     try:
         _write(temporary, backup)
-        if has_frame(wal_of(temporary)):  # the file is incomplete without this log, see `finally`
+        # If a write-ahead log is left, SQLite could not merge it into the file. The file would be
+        # incomplete, because `finally` deletes that log.
+        if has_frame(wal_of(temporary)):
             raise StorageFull(
                 f'writing {path} failed: for a short time, a backup needs about twice the size of '
                 'its data. Free some space, or choose another folder'
@@ -80,7 +82,7 @@ def check_writable(path: Path, *, replace: bool) -> None:
 def _belongs_to_node(path: Path) -> bool:
     """Return whether the file is the database of a node, and not a backup or another file.
 
-    A damaged one counts, too, because it may have the only copy of an acknowledged command.
+    A damaged database counts, too, because it may have the only copy of an acknowledged command.
     """
     try:
         connection = open_read_only(path)
@@ -103,7 +105,8 @@ def _write(path: Path, backup: Stored) -> None:
     snapshot = backup.snapshot
     if snapshot is None or backup.entries:
         raise StorageFailed('this is not a backup: it must have a snapshot and no log entries')
-    if crc32(snapshot.data) != snapshot.checksum:  # the file gets checksums of its own
+    # Check now: the file gets new checksums, which would make damaged data look valid.
+    if crc32(snapshot.data) != snapshot.checksum:
         raise StorageCorrupted('the backup was damaged before it was written: request it again')
     end, program = snapshot.index + 1, snapshot.configuration.program
     release = 1 if program is None else program.release

@@ -37,10 +37,10 @@ def create_private(path: Path) -> None:
 
 
 def make_private(*paths: Path) -> None:
-    """Remove the access of other users to existing files, if they belong to this user.
+    """Remove the access of other users to those of the files that exist and belong to this user.
 
     Does nothing if that is not possible, for example on a file system without modes. Does not open
-    the files: see `_creation`.
+    the files, because closing them would release this process's locks on them.
     """
     if os.name != 'posix':
         return

@@ -25,20 +25,25 @@ from consensual.storage.sqlite_schema import PIECE_BYTES
 from consensual.storage.sqlite_writer import Database
 
 PATIENCE = 0.001
-"""Seconds for which the event loop waits for a small write, if the previous one was that quick.
+"""Maximum seconds for which the event loop blocks on a small write, if the last one took less.
 
-To wake the loop from the thread takes about as long as a write to a fast disk. A slow or stalled
-disk delays the loop once by this time. Then the loop goes on, and sends its heartbeats."""
+Blocking is faster, because waking the loop from the thread takes about as long as a write to a fast
+disk. A slow or stalled disk blocks the loop only once, for this time, so heartbeats go on."""
 
 SMALL_ENTRY = 512
-"""Bytes. A larger entry is probably a batch, and then the event loop has other work to do."""
+"""Maximum bytes of an entry on whose write the event loop blocks; see `PATIENCE`.
+
+A larger entry is probably a batch of commands, and then the event loop has other work to do."""
 
 
 class Job:
     """A function for the thread to call, and the future of its result.
 
-    The first one to take `_claim` decides how the result gets to the event loop: the thread, if it
-    ends while the loop waits, or the loop, when it stops waiting.
+    The thread and the event loop race for the lock `_claim`. If the job ends while the loop blocks
+    in `wait`, the thread gets the lock and passes the result through the queue `_outcome`. If the
+    loop gives up first, it gets the lock, and the thread passes the result by a callback.
+
+    is_awaited: the loop will call `wait`. Otherwise the loop takes the lock at once.
     """
 
     def __init__(self, call: Callable[[], Any], *, is_awaited: bool) -> None:
@@ -84,7 +89,7 @@ Jobs = SimpleQueue[Optional[Job]]
 class SQLiteStorage:
     """Keeps a node's data in a file, which survives the end of the process and power cuts.
 
-    path: of the file. The first `load` creates it; its directory must exist.
+    path: the path of the file. The first `load` creates the file; its directory must exist.
         While a node uses the file, and after the node was killed, there is also a write-ahead
         log, `<path>-wal`. The two belong together: copy, move and keep both.
 
@@ -153,12 +158,12 @@ class SQLiteStorage:
         return self._writer.submit(self._writer.database.write, write, may_wait=is_small)
 
     async def stage(self, data: bytes) -> None:
-        """Write the data of a future snapshot in pieces, so that other writes do not wait for it.
+        """Store the data of the next snapshot in advance, in pieces, so as not to delay writes.
 
         Other writes are carried out between the pieces. The later write of the snapshot does not
         store the data again, if its `snapshot.data` is this same object. Until that write, `load`
-        does not return the data. Staging other data replaces them. The call must end before
-        `close`.
+        does not return the data. A call with other data replaces the staged data. The call must end
+        before `close`.
 
         Raises `StorageFull` or `StorageFailed`, as `write` does.
         """
@@ -171,7 +176,7 @@ class SQLiteStorage:
                 is_complete = await writer.submit(writer.database.stage_piece, data)
 
     def measure_disk(self) -> Optional[tuple[int, int]]:
-        """Return the bytes of the files, and those that are free on their disk; None if unknown."""
+        """Return the files' size and the free space on their disk, in bytes; None if unknown."""
         try:
             used = self.path.stat().st_size
             with suppress(FileNotFoundError):
@@ -227,7 +232,7 @@ class _Writer:
 
     def shut_down(self) -> None:
         """Make the thread close the file and end, once all queued jobs are done."""
-        self._finalizer.detach()  # calling it would do nothing in an exit handler of the program
+        self._finalizer.detach()  # do not call it instead: in an exit handler, it does nothing
         self.jobs.put(None)
 
     def submit(
@@ -235,7 +240,7 @@ class _Writer:
     ) -> 'Future[Any]':
         """Queue a job and return a future of its result.
 
-        may_wait: wait for the job, if the previous such job was quick; see `PATIENCE`.
+        may_wait: block the loop for the job, if the last such job was quick; see `PATIENCE`.
 
         Raises `StorageFailed` in a forked process, where the thread does not exist.
         """

@@ -50,7 +50,7 @@ def corrupted(path: Path, record: str, problem: str) -> StorageCorrupted:
 
 
 def missing_wal(path: Path) -> StorageCorrupted:
-    """Return the error for a database that is incomplete without its missing write-ahead log."""
+    """Return the error for a database that needs its write-ahead log, if that log is missing."""
     return StorageCorrupted(
         f'{path}: the write-ahead log is missing, and it may hold the only copy of the latest '
         f'writes. If {path.name}-wal was moved, move that same file back; do not use one from a '
@@ -75,7 +75,7 @@ def is_damage(error: sqlite3.Error) -> bool:
 
 
 def to_storage_error(error: Exception, path: Path, doing: str) -> StorageError:
-    """Return the `StorageError` to raise instead of any error of an operation on the file.
+    """Convert any error of an operation on the file to the `StorageError` that the caller raises.
 
     doing: the operation that failed, as it is written before the path: 'opening', 'writing to'.
     """
@@ -104,7 +104,7 @@ def to_storage_error(error: Exception, path: Path, doing: str) -> StorageError:
 
 
 def _other_error(error: Exception, path: Path, doing: str) -> StorageError:
-    """Return the error for one that does not come from SQLite."""
+    """Convert an error that does not come from SQLite to a `StorageError`."""
     if isinstance(error, OSError) and error.errno in _NO_SPACE:
         return _full(path, doing, error)
     if isinstance(error, FileNotFoundError | NotADirectoryError | PermissionError):

@@ -1,6 +1,7 @@
-"""The log of files in format 1, which has one row for each entry: reads it, and converts it.
+"""Reads and converts SQLite files in the old format 1, whose table `log` has a row for each entry.
 
-The first node that loads such a file converts it. Commands that only read a file do not.
+A node converts such a file when it loads it. Commands that only read a file do not convert it. See
+`sqlite_schema` for the present format.
 """
 
 import sqlite3
@@ -20,7 +21,7 @@ SELECT_LOG = (
 
 
 def entries_of(row: Row) -> list[Entry]:
-    """Return the log entry of a row. Raises `ValueError` if the row cannot be decoded."""
+    """Return the one log entry of a row, in a list. Raises `ValueError` if it cannot be decoded."""
     _, term, time, kind, session, sequence, lowest, action, parameters, _ = row
     if kind == 'command':
         return [Entry(term, time, Command(session, sequence, lowest, action, parameters))]

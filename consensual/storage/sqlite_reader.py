@@ -37,9 +37,9 @@ It is not 0, because overwriting a file is cheaper than extending it.
 """
 
 PREALLOCATED_WAL_SIZE = 4200 * CHECKPOINT_FRAMES
-"""Size in bytes to which the log is preallocated: a little more than at the first checkpoint.
+"""Size in bytes to which the write-ahead log is preallocated.
 
-A frame has 4,120 bytes.
+A frame has 4,120 bytes, so this is a little more than the log needs until a checkpoint is due.
 """
 
 _OWNER_PRAGMAS = (
@@ -159,17 +159,17 @@ def preallocate_wal(path: Path) -> None:
 def checkpoint(connection: sqlite3.Connection) -> None:
     """Copy the write-ahead log into the main file. SQLite then overwrites the log from its start.
 
-    A node that starts without its log lacks entries and votes, and must notice this from the main
-    file alone. So each checkpoint writes the row 'wal' of the table `meta` twice. Both values
-    contain the same new random name, which connects the main file with the log that follows:
+    A node that starts without its write-ahead log lacks entries and votes, and must notice this
+    from the main file alone. So each checkpoint writes the row 'wal' of the table `meta` twice.
+    Both values contain the same new random name, which connects the main file with the next log:
 
     - 'needed NAME' is the last transaction that is copied into the main file.
     - 'included NAME' is the first transaction in the new log, and is not copied yet.
 
     If the file is read without the log, the row contains 'needed'. If it is read with the log, the
-    row contains 'included'. This stays so when SQLite merges the log into the main file, as it does
-    when a connection is closed. If the names in the log and in the main file differ, the log
-    belongs to another copy of the file.
+    row contains 'included'. It also contains 'included' after SQLite has merged the log into the
+    main file, as it does when a connection is closed. If the names in the log and in the main file
+    differ, the log belongs to another copy of the file.
 
     Raises `sqlite3.Error` if a write fails. If the row contains 'needed' by then, the next call
     continues from there.
@@ -209,7 +209,7 @@ def check_wal(path: Path) -> None:
             raise corrupted(log, 'the write-ahead log', f'belongs to another copy of {path.name}')
     if damaged_frame(log) is None:
         return
-    # This may also be a half-written frame of a running node. Then opening the file raises
+    # The frame may only be half-written, because a node is running. Then opening the file raises
     # `StorageLocked`. Otherwise no node is writing to the log, so a second check is reliable.
     with suppress(StorageFailed):  # the main file may be missing
         connection = open_read_only(path)
@@ -340,8 +340,8 @@ class Reader:
             hard_state, first_index = node
             snapshot = self.snapshot(first_index)
             stored = Stored(hard_state, [*self.entries(first_index)], snapshot, first_index)
-        # Last, because the checks above name the record. A damaged page can hide the last rows of a
-        # table, and the rest looks complete.
+        # A damaged page can hide the last rows of a table, while the rest looks complete. This
+        # check comes last, because the errors of the checks above name the damaged record.
         self.check_integrity()
         return stored
 

@@ -110,7 +110,7 @@ PIECE_BYTES = 1 << 18
 """Bytes of a snapshot's data in one row of the table `piece`."""
 
 LOG_ROW_BYTES = 1 << 18
-"""Estimated size of entries from which on the next entry begins another row of the table `log`.
+"""Estimated bytes of entries at which a row of the table `log` is full, and another row begins.
 
 Encoding a row blocks all threads, so a row must not be much larger.
 """
@@ -132,7 +132,7 @@ _OTHER_PIECES = (
     'WHERE piece.id BETWEEN first_piece AND first_piece + pieces - 1)'
 )
 DELETE_OTHER_PIECES = f'DELETE {_OTHER_PIECES}'
-# `id < ?` keeps the pieces of the snapshot that is being staged, which have the highest ids.
+# `id < ?` keeps the pieces of the next snapshot, which are stored in advance with the highest ids.
 DELETE_TWO_OTHER_PIECES = (
     f'DELETE FROM piece WHERE id IN (SELECT id {_OTHER_PIECES} AND id < ? LIMIT 2)'  # noqa: S608
 )
@@ -212,10 +212,10 @@ def has_valid_checksum(row: Row) -> bool:
 
 
 def format_of(release: int) -> int:
-    """Return the format of a file in whose log that release is in use; 1 if none is.
+    """Return the format number of a file whose log needs that release; see `Write.release`.
 
-    The tables are the same. The higher number keeps earlier releases from a log that they do not
-    understand.
+    All formats from `FORMAT` on have the same tables. The higher number only keeps earlier releases
+    from opening a log that they do not understand.
     """
     return FORMAT if release == 1 else release + 1
 
@@ -276,7 +276,7 @@ def snapshot_row(snapshot: Snapshot, pieces: range) -> Row:
     return _with_checksum(
         snapshot.index,
         snapshot.term,
-        snapshot.time + 0.0,  # as in `log_rows`
+        snapshot.time + 0.0,  # turns -0.0 into 0.0, as SQLite does: the checksum must match
         snapshot.configuration_index,
         snapshot.configuration_term,
         _reconfiguration_to_json(snapshot.configuration),

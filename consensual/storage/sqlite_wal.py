@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import BinaryIO, NamedTuple, Optional
 
 _HEADER = struct.Struct('>8I')
-"""Magic number, version, page size, number of checkpoints, two salts, two sums."""
+"""The log's header: magic number, version, page size, checkpoint count, two salts, two sums."""
 
 _FRAME = struct.Struct('>6I')
 """The header of a frame: page number, size of the database, two salts, two sums."""
@@ -36,7 +36,7 @@ class _Header(NamedTuple):
     salts: two numbers that change when SQLite overwrites the log from its start, after a
         checkpoint. Each frame repeats them.
     byte_order: how `struct` has to read the words that a checksum adds up: '<' or '>'.
-    sums: the checksum of the header, from which that of the first frame continues.
+    sums: the checksum of the header. The checksum of the first frame continues from it.
     """
 
     page_size: int
@@ -101,9 +101,9 @@ def restore_header(path: Path, page_size: int) -> None:
     After a checkpoint has copied all frames into the main file, SQLite overwrites the log from its
     start. It first writes a new header. If a power cut tears that write, SQLite takes the log for
     an empty one, and the main file does not show whether it is complete without the log. The frames
-    are still those of the old header, so the log is then as it was before that write.
+    still belong to the old header. So writing that header again undoes the torn write.
 
-    page_size: of the database, in bytes.
+    page_size: the page size of the database, in bytes.
 
     The caller must have opened the database, so that no node writes to the log during this call.
     Raises `OSError` if the log cannot be read or written.
@@ -157,8 +157,9 @@ def _read_header(file: BinaryIO) -> Optional[_Header]:
 def _header_before(frame: bytes, page: bytes) -> Optional[bytes]:
     """Return the header of a log that begins with this frame; None if the frame is damaged.
 
-    The checksum of a frame continues from that of the header, and can be computed backwards. This
-    yields the only unknown word of the header, the number of checkpoints, and verifies the rest.
+    The checksum of a frame continues from that of the header, so computing it backwards gives the
+    header's checksum. That yields the only unknown word of the header, the number of checkpoints,
+    and verifies the other words.
 
     frame: the header of the frame.
     """
@@ -248,7 +249,7 @@ def _has_later_transaction(frame: _Frame, later_frames: Iterator[_Frame]) -> boo
 
 
 def _continue_sums(sums: Sums, content: bytes, byte_order: str) -> Sums:
-    """Return the checksum of everything before, which is `sums`, and of this content."""
+    """Extend the checksum `sums`, which covers everything before, by this content."""
     sum_0, sum_1 = sums
     for first, second in struct.iter_unpack(f'{byte_order}2I', content):
         sum_0 = sum_0 + first + sum_1 & _WORD_MASK
@@ -257,7 +258,7 @@ def _continue_sums(sums: Sums, content: bytes, byte_order: str) -> Sums:
 
 
 def _reverse_sums(sums: Sums, content: bytes, byte_order: str) -> Sums:
-    """Return the checksum that `_continue_sums` has continued with this content, to get `sums`."""
+    """Undo `_continue_sums`: return the checksum as it was before this content was added."""
     sum_0, sum_1 = sums
     for first, second in reversed([*struct.iter_unpack(f'{byte_order}2I', content)]):
         sum_1 = sum_1 - second - sum_0 & _WORD_MASK

@@ -48,7 +48,7 @@ Result = TypeVar('Result')
 
 
 class StagedSnapshot(Struct):
-    """Data of a future snapshot, of which some or all pieces are in the file.
+    """Data of the next snapshot, which are stored in advance in pieces; see `SQLiteStorage.stage`.
 
     pieces: the ids of the rows with these pieces, in the table `piece`.
     """
@@ -81,7 +81,7 @@ class Database:
         self._log_range = LogRange()
         self._hard_state: Optional[HardState] = None
         self._snapshot_index: Optional[int] = None
-        self._format = FORMAT  # the number in the file
+        self._format = FORMAT  # the format number that the file has now
         self._staged: Optional[StagedSnapshot] = None
         self._frames = 0  # estimated number of frames in the write-ahead log since a checkpoint
         self._is_preallocated = False
@@ -91,9 +91,10 @@ class Database:
         """Open and lock the file, check every record, make all of them durable, and return them.
 
         accept_missing_wal: also load a file whose write-ahead log is missing. Its data are out of
-            date: votes and entries are lost. So the next write must give them a new incarnation, a
-            random id that has not voted or acknowledged anything. Until then, the file stays marked
-            as incomplete. A file in format 1 is not converted, so write only the hard state.
+            date: votes and entries are lost. So the next write must give the node a new
+            incarnation, a random id that has not voted or acknowledged anything. Until then, the
+            file stays marked as incomplete. Such a file is not converted from format 1, so the
+            caller must write only the hard state.
 
         Raises the errors that `SQLiteStorage.load` describes.
         """
@@ -180,10 +181,10 @@ class Database:
             raise self._failure from error
 
     def checkpoint_if_due(self) -> None:
-        """Preallocate the write-ahead log, or copy it into the main file, if it is long enough.
+        """Preallocate the write-ahead log, or copy it into the main file, once it has many frames.
 
-        Call this after the result of a write was reported, so that no caller waits for it. Writes
-        are durable without it.
+        Call this after the result of a write was reported, so that no caller has to wait. Writes
+        are durable without this call.
         """
         if self._cursor is None or self._failure is not None:
             return
@@ -215,7 +216,8 @@ class Database:
             # read 'included' by then, also after a failed write: see `checkpoint`.
             if self._frames:
                 checkpoint(connection)
-            # A reader may have left this file. No reader uses it now: this connection has the lock.
+            # A reader may have left a shared memory file. This connection has the lock, so no
+            # reader uses that file now.
             shared_memory_of(self._path).unlink(missing_ok=True)
         connection.close()
 
@@ -295,7 +297,7 @@ class Database:
             statements.append((f'PRAGMA user_version = {file_format}', ()))
         first = write.first_index
         if first is not None:
-            kept: list[Entry] = []
+            kept: list[Entry] = []  # earlier entries in a deleted row, which are inserted again
             if first < self._log_range.end:  # the write replaces entries
                 kept = self._entries_before(first)
                 statements.append(('DELETE FROM log WHERE last >= ?', (first,)))
@@ -315,7 +317,7 @@ class Database:
         return self._format if write.release is None else records.format_of(write.release)
 
     def _entries_before(self, index: int) -> list[Entry]:
-        """Return the entries that share a row with this one and precede it in the log.
+        """Return the entries that are in the same row as the entry `index`, and come before it.
 
         Raises `StorageCorrupted` if the row was damaged after it had been loaded or written.
         """

@@ -15,7 +15,7 @@ from consensual.storage.log_range import LogRange, erases_snapshot
 
 
 class StoredState:
-    """A hard state, a snapshot, and the log entries from `first_index` on."""
+    """A hard state (term, vote and identity), a snapshot, and the entries from `first_index` on."""
 
     __slots__ = '_entries', '_log_range', 'hard_state', 'snapshot'
 

@@ -1,8 +1,8 @@
 """Batches: commands that follow each other in one session share one entry of the log.
 
-Replication and storage then cost once for the batch. A batch means exactly the same as its commands
-in entries of their own. So each command keeps its number in the session, and a retry can be in
-another batch, or in none. Example: the commands 7 and 8 of session 10 become::
+A batch is replicated and stored as one entry, which is cheaper. It means exactly the same as its
+commands in entries of their own. So each command keeps its number in its session (see `sessions`),
+and a retry can be in another batch, or in none. Example: commands 7 and 8 of session 10 become::
 
     Command(session=10, sequence=7, lowest_pending=5, action='@batch', parameters=
         *["put","delete"]
@@ -13,7 +13,7 @@ another batch, or in none. Example: the commands 7 and 8 of session 10 become::
 The first line has the actions, and each further line the parameters of one command. No JSON text
 begins with `BATCH_MARK`, so no command of a user is taken for a batch, whatever its action is.
 
-Nodes write batches only while `consensual 2` is in use.
+Nodes write batches only once the cluster uses release 2 (`consensual 2`) or later; see `program`.
 """
 
 from collections.abc import Iterable
@@ -27,9 +27,9 @@ ACTION = '@batch'
 """The action of a batch, for people who read a log."""
 
 MAX_LENGTH, MAX_SIZE = 256, 24 << 10
-"""Maximum number of commands in a batch, and of the characters of their parameters.
+"""Maximum number of commands in a batch, and maximum number of characters in all their parameters.
 
-An entry travels in one message. A slow link must carry that, too, and HTTP sends it as one frame.
+An entry is never split: even a slow link must carry it in one message, over HTTP in one frame.
 """
 
 Proposal = Union[Command, OpenSession]
@@ -44,12 +44,13 @@ def pack(payloads: Iterable[Proposal]) -> list[Proposal]:
     group: list[Command] = []
     size, expected = 0, None
     for payload in payloads:
-        # Session 0 has the markers of nodes, which are not applied; see `driver.verification`.
+        # A command in session 0 is a marker, which is never applied; see `driver.verification`.
         if type(payload) is not Command or not payload.session:
             groups.append(payload)
             expected = None
             continue
         size += len(payload.parameters)
+        # If the command continues the group, these are the numbers of the group's first command.
         numbers = payload.session, payload.lowest_pending, payload.sequence - len(group)
         if numbers != expected or size > MAX_SIZE or len(group) == MAX_LENGTH:
             size, group = len(payload.parameters), []

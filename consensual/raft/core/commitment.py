@@ -1,4 +1,4 @@
-"""Commitment: when an entry is committed, and what a node knows of that (§5.3, §5.4.2)."""
+"""Commitment: when an entry is committed, and when a commit index is up to date (§5.3, §5.4.2)."""
 
 from consensual.raft.core.configuration import Member
 from consensual.raft.core.quorum import quorum_value
@@ -13,7 +13,7 @@ def advance_commit_index(state: State, leader: Leader) -> None:
     overwritten. Example with five servers (Figure 8): S1 leads term 4 and has copied entry 2, of
     term 2, to S2 and S3. S5 has another entry 2, of term 3. If S1 fails now, S5 can be elected,
     because its last term is later, and then it overwrites entry 2 everywhere. That cannot happen
-    once a majority has entry 3, of term 4. This commits entry 2 as well.
+    once a majority has entry 3, of term 4. Committing entry 3 commits entry 2 as well.
     """
 
     def durable_index_of(member: Member) -> int:
@@ -33,8 +33,7 @@ def advance_commit_index(state: State, leader: Leader) -> None:
 def has_committed_in_own_term(state: State, leader: Leader) -> bool:
     """Return whether the leader's no-op is committed, so that its commit index is up to date.
 
-    An earlier leader may have committed entries that this one does not yet know to be committed
-    (thesis §6.4).
+    Until then, this leader may not know which entries an earlier leader committed (thesis §6.4).
     """
     return state.commit_index >= leader.first_index
 

@@ -1,6 +1,6 @@
 """How a node leaves its cluster after it was removed, or when its data are out of date.
 
-Then it is detached: it is not a member of a cluster.
+A node that has left is "detached": it is not a member of any cluster.
 
 See `transfer.hand_over_after_removal` for a leader that is removed, and `solo` for a node that
 leaves without the consent of the others.
@@ -25,7 +25,7 @@ def detach_if_removed(state: State) -> None:
     """
     committed = state.committed_configuration
     if committed is state.last_checked_configuration:
-        return  # an earlier call has checked it
+        return  # an earlier call has checked this configuration
     state.last_checked_configuration = committed
     if state.me in committed.configuration.members:
         return
@@ -52,7 +52,7 @@ def handle_removed_refusal(
     A refusal counts only if this node's latest configuration is still the one that the request
     names. Otherwise this node has learned of a later one, to which the refusal does not apply.
 
-    refusal: its detail is the incarnation with which this node is a member now, or ''.
+    refusal: its `detail` is the incarnation with which this node is a member now; '' if none.
     """
     position = request.configuration_term, request.configuration_index
     if (
@@ -68,8 +68,8 @@ def detach(state: State, *, is_replaced: bool) -> None:
     """Detach this node. A former voter keeps its data; a learner erases them.
 
     A learner's data are a copy that was never needed for a commit, and an empty node can be
-    attached again. A voter also erases them if its cluster was not founded yet: then there are no
-    commands in them, and they would prevent the other nodes from founding another cluster.
+    attached again. A voter also erases its data if its cluster was not founded yet (see
+    `founding`): they contain no commands, and would keep the other nodes from founding a new one.
 
     is_replaced: the node is still a member, but with a later incarnation. So it was started with
         an old copy of its data.
@@ -92,7 +92,7 @@ def suspend_membership(state: State, reason: str) -> None:
     """Detach this node with a new incarnation, and wait until the leader adds it again (design §4).
 
     A node that lost data may also have forgotten votes and acknowledgements. Example: b voted for a
-    in term 5 and lost that vote. If b then voted for c in term 5, the term could have two leaders.
+    in term 5 and forgot that. If b then voted for c in term 5, the term could have two leaders.
     The new incarnation is not a voter, so this cannot happen.
 
     The node keeps its data until a leader with a majority is about to add it. If all other copies

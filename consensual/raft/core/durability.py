@@ -69,7 +69,7 @@ class Durability:
         return self._write_ends_at is not None
 
     def hard_state_changed(self) -> None:
-        """Include the hard state in the next write."""
+        """Include the hard state (term, vote and identity of the node) in the next write."""
         self._hard_state_changed = True
 
     def log_changed(self, first_index: int) -> None:
@@ -97,8 +97,8 @@ class Durability:
         """
         durable_index = min(self.durable_index, committed)
         self._snapshot_changed = True
-        # No entry of the write in progress counts any more. The next write contains the snapshot
-        # and the entries after it, not those from 1 on.
+        # `log_changed(1)` makes sure that no entry of the write in progress counts as durable. It
+        # also marks the whole log for writing, but only the entries after the snapshot are left.
         self.log_changed(1)
         self._dirty_from, self.durable_index = index + 1, durable_index
 
@@ -140,7 +140,7 @@ class Durability:
     ) -> Optional[Write]:
         """Return the next write, or None if one is in progress or nothing has changed.
 
-        release: see `Write`.
+        release: the release of this library that the cluster uses; see `Write.release`.
         """
         if self._write_ends_at is not None or not self._has_changed:
             return None

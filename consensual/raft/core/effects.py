@@ -38,9 +38,9 @@ class HardState(Struct, frozen=True):
 
 
 class Snapshot(Struct, frozen=True):
-    """The state after applying all entries up to `index`, which replaces these entries (§7).
+    """The state after all entries up to `index` were applied. It replaces these entries (§7).
 
-    index, term, time: of the last entry that the snapshot covers.
+    index, term, time: the index, term and time of the last entry that the snapshot covers.
     configuration_index, configuration_term, configuration: the latest configuration up to there,
         with the index and the term of its entry.
     data: the state machine and the client sessions, encoded by the driver.
@@ -70,9 +70,9 @@ class Stored(Struct, frozen=True):
 
     @property
     def is_empty(self) -> bool:
-        """Whether there is only the identity of a node that was never in a cluster, or was reset.
+        """Whether the storage has only an identity: its node was never in a cluster, or was reset.
 
-        A start with a mistyped URL leaves this, so another node may use such a storage.
+        A node with another id may use such a storage, since a start with a mistyped URL leaves one.
         """
         return not (self.hard_state.cluster_id or self.entries or self.snapshot)
 
@@ -80,7 +80,7 @@ class Stored(Struct, frozen=True):
 class Write(Struct, frozen=True):
     """One atomic write: after a crash, the storage has all of it or nothing.
 
-    None means no change.
+    A field that is None leaves its part of the storage unchanged.
 
     number: identifies the write in `WriteCompleted`.
     hard_state: replaces the stored one.
@@ -89,8 +89,8 @@ class Write(Struct, frozen=True):
     snapshot: replaces the stored one. If it is None and the stored one covers the entry
         `first_index`, the stored one is erased: the node was reset.
     log_start: stored entries before this index are dropped.
-    release: the release in use after this write, or 1: what a node must understand to go on with
-        the stored data. See `program`.
+    release: the release of this library that a node needs to use the stored data after this write.
+        It is the release of the program in use, or 1 if no program is in use; see `program`.
     """
 
     number: int
@@ -107,7 +107,7 @@ INFO, WARNING = 20, 30
 
 
 class LogMessage(Struct, frozen=True):
-    """A message for the program's log, which the driver writes."""
+    """A message that the driver passes to `logging`. It has nothing to do with the Raft log."""
 
     level: int
     text: str

@@ -175,8 +175,8 @@ def become_leader(state: State) -> None:
 
     The no-op is sent to all peers immediately, which also prevents new elections.
     """
-    # The last entry may be later than this node's clock. Continue from that entry, or the time
-    # would stand still until the clock catches up.
+    # The time of the last entry may be ahead of this node's clock. Set the clock to that time, or
+    # the cluster's time would stand still until the clock catches up.
     state.clock_offset = replication.cluster_time(state) - state.now
     leader = Leader(state.log.last_index + 1, state.now)
     state.role = leader

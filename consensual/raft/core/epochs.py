@@ -1,9 +1,9 @@
-"""Epochs: numbers that state machines hand out never go back, not even after a disaster.
+"""Epochs: the numbers that state machines hand out never decrease, even after a disaster recovery.
 
 Such numbers are the tokens of locks and the revisions of a key-value store. They come from indexes
 of the log. A cluster that begins with `solo()` or with a backup may lack the latest entries of the
-cluster before, and uses their indexes again. So its terms begin with the next multiple of `TERMS`,
-and its numbers with the next multiple of `NUMBERS`. Example::
+old cluster, and uses their indexes again. So it begins a new epoch: its terms begin with the next
+multiple of `TERMS`, and its tokens and revisions with the next multiple of `NUMBERS`. Example::
 
     entries 1 to 29, terms 1 to 3                the tokens are below 30
     a node with the entries 1 to 14 goes solo    term 1,000,000, tokens above 100,000,000,014
@@ -12,22 +12,22 @@ The term of an entry says to which epoch it belongs, so all nodes use the same n
 
 This assumes that the new cluster lacks less than a million terms and 100,000,000,000 commands. If
 several clusters begin with the same old data, one after the other, they have the same epoch. Each
-further `solo()` begins another one. The ids of sessions may repeat, because they count only in one
-cluster, whose id is in every message.
+further `solo()` begins another epoch. The ids of client sessions may repeat without harm: they are
+valid only in one cluster, and every message has the cluster's id.
 """
 
 TERMS = 10**6
 """Number of terms in an epoch."""
 
 NUMBERS = 10**11
-"""Number of numbers in an epoch."""
+"""Size of the range of tokens and revisions that belongs to one epoch."""
 
 
 def first_term_after(term: int) -> int:
-    """Return the first term of the epoch that follows that of a term."""
+    """Return the first term of the next epoch, after the epoch that `term` belongs to."""
     return (term // TERMS + 1) * TERMS
 
 
 def first_number(term: int) -> int:
-    """Return the number with which the epoch of a term begins; 0 for the first epoch."""
+    """Return where the tokens and revisions of the term's epoch begin; 0 for the first epoch."""
     return term // TERMS * NUMBERS

@@ -32,7 +32,7 @@ class ReplyReceived(Struct, frozen=True, tag=True):
 class RequestFailed(Struct, frozen=True, tag=True):
     """A request of this node has no reply, and will get none: it failed or timed out.
 
-    reason: why the receiver cannot be reached, for people; '' if that is not known.
+    reason: a readable text that says why the receiver cannot be reached; '' if that is not known.
     """
 
     request: Request
@@ -78,7 +78,7 @@ class RestoreRequested(Struct, frozen=True, tag=True):
     """The user makes this empty node the only member of a new cluster that begins with a backup.
 
     index, term, time, data, checksum: see `effects.Snapshot`.
-    program: the one that was in use there; None if the backup does not say.
+    program: the program in use when the backup was made (see `program`); None if it names none.
     """
 
     index: int
@@ -98,11 +98,11 @@ class ResetRequested(Struct, frozen=True, tag=True):
 
 
 class MemberProgram(Struct, frozen=True):
-    """What a member has reported about its program.
+    """What a member has reported about the code that it runs; see `program` and `upgrades`.
 
-    program: what it understands; None for release 1, which does not say.
-    age: seconds since it was started.
-    is_held: an operator decides when a program comes into use.
+    program: what the member understands; None if it runs release 1, which does not report this.
+    age: seconds since the member was started.
+    is_held: the member was started with `hold`, so an operator decides when to upgrade.
     """
 
     program: Optional[Program]
@@ -111,10 +111,10 @@ class MemberProgram(Struct, frozen=True):
 
 
 class ProgramsReported(Struct, frozen=True, tag=True):
-    """The leader has asked the members, itself included, what they understand.
+    """The leader has asked the members, itself included, which programs they run.
 
-    configuration_index: of the latest configuration when they were asked.
-    reports: those that have answered, by incarnation.
+    configuration_index: the index of the latest configuration when the members were asked.
+    reports: the reports of the members that have answered, by incarnation.
     """
 
     configuration_index: int

@@ -1,4 +1,4 @@
-"""Founding: how a cluster forms from the same list of nodes on each of them (docs/design.md §4).
+"""Founding: how empty nodes that have the same list of peers form a cluster (docs/design.md §4).
 
 Example: a, b and c run the same program, which lists all three. Each line is a configuration in the
 log::
@@ -23,7 +23,8 @@ A node that lost its data replies with a new incarnation, the random id of its d
 does not reply may still have its data, so it does not count as lost.
 
 A node can also lose only the end of its log, in a power cut for example. Of two nodes, neither can
-then go on without an operator. The obstacles name the node that has all data: see `_way_out`.
+then go on without an operator. The obstacles, texts that tell an operator what a node waits for,
+then name the node that has all data: see `_way_out`.
 """
 
 from math import inf
@@ -69,7 +70,7 @@ def refuse_while_forming(state: State, request: Request) -> Optional[Refused]:
 def is_discovering(state: State) -> bool:
     """Return whether this node asks the other nodes for their clusters and incarnations.
 
-    An empty node with a list of peers does, and a member of a cluster that is not founded yet.
+    An empty node asks if it has a list of peers. A member asks until its cluster is founded.
     """
     if not state.is_attached:
         return bool(state.settings.peers) and is_empty(state)
@@ -78,7 +79,7 @@ def is_discovering(state: State) -> bool:
 
 
 def ask_others(state: State) -> None:
-    """End a round of questions and begin the next one. Called every election timeout."""
+    """End a round of Discover requests and begin the next one. Called every election timeout."""
     if state.discovery.round:
         # Keep the obstacles that the round has shown, and warn if they have changed.
         found = _obstacles_of_cluster(state) if state.is_attached else _obstacles_of_round(state)
@@ -142,7 +143,7 @@ def handle_discover(state: State, call: RequestId, request: Discover) -> None:
 def handle_reply(
     state: State, request: Discover | ChangeMembership, reply: Optional[Reply]
 ) -> None:
-    """Record the reply of another node. Then found or join a cluster, or leave a lost one.
+    """Record the reply of another node. Then found or join a cluster, or leave one that failed.
 
     A reply to a request that this node sent before it erased its data does not count.
     """
@@ -165,8 +166,8 @@ def handle_reply(
 def _leave_lost_cluster(state: State, request: Discover, reply: DiscoverReply) -> None:
     """Erase the data of this node if the reply shows that its cluster can never be founded."""
     node_id, is_other = request.route.receiver, reply.cluster_id not in ('', state.cluster_id)
-    # The configuration may have changed since the request was sent. So the reply only shows whether
-    # the incarnation that the request named is lost.
+    # The configuration may have changed since the request was sent. So compare the reply with the
+    # incarnation that the request named, not with the one in the configuration now.
     if is_other or reply.route.sender_incarnation != request.incarnation:
         state.discovery.lost.add(request.incarnation)
     missing = state.latest_configuration.change.peers_to_join
@@ -179,8 +180,8 @@ def _leave_lost_cluster(state: State, request: Discover, reply: DiscoverReply) -
         and (reply.is_founded or reply.cluster_id < state.cluster_id)
     ):
         # Example: a began to form a cluster and crashed. Then b and c were restarted with a list
-        # without a, and founded their own cluster. If c has joined a meanwhile, the cluster of a
-        # waits for b and that of b waits for c, so one of them must give up.
+        # without a, and founded their own cluster. If c has joined a's cluster meanwhile, a's
+        # cluster waits for b and b's cluster waits for c, so one of the clusters must give up.
         reason = f'it needs {node_id}, which is a member of another cluster'
     else:
         return
@@ -209,7 +210,7 @@ def _found_or_join(state: State) -> None:
         for reply in state.discovery.replies.values():
             if reply.is_member:
                 _request_attachment(state, reply)
-    elif not _obstacles_of_round(state):  # only the node with the smallest id can have none
+    elif not _obstacles_of_round(state):  # every node but the founder has an obstacle
         found_cluster(state)
 
 
@@ -224,16 +225,16 @@ def found_cluster(state: State) -> None:
 
 
 def _first_program(state: State) -> Optional[Program]:
-    """Return what all listed nodes understand.
+    """Return the program that all listed nodes understand; see the module `program`.
 
-    None if one of them is of release 1, or if no program is contained in all others.
+    Return None if a node runs release 1, or if no node's program is contained in all the others.
     """
     programs = _programs(state)
     return smallest(programs, None) if programs else None
 
 
 def _programs(state: State) -> list[Program]:
-    """Return what each of the listed nodes understands; [] if one of them is of release 1."""
+    """Return the program of each listed node; [] if one of the nodes runs release 1."""
     programs = [state.settings.program]
     programs += [reply.program for reply in state.discovery.replies.values()]
     known = [program for program in programs if program is not None]
@@ -256,7 +257,7 @@ def _request_attachment(state: State, reply: DiscoverReply) -> None:
     route = Route(
         reply.cluster_id, state.id, state.incarnation, member.sender, member.sender_incarnation
     )
-    # The request has another name in each round, because a leader remembers those that failed.
+    # The name differs in each round, because a leader refuses a name whose change has failed.
     name = f'{state.id} joins as {state.incarnation}, request {state.discovery.round}'
     state.durability.send_when_durable(ChangeMembership(route, name, [state.address]))
 
@@ -391,13 +392,13 @@ def _obstacles_of_cluster(state: State) -> list[str]:
 
 
 def _obstacle_of_missing(state: State, address: Address) -> str:
-    """Return why a node has not joined the cluster of this one yet."""
+    """Return why the node at that address has not joined this node's cluster yet."""
     reply = state.discovery.replies.get(address.id)
     if reply is not None and reply.is_founded and reply.cluster_id == state.cluster_id:
-        # The other node has a later configuration of the same cluster, perhaps also commands. This
-        # node must have stored it, too, because it is a voter.
+        # The other node has a later configuration of the same cluster, perhaps also commands. As a
+        # voter, this node must have stored that configuration, too. So it has lost entries.
         advice = _way_out(address.url, state.id)
-        if len(state.latest_configuration.change.peers_to_join) > 1:  # another may have more
+        if len(state.latest_configuration.change.peers_to_join) > 1:  # a third may have more data
             advice = (
                 f'stop {state.id}, keep all files, and see "A majority is lost for good" in '
                 'docs/how-to/repair.md'
@@ -412,9 +413,9 @@ def _obstacle_of_missing(state: State, address: Address) -> str:
 def _way_out(sound: str, damaged: NodeId) -> str:
     """Return what an operator can do if one of two nodes has lost the end of its log.
 
-    Every accepted command is on both disks, so the other node has all of them.
+    Every accepted command was written to both disks, so the undamaged node has all of them.
 
-    sound: the URL of that node.
+    sound: the URL of the undamaged node.
     """
     return (
         f'stop {damaged}, and move its files aside. Then run "consensual solo --node {sound}", or '

@@ -24,10 +24,10 @@ FAILURE_LIMIT = 64
 """Number of failed membership changes whose errors are kept for callers that retry."""
 
 DETACHED_LIMIT = 100
-"""Number of detached nodes that the log lists: those that were detached last.
+"""Maximum number of ids in `Reconfiguration.detached`. The most recently detached nodes are kept.
 
-This list is not needed for the safety of the cluster. It keeps a detached node whose data were
-erased, and which still has its list of peers, from joining again by itself.
+That list is not needed for the safety of the cluster. Without it, a detached node whose data were
+erased would join again by itself, if it still has its list of peers.
 """
 
 
@@ -59,7 +59,7 @@ def append_configuration(
         node_id for node_id in (*latest.detached, *detached) if node_id not in member_ids
     )
     kept = tuple(detached_ids)
-    if 'consensual 2' in changes_of(latest.program):
+    if 'consensual 2' in changes_of(latest.program):  # release 1 has no limit; see `program`
         kept = kept[-DETACHED_LIMIT:]
     change = Reconfiguration(configuration, request, failure, latest.founding, kept, latest.program)
     append_change(state, leader, change)
@@ -69,8 +69,8 @@ def append_change(state: State, leader: Leader, change: Reconfiguration) -> None
     """Append a configuration, and send it to all peers without waiting for a heartbeat."""
     replication.append_as_leader(state, [change])
     replication.update_peers(state, leader)
-    # The change may have been requested on a peer, which answers when it knows of the commit. So
-    # `awaited_commit` makes the leader tell the peers without waiting for a heartbeat.
+    # A caller on a peer may have requested the change, and waits until that peer knows of the
+    # commit. `awaited_commit` makes the leader tell the peers without waiting for a heartbeat.
     for progress in leader.peers.values():
         progress.awaited_commit = state.latest_configuration.index
     state.log_message(INFO, f'{state.id} appended {_describe(change.configuration)}')

@@ -51,7 +51,7 @@ def heartbeats_to_inquire(state: State) -> int:
 
 
 def repeat_inquiries(state: State, attachment: PendingAttachment) -> None:
-    """Count a heartbeat, and ask the nodes again whose Inquire failed."""
+    """Count one heartbeat against the time limit, and repeat each Inquire that has failed."""
     attachment.heartbeats_left -= 1
     inquire_new_nodes(state, attachment)
 
@@ -79,9 +79,9 @@ def inquire_new_nodes(state: State, attachment: PendingAttachment) -> None:
 def handle_inquire(state: State, call: RequestId, request: Inquire) -> None:
     """Reply with this node's incarnation, and whether it is empty and can join.
 
-    A node awaits readmission if its data are out of date. It erases them now, because a leader with
-    a majority is about to add it again. The request must name its current incarnation, so that a
-    delayed request does not erase newer data.
+    A node whose data are out of date awaits readmission; see `departure.suspend_membership`. Such a
+    node erases its data now, because a leader with a majority is about to add it again. The request
+    must name the node's current incarnation, so that a delayed request does not erase newer data.
     """
     route = request.route
     if state.awaits_readmission and request.incarnation_to_replace == state.incarnation:
@@ -169,9 +169,10 @@ def _refuse_data(
 def _refuse_program(
     state: State, leader: Leader, attachment: PendingAttachment, node_id: NodeId, missing: str
 ) -> None:
-    """Do not add a node that does not understand the program in use.
+    """Do not add a node whose code lacks something that the cluster uses; see `program`.
 
-    If no caller waits, the node is asked again with the next heartbeat, as it may be upgraded.
+    A readmission or a founding has no caller that could get an error. Then the leader warns once,
+    and asks the node again with each heartbeat, because the node may be upgraded meanwhile.
     """
     text = (
         f'{node_id} cannot join, because the cluster uses {missing}, which the program there does '
@@ -246,7 +247,7 @@ def _add_learners(state: State, leader: Leader) -> bool:
 def _promote_learners(state: State, leader: Leader) -> bool:
     """Append C_old,new with the learners that have caught up as voters.
 
-    Each replaces the voter with the same id, if there is one: that voter lost its data.
+    Each of these learners replaces the voter with the same id, if any: that voter lost its data.
 
     A learner has caught up when a round of replication took less than an election timeout
     (thesis §4.2.1). The leader waits for other learners whose round has just begun, so that nodes
@@ -293,7 +294,7 @@ def _promote_learners(state: State, leader: Leader) -> bool:
 def _runs_with_old_data(leader: Leader, progress: Progress) -> bool:
     """Return whether a learner's node was started again with its old data.
 
-    Then its old incarnation has replied later than the learner, and must stay the voter.
+    Then the node's old incarnation has replied later than the learner, and must stay the voter.
     """
     return any(
         other.last_reply_at > progress.last_reply_at
@@ -309,7 +310,7 @@ def _remove_learners(state: State, leader: Leader) -> bool:
     is a member that lost its data, it is still a voter with its old incarnation, and the leader
     will add it again later.
     """
-    if replication.has_stalled(state, leader):
+    if replication.has_stalled(state, leader):  # replies of the learners may still be unread
         return False
     reasons = {
         member: reason
@@ -359,6 +360,7 @@ def _readmit_lost_members(state: State, leader: Leader) -> None:
     now, b2 would erase its copy. But a cannot add b2 without c, and if c is lost for good, an
     operator may need that copy.
     """
+    # `answering_as` is the new incarnation with which the member's node replies now.
     returned = [progress for progress in leader.peers.values() if progress.answering_as]
     if not returned or leader.attachment is not None or leader.transfer is not None:
         return

@@ -41,8 +41,8 @@ class Command(Struct, frozen=True, array_like=True, gc=False, tag='command'):
 
     session, sequence: the client's session and the number of the command in it. A retry has the
         same numbers, so the command is applied once (thesis §6.3).
-    lowest_pending: the lowest sequence for which the client still waits. Results of lower ones can
-        be dropped.
+    lowest_pending: the lowest sequence number whose result the client still waits for. The results
+        of commands with lower numbers can be dropped.
     action: the name of the processor, the user's function that applies the command.
     parameters: the argument of the processor, as JSON text.
     """
@@ -69,11 +69,12 @@ class Founding(Struct, frozen=True, array_like=True, gc=False):
 class Reconfiguration(Struct, frozen=True, array_like=True, gc=False, tag='configuration'):
     """A configuration, which is in force as soon as it is appended (§6).
 
-    request: the unique name of the membership change that it belongs to.
+    request: the unique name of the membership change that this configuration belongs to.
     failure: why learners were dropped, if this configuration drops them.
     founding: None if the cluster accepts commands.
     detached: the nodes that an operator detached. They do not join again by themselves.
-    program: the program in use from this entry on; None while a node of release 1 may be a member.
+    program: what all members must understand from this entry on; see the module `program`. It is
+        None while a node that runs release 1 may be a member.
     """
 
     configuration: Configuration
@@ -211,15 +212,16 @@ class Log:
         return self._sizes[last - self.base_index] - self._sizes[self._position(first)]
 
     def count(self, first: int, last: int) -> int:
-        """Return the number of the entries `first` to `last`; a batch counts as its commands."""
+        """Count the entries `first` to `last`. A batch counts once for each of its commands."""
         if last < first:
             return 0
         return self._counts[last - self.base_index] - self._counts[self._position(first)]
 
     def first_index_of_last(self, count: int, last: int) -> int:
-        """Return the index of the entry with the first of the last `count` commands up to `last`.
+        """Count `count` commands backwards from the entry `last`; return the index reached.
 
-        That is `first_index` if the log has fewer. Other entries count as one command each.
+        An entry that is not a batch counts as one command. Example: without batches, the result for
+        `count` 3 and `last` 10 is 8. The result is `first_index` if the log has too few commands.
         """
         end = bisect_right(self._counts, self._counts[last - self.base_index] - count)
         return self.base_index + max(1, end)
@@ -286,7 +288,7 @@ class Log:
         dropped = base_index - self.base_index
         del self._entries[:dropped]
         del self._sizes[:dropped], self._counts[:dropped]
-        # One item for the base replaces those of all terms up to its own. Example: with the terms
+        # Replace the items of all terms up to the base's term by one item. Example: with the terms
         # 1, 1, 4, 4 from index 1 on, `compact(3)` leaves `_terms` [4] and `_term_starts` [3].
         later = bisect_right(self._terms, term)
         self._terms[:later], self._term_starts[:later] = [term], [base_index]

@@ -38,8 +38,8 @@ def handle_change_membership(state: State, call: RequestId, request: ChangeMembe
     leader = state.role
     if not isinstance(leader, Leader):
         return terms.reply_not_leader(state, call)
-    wishes = [bool(request.attach), bool(request.detach), request.program is not None]
-    if not request.request or sum(wishes) != 1:
+    kinds = [bool(request.attach), bool(request.detach), request.program is not None]
+    if not request.request or sum(kinds) != 1:
         return state.durability.reply_now(
             call,
             _refused(
@@ -62,7 +62,7 @@ def handle_change_membership(state: State, call: RequestId, request: ChangeMembe
     if refusal is not None:
         return state.durability.reply_now(call, refusal)
     if request.program is not None:
-        leader.upgrade = request.request, request.program  # until the members have answered
+        leader.upgrade = request.request, request.program  # `upgrades.handle_reports` continues
     elif request.attach:
         # This may replace the readmission of a member that lost its data. The leader begins that
         # again later.
@@ -74,6 +74,7 @@ def handle_change_membership(state: State, call: RequestId, request: ChangeMembe
         )
         learners.inquire_new_nodes(state, leader.attachment)
     else:
+        # The replies to this no-op show which voters are alive; see `_advance_detachment`.
         replication.append_no_op(state)
         leader.detachment = PendingDetachment(
             request.request, request.detach, state.log.last_index, catch_up_deadline
@@ -82,7 +83,7 @@ def handle_change_membership(state: State, call: RequestId, request: ChangeMembe
 
 
 def _accept(state: State, leader: Leader, call: RequestId, request: ChangeMembership) -> None:
-    """Reply with the index from which on the caller looks for the outcome in the log."""
+    """Accept the change. The reply has the log index at which the caller starts to watch for it."""
     index = state.latest_configuration.index
     if leader.detachment is not None and leader.detachment.request == request.request:
         index = leader.detachment.index  # the next configuration will come after this entry
@@ -108,7 +109,8 @@ def refuse_change(state: State, leader: Leader, request: ChangeMembership) -> Op
     is_handing_over = leader.transfer is not None or leader.handover_deadline is not None
     if is_handing_over or not has_committed_in_own_term(state, leader):
         return Refused(Reason.BUSY)
-    # No caller has to hear of an upgrade that is about to be committed.
+    # The leader began this upgrade by itself, and is about to commit it. `BUSY` only makes the
+    # sender retry, so the caller gets no error for a change that no operator requested.
     latest = state.latest_configuration
     if latest.index > state.commit_index and latest.change.request == UPGRADE_REQUEST:
         return Refused(Reason.BUSY)
@@ -118,7 +120,7 @@ def refuse_change(state: State, leader: Leader, request: ChangeMembership) -> Op
             f'{state.id} has not completed the last membership change yet: retry later',
         )
     if request.program is not None:
-        return None  # `upgrades` decides when the members have answered
+        return None  # `upgrades` decides once the members have reported their programs
     if request.attach:
         return _refuse_attachment(state, request)
     return _refuse_detachment(state, leader, request)
@@ -189,8 +191,7 @@ def _refuse_detachment(
 ) -> Optional[Refused]:
     missing = state.latest_configuration.change.peers_to_join
     for node_id in request.detach:
-        # While a cluster is being founded, it waits for the missing nodes. They can be detached,
-        # too.
+        # A node that a new cluster still waits for can be detached, too; see `founding`.
         if state.configuration.find(node_id) is None and node_id not in missing:
             return _refused(
                 UnknownMember, f'{node_id} is not a member of the cluster: check its URL'
@@ -248,11 +249,12 @@ def advance_change(state: State, leader: Leader) -> None:
 
 
 def _advance_detachment(state: State, leader: Leader, detachment: PendingDetachment) -> bool:
-    """Remove nodes if a majority of the remaining voters has the whole log; return whether it has.
+    """Begin to remove the nodes if enough remaining voters are alive; return whether it has begun.
 
     A voter that crashed a moment ago still counts as alive. Example: the voters are a, b and c, and
     c has just crashed. If the leader a removed b now, a and c would have to agree, and the cluster
-    would stop. So the leader waits until the others have an entry that is newer than the request.
+    would stop. So the leader waits until a majority of the remaining voters has the no-op that it
+    appended when the request arrived.
     """
     remaining = state.configuration.without(detachment.node_ids)
     ready = {peer.member for peer in leader.peers.values() if peer.match_index >= detachment.index}

@@ -50,7 +50,7 @@ def encode(message: Union[Request, Reply]) -> Any:
 
 
 def decode_request(kind: Any, message: Any) -> Union[Request, Refused]:
-    """Return a received request as a record.
+    """Decode a received request from a dict. `kind` is the number of its `MessageKind`.
 
     Returns the refusal to reply with if the sender has another protocol version. The version is
     checked first, because the other fields may differ between versions.
@@ -66,12 +66,12 @@ def decode_request(kind: Any, message: Any) -> Union[Request, Refused]:
 
 
 def decode_request_from_msgpack(kind: int, data: bytes) -> Union[Request, Refused]:
-    """Return a received request as a record, like `decode_request`, but faster."""
+    """Decode a received request from msgpack, like `decode_request`, but faster."""
     try:
         request = _request_decoders[kind](data)
     except (KeyError, *_DECODING_ERRORS):
-        # Another protocol version may have other fields. And if a transport has encoded the dict of
-        # `Sender.send`, there is text in place of bytes.
+        # The message may still be valid, so decode it as a dict. Another protocol version may have
+        # other fields. And a transport that packs the dict of `Sender.send` has bytes as text.
         return decode_request(kind, _decode(msgspec.msgpack.decode, data))
     if not _is_known(type(request), request.version):
         return _refuse_version(type(request), request.version)
@@ -84,6 +84,7 @@ def _is_known(request_type: type[Request], version: Any) -> bool:
 
 
 def _latest_version(request_type: type[Request]) -> int:
+    # The version of a request that carries log data is the release that its log needs.
     return RELEASE if request_type in (AppendEntries, InstallSnapshot) else PROTOCOL_VERSION
 
 
@@ -105,7 +106,7 @@ def _checked(request: Request) -> Request:
 
 
 def decode_reply(request: Request, message: Any) -> Reply:
-    """Return the reply to a request as a record.
+    """Decode the reply to a request from a dict.
 
     Raises `InvalidMessage` if the reply is invalid, or if it comes from another node, incarnation
     or cluster than the request was sent to.
@@ -116,7 +117,7 @@ def decode_reply(request: Request, message: Any) -> Reply:
 
 
 def decode_reply_from_msgpack(request: Request, data: bytes) -> Reply:
-    """Return the reply to a request as a record, like `decode_reply`."""
+    """Decode the reply to a request from msgpack, like `decode_reply`."""
     reply = _decode(_reply_decoders[type(request)], data)
     if reply.version != PROTOCOL_VERSION:
         raise _wrong_version_in_reply(reply.version)

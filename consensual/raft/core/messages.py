@@ -18,8 +18,8 @@ from consensual.raft.core.program import Program
 PROTOCOL_VERSION = 1
 """The version of all messages but `AppendEntries` and `InstallSnapshot`.
 
-Those two have the release that is in use in the sender's log, or 1. So a node of an earlier release
-refuses a log that it does not understand. See `program`.
+The version of those two is the release of this library that the sender's log uses (1 if it names
+none). So a node of an earlier release refuses a log that it does not understand. See `program`.
 """
 
 SNAPSHOT_LIMIT = 999_000_000
@@ -141,8 +141,8 @@ class Inquire(Struct, frozen=True):
     """The leader asks a node that it is about to add for its incarnation.
 
     request: the unique name of the membership change.
-    previous_incarnations: those with which the node was a member before. None of them can join
-        again, so an empty node that still has one of them draws a new one.
+    previous_incarnations: the incarnations with which the node was a member before. None of them
+        can join again, so an empty node that still has one of them draws a new incarnation.
     incarnation_to_replace: for a member that lost data, the incarnation with which it came back; ''
         for a new node. If the receiver has this incarnation and awaits readmission, it erases the
         rest of its data, and draws a new incarnation, with which it joins.
@@ -177,7 +177,7 @@ class ReadIndex(Struct, frozen=True):
 class ChangeMembership(Struct, frozen=True):
     """A member asks the leader for another configuration, or a new node asks to be attached.
 
-    It attaches nodes, detaches nodes, or brings a program into use.
+    One change attaches nodes, detaches nodes, or upgrades the cluster to a program; see `upgrades`.
 
     request: a unique name for the change. A retry with the same name does not begin it twice.
     timeout: seconds for which the caller still waits; 0 for no limit. The leader drops new nodes
@@ -209,7 +209,7 @@ class InstallSnapshot(Struct, frozen=True):
     """The leader sends a chunk of its snapshot to a follower that needs compacted entries (§7).
 
     number: the number of this message among those of the leader in its term, as in AppendEntries.
-    last_index, last_term, last_time: of the last entry that the snapshot covers.
+    last_index, last_term, last_time: these describe the last entry that the snapshot covers.
     configuration_index, configuration_term, configuration: the latest configuration up to there.
     size, checksum: the size of the whole snapshot in bytes, and its CRC-32.
     offset, data, data_checksum: the position of this chunk in the snapshot, its bytes, and their
@@ -276,8 +276,8 @@ Request = Union[
 class AppendEntriesReply(Struct, frozen=True, tag='append_entries'):
     """A follower's reply to AppendEntries.
 
-    hint_index, hint_term: without success, the last entry of the follower that may agree with the
-        leader's log. The leader goes on from there (§5.3).
+    hint_index, hint_term: if `success` is False, the last entry of the follower that may agree with
+        the leader's log. The leader goes on from there (§5.3).
     """
 
     route: Route
@@ -296,7 +296,7 @@ class WriteInProgress(Struct, frozen=True, tag='write_in_progress'):
     followers stall.
 
     durable_index: the last entry of the leader's log that is durable on the follower. Earlier
-        versions do not send it.
+        versions of this library do not send this field.
     """
 
     route: Route
@@ -385,8 +385,8 @@ class Accepted(Struct, frozen=True, tag='accepted'):
     """The request was accepted. The caller learns the outcome from the log, not from a reply.
 
     node: for a leadership transfer, the next leader.
-    index: for a membership change, the index of the leader's latest configuration. That one or a
-        later one shows the outcome.
+    index: for a membership change, where to look for the outcome: a configuration at this log index
+        or after it shows the outcome.
     """
 
     route: Route
@@ -418,7 +418,7 @@ Reply = Union[
 
 
 class Reason:
-    """The values of `Refused.reason`, and in brackets what `Refused.detail` contains.
+    """The values of `Refused.reason`. The brackets below say what `Refused.detail` contains.
 
     If the caller has to raise an error, the reason is the name of the error's class instead, such
     as 'NotMember', and the detail is the error's text.

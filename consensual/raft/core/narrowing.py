@@ -1,4 +1,9 @@
-"""Changes values from a new shape to an old one: leaves out what is not in use yet."""
+"""Narrowing: converts a value of a new program so that nodes with an older program can read it.
+
+A shape describes the commands and the state of a program; see `shapes`. During an upgrade, a node's
+own shape (`new`) may have more fields and values than the shape that the cluster uses (`old`). They
+are "not in use yet", and narrowing leaves them out. See `shape_types` for how types are written.
+"""
 
 from collections.abc import Iterable, Iterator
 from types import NoneType
@@ -12,8 +17,8 @@ from consensual.raft.core.shape_types import Enum, Field, Record, Shape, members
 class Unused(Exception):
     """A value contains something that is not in use yet.
 
-    path: the names of the fields that lead to it.
-    value: that of the last field, if only the value is new, and not the field.
+    path: the names of the nested fields that lead to the new part, the outermost first.
+    value: the new value, if the last field exists in the old shape. `UNSET` if the field is new.
     """
 
     def __init__(self, *path: str, value: Any = msgspec.UNSET) -> None:
@@ -22,18 +27,23 @@ class Unused(Exception):
 
 
 class _Changes(NamedTuple):
-    """What differs between a new record and an old one. A key is a name, or a position."""
+    """What differs between a new record and an old one.
+
+    added: the key and the new field. The key is the field's name, or its position in an array.
+    changed: the key, the new field and the old field, if the type of the field has grown.
+    """
 
     added: list[tuple[Any, Field]]
     changed: list[tuple[Any, Field, Field]]
 
 
 class Narrower:
-    """Changes values, as JSON types, from a new shape to an old one, which it contains.
+    """Converts decoded JSON values from a new shape to an old one. The new one contains the old.
 
-    is_strict: for commands, which must mean the same afterwards: new fields can be left out only if
-        they have their defaults. For a state, they are always left out. New members of enums and
-        unions are kept there, because nothing in the old shape could replace them.
+    is_strict: True for the parameters of a command, which must mean the same afterwards. A new
+        field is left out only if it has its default. Anything else that is new raises `Unused`.
+        False for a state or a result: new fields are always left out. New members of enums and
+        unions are kept, because nothing in the old shape could replace them.
     """
 
     def __init__(self, new: Shape, old: Shape, *, is_strict: bool) -> None:
@@ -44,14 +54,14 @@ class Narrower:
     def is_same(self, new: Any, old: Any) -> bool:
         """Return whether the old type has all that the new one has, so that no value changes."""
         if (new, old) not in self._same:
-            pairs = {(new, old)}  # they are the same if no pair in here differs
+            pairs = {(new, old)}  # grows by the pairs of nested types
             self._same[new, old] = self._collect_pairs(new, old, pairs)
             if self._same[new, old]:
                 self._same.update(dict.fromkeys(pairs, True))
         return self._same[new, old]
 
     def _collect_pairs(self, new: Any, old: Any, seen: set[tuple[Any, Any]]) -> bool:
-        """Add all pairs of types in two types. Return False as soon as a new one has more."""
+        """Add all pairs of nested types to `seen`. Return False if a new type has an addition."""
         for pair in self._pairs(new, old):
             if pair is None or self._same.get(pair) is False:
                 return False
@@ -62,7 +72,7 @@ class Narrower:
         return True
 
     def _pairs(self, new: Any, old: Any) -> Iterator[Optional[tuple[Any, Any]]]:
-        """Yield the pairs of types in two types, and None if the new one has more than the old."""
+        """Yield (new, old) for each type directly inside; None if `new` itself has an addition."""
         if len(members(new)) > len(members(old)):
             yield None
         elif isinstance(old, tuple) and old[0] == 'union':
@@ -82,9 +92,9 @@ class Narrower:
                 yield from ((types[field.name], field.type) for field in before.fields)
 
     def narrow(self, value: Any, new: Any, old: Any) -> Any:
-        """Return the value with the old type. Does not change the given value.
+        """Convert a value from the type `new` to the type `old`. The given value is not changed.
 
-        Raises `Unused`.
+        Raises `Unused` in strict mode, if the old type cannot express the value.
         """
         if self.is_same(new, old):
             return value
@@ -128,7 +138,7 @@ class Narrower:
         for key, field in changes.added:
             try:
                 item = result.pop(key)
-            except LookupError:  # it can be left out
+            except LookupError:  # the value lacks this optional field
                 continue
             if self._is_strict and encode_sorted(item).decode() != field.default:
                 raise Unused(field.name)
@@ -144,6 +154,7 @@ class Narrower:
         record: Any = self._new.types[new]
         before = {field.name: field for field in self._old.types[old].fields}  # type: ignore[union-attr]
         changes = _Changes([], [])
+        # In an array, a tag takes position 0, and the fields follow it.
         for position, field in enumerate(record.fields, start=record.tag is not None):
             key = position if record.is_array else field.name
             if field.name not in before:
@@ -175,11 +186,11 @@ _READERS: dict[type, list[str]] = {
     list: ['list', 'set', 'frozenset', 'items', 'tuple'],
     dict: ['dict'],
 }
-"""For each JSON type, the keys of the types that read it, in the order of a union."""
+"""For each JSON type, the types (by `Shape.key_of`) that can decode it. A union uses the first."""
 
 
 def _member_of(shape: Shape, union: Any, value: Any) -> Any:
-    """Return the member of a union that reads the value."""
+    """Return the member of a union as which the value is decoded."""
     found = {shape.key_of(each): each for each in members(union)}
     for key in _READERS[type(value)]:
         if key in found:

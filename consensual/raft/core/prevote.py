@@ -17,8 +17,8 @@ def handle_election_timeout(state: State) -> None:
     """Request pre-votes, as no leader was heard before the election deadline (§5.2, thesis §9.6).
 
     A node that cannot become a candidate is a learner, or a former voter that was removed. It sends
-    the requests only to learn whether it was removed. If so, a voter refuses with `Reason.REMOVED`,
-    and the node leaves the cluster.
+    the requests only to learn whether the cluster has committed its removal. If so, a voter refuses
+    with `Reason.REMOVED`, and the node leaves the cluster.
     """
     if not state.can_campaign and isinstance(state.role, Follower):
         wait_ends_at = _end_of_learners_wait(state, state.role)

@@ -1,8 +1,11 @@
 """The program in use: what all members of a cluster understand (docs/design.md §4).
 
-The log says what that is, so every node does the same at the same entry, whatever its own program
-could do. Example: a, b and c are upgraded one after the other from P to Q, which adds a command.
-Each line is a configuration in the log::
+A `Program` describes a version of the code: the release of this library, and the user's commands
+and state. Members may run different programs during an upgrade. The log names one as "in use", so
+every node does the same at the same entry, even if its own program could do more.
+
+Example: a, b and c are upgraded one after the other from P to Q, which adds a command. Each line is
+a configuration in the log::
 
     voters a, b, c    program P    a, then b and c are started with Q
     voters a, b, c    program Q    all of them have reported Q: now the new command is accepted
@@ -21,16 +24,17 @@ from msgspec import Struct
 from consensual.raft.core import shapes
 
 RELEASE = 2
-"""The N of `consensual N`: all that this release changes in messages, entries, state and files."""
+"""The number of this release. `consensual N` names all that release N changes in messages, entries,
+state and files."""
 
 
 class Program(Struct, frozen=True, array_like=True, gc=False):
     """What a node understands, or what is in use.
 
-    release: everything up to `consensual N`. Release 1 does not know this record: while a node of
-        that release may be a member, no program is in use.
+    release: the release of this library; it includes all earlier ones. Release 1 does not know this
+        record: while a node of that release may be a member, no program is in use.
     shape: the commands and the state of the user's program, as `shapes` describes them.
-    changes: the names of the user's changes of meaning, in order.
+    changes: the user's names for changes in what commands do, sorted; see `Context.changes`.
     """
 
     release: int = RELEASE
@@ -40,7 +44,7 @@ class Program(Struct, frozen=True, array_like=True, gc=False):
 
 @lru_cache(16)
 def changes_of(program: Optional[Program]) -> frozenset[str]:
-    """Return the changes in use, for `Context.changes`: also `consensual 2` and later ones."""
+    """Return `Context.changes`: the user's changes, and `consensual N` for each release from 2."""
     if program is None:
         return frozenset()
     releases = (f'consensual {number}' for number in range(2, program.release + 1))
@@ -48,7 +52,7 @@ def changes_of(program: Optional[Program]) -> frozenset[str]:
 
 
 def find_missing(program: Optional[Program], used: Optional[Program]) -> str:
-    """Return what `program` lacks of `used`, for people; '' if it contains all of it."""
+    """Return a readable name of something that `used` has and `program` lacks; '' if nothing."""
     if used is None or program == used:
         return ''
     if program is None or program.release < used.release:
@@ -59,9 +63,9 @@ def find_missing(program: Optional[Program], used: Optional[Program]) -> str:
 
 
 def extend(used: Optional[Program], program: Program) -> Program:
-    """Return how the log describes a program that comes into use after `used`.
+    """Return the record to write to the log when `program` comes into use after `used`.
 
-    That is `used` itself if it has everything already; see `shapes.begin_use`.
+    The result equals `used` if `program` adds nothing to it; see `shapes.begin_use`.
     """
     shape = shapes.begin_use(program.shape, '' if used is None else used.shape)
     return Program(program.release, shape, program.changes)
@@ -69,19 +73,19 @@ def extend(used: Optional[Program], program: Program) -> Program:
 
 @lru_cache(16)
 def has_all(used: Optional[Program], program: Optional[Program]) -> bool:
-    """Return whether everything that a program has is in use."""
+    """Return whether `used`, the program in use, has everything that `program` has."""
     if used is None or program is None:
         return used is program
     return extend(used, program) == used
 
 
 def smallest(programs: Collection[Program], used: Optional[Program]) -> Optional[Program]:
-    """Return what all programs contain: the lowest release, and the smallest program of a user.
+    """Return the program that all `programs` contain, with the lowest of their releases.
 
-    Returns None if no program of a user is contained in all others. Example: one has a new command
-    that the second one lacks, and the second one has a new attribute that the first one lacks.
+    Its shape and changes are those of the program that all the others contain. Returns None if
+    there is no such program. Example: only P has a new command, and only Q has a new attribute.
 
-    used: the program in use, which the result may only extend.
+    used: the program in use. Returns None, too, if the result would lack a part of `used`.
     """
     release = min(program.release for program in programs)
     for program in programs:

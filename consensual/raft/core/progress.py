@@ -33,20 +33,20 @@ class Flow(Enum):
 
 
 LARGE = 1 << 14
-"""Bytes of entries from which on a message can take so long that later messages overtake it."""
+"""A message with at least this many bytes of entries can be overtaken by later messages."""
 
 FIRST_WINDOW, LARGEST_WINDOW = 1 << 18, 1 << 22
-"""Bytes of entries that a new peer is sent without a reply, and that any peer is."""
+"""The initial and the maximum value of `InFlight.window`, in bytes."""
 
 SLOWEST_LINK = 1 << 18
-"""Bytes per second. If entries need more time than on such a link, they count as lost."""
+"""The lowest link speed to expect, in bytes per second. Entries that take longer count as lost."""
 
 
 class InFlight(dict[int, tuple[float, int]]):
     """The AppendEntries messages to one peer that have no reply yet, and how much they may contain.
 
-    The keys are their numbers, the oldest first. The values say when each was sent, and the size of
-    its entries in bytes.
+    The keys are the numbers of the messages, the oldest first. Each value is a pair: when the
+    message was sent, and the size of its entries in bytes.
 
     Without a limit, a slow link would be busy with entries for seconds, and heartbeats could be
     late. So the limit follows the speed of the link, like the window of TCP: it grows while replies
@@ -72,7 +72,7 @@ class InFlight(dict[int, tuple[float, int]]):
     def remove(self, number: int, now: float, timeout: float) -> bool:
         """Remove a message that got a reply or failed; return False if it was removed before.
 
-        timeout: seconds after which the reply is late; 0 if there is none.
+        timeout: seconds after which a reply is late. Pass 0 for a failed message: it is late, too.
         """
         message = self.pop(number, None)
         if message is None:
@@ -82,7 +82,7 @@ class InFlight(dict[int, tuple[float, int]]):
             if now - sent_at < timeout:
                 if 2 * self.size > self.window:  # otherwise, the window has not delayed anything
                     self.window = min(self.window + size, LARGEST_WINDOW)
-            elif sent_at >= self._narrowed_at:  # once for the messages sent with the same window
+            elif sent_at >= self._narrowed_at:  # halve once for all messages of one window
                 self._narrowed_at = now
                 self.window = max(self.window // 2, LARGE)
             self.size -= size
@@ -91,7 +91,8 @@ class InFlight(dict[int, tuple[float, int]]):
     def remove_lost(self, now: float, timeout: float, *, is_silent: bool) -> bool:
         """Remove messages that have waited too long for a reply; return whether one had entries.
 
-        timeout: seconds for messages without entries. The others get more, in proportion to `size`.
+        timeout: seconds to wait for a reply. Messages with entries get extra time, in proportion to
+            `size`.
         is_silent: the peer does not even reply to heartbeats, so there is no reason to wait longer.
         """
         patience = 0.0 if is_silent else self.size / SLOWEST_LINK
@@ -150,11 +151,10 @@ class Progress:
     catch_up_deadline: when a learner that has not caught up is removed; infinite for never.
     removed_at: the index of the configuration that removed the peer. The leader keeps sending to
         the peer until the peer knows that this configuration is committed.
-    answering_as, answering_since: if another incarnation of the node replies instead of this one,
-        because the node lost its data: that incarnation, and when the leader noticed it, or when
-        the leader was last stalled after that.
+    answering_as: the new incarnation with which the node replies, if it lost its data; else ''.
+    answering_since: when the leader noticed `answering_as`. A stall of the leader resets this time.
     refused_incarnation: a new incarnation of the node that cannot join, because it has data.
-    has_warned: a warning about this peer was logged, so no other one is.
+    has_warned: a warning about this peer was logged, so further warnings are suppressed.
     """
 
     member: Member
@@ -203,7 +203,7 @@ class Progress:
         """Note that the peer has the leader's log up to that index, and replicate from there.
 
         An earlier index than `match_index` comes from a late reply and does not lower it. The same
-        index can come from an empty message that has overtaken entries. Then it does not show
+        index can come from an empty message that has overtaken entries. Such a reply does not show
         whether the logs match up to `next_index`.
         """
         if index <= self.match_index and index != self.next_index - 1:
@@ -227,9 +227,9 @@ class Progress:
         )
 
     def continue_after_loss(self) -> None:
-        """Start again after the last entry that the peer has acknowledged, as a message is lost.
+        """Handle a lost message: go back to the first entry that the peer has not acknowledged.
 
-        The messages after that one cannot match.
+        The messages that were sent after the lost one cannot match the peer's log.
         """
         if self.flow is Flow.REPLICATE:
             self.probe_from(self.match_index + 1)
@@ -237,7 +237,7 @@ class Progress:
     def skip_compacted(self, first_index: int, snapshot: Optional[Snapshot]) -> None:
         """Continue after the compacted entries, as the next entry for the peer is one of them (§7).
 
-        If the peer is being sent a snapshot, that one is too old: begin with the latest. Otherwise
+        If the peer is being sent a snapshot, it is too old: send the latest snapshot. Otherwise
         the peer may have the entries, as its reply may have been lost: probe at the start of the
         log. If the peer rejects that, it gets a snapshot; see `replication._back_up_next_index`.
         """

@@ -117,6 +117,7 @@ class Raft:
         Raises `InvariantViolated` for a state that correct nodes cannot reach, such as two leaders
         in one term. `LeaveRequested`, `ResetRequested` and `RestoreRequested` raise `NotMember`,
         `MembershipChangeInProgress` or `NodeNotEmpty` if the node is not in a state to do that.
+        Raises `ProgramOutdated` if the log or a backup needs newer code than this node runs.
         """
         state = self.state
         state.now = max(state.now, now)
@@ -226,14 +227,15 @@ class Raft:
         refusal = refusal or founding.refuse_while_forming(state, request)
         if refusal:
             return state.durability.reply_now(call, refusal)
-        # A detached node gets here only if it is empty; see `routing.check_route`.
+        # A detached node (one without a cluster) gets AppendEntries here only if it is empty; see
+        # `routing.check_route`.
         if isinstance(request, AppendEntries) and isinstance(state.role, Detached):
             learners.join_cluster(state, request)
         return REQUEST_RULES[type(request)].handle_request(state, call, request)
 
     def _handle_reply(self, request: Request, reply: Optional[Reply]) -> None:
         state = self.state
-        # Nodes that are not members send these two, so the check does not apply to them.
+        # Nodes that are not members send these two requests, and would always fail the check below.
         is_unchecked = isinstance(request, (Discover, ChangeMembership))
         if is_unchecked or routing.is_from_this_incarnation(state, request):
             REQUEST_RULES[type(request)].handle_reply(state, request, reply)
@@ -307,7 +309,7 @@ REQUEST_RULES: Mapping[type[Request], RequestRules[Any]] = {
             ChangeMembership,
             (Accepted,),
             membership.handle_change_membership,
-            founding.handle_reply,  # to a new node; the driver handles the replies to members
+            founding.handle_reply,  # only if a new node asked; the driver handles other replies
         ),
         RequestRules(Propose, (Accepted,), replication.handle_propose, handled_by_driver),
         RequestRules(ReadIndex, (ReadIndexReply,), reads.handle_read_index, handled_by_driver),
@@ -317,7 +319,7 @@ REQUEST_RULES: Mapping[type[Request], RequestRules[Any]] = {
         RequestRules(GetReport, (ReportReply,), handled_by_driver, handled_by_driver),
     )
 }
-"""The table of all types of requests. `message_codec` accepts only these replies."""
+"""The table of all types of requests. `message_codec` accepts only the replies listed here."""
 
 
 __all__ = ['REQUEST_RULES', 'Raft', 'Settings']

@@ -100,7 +100,7 @@ def handle_propose(state: State, call: RequestId, request: Propose) -> None:
 def send_heartbeats(state: State, leader: Leader) -> None:
     """Send AppendEntries to every peer, or step down if too few reply (§5.2, thesis §6.2).
 
-    This is the check quorum: a leader that cannot reach a majority for an election timeout T stops
+    This is CheckQuorum: a leader that cannot reach a majority for an election timeout T stops
     serving requests, because another node may lead already.
     """
     # If this process was stalled, the replies of the peers may still be unread. So the leader
@@ -190,15 +190,15 @@ def is_unresponsive(state: State, progress: Progress) -> bool:
 def _send_one(state: State, leader: Leader, progress: Progress) -> None:
     """Send the peer one AppendEntries, with the next entries if it can take them.
 
-    The message is empty for a peer that is silent, that is being sent a snapshot, or that has not
-    replied to many entries yet.
+    The message is empty for a peer that is silent, that is being sent a snapshot, or that has too
+    many entries in flight.
     """
     log, in_flight = state.log, progress.in_flight
     if progress.next_index < log.first_index:
         progress.skip_compacted(log.first_index, state.snapshot)
     first = progress.next_index
     last = first - 1
-    # While the logs may not match, send the same entries again only if they are few.
+    # A probe repeats entries that may still be in flight, so it gets only a small window.
     window = in_flight.window if progress.flow is Flow.REPLICATE else LARGE
     if (
         first <= log.last_index
@@ -210,7 +210,8 @@ def _send_one(state: State, leader: Leader, progress: Progress) -> None:
         limit = min(state.settings.message_limit, in_flight.window // 2)
         last = min(log.last_index_within(first, limit), log.last_index)
     elif in_flight.size >= LARGE and progress.match_index >= log.base_index:
-        # This message will overtake the entries. The peer would reject it if it came after them.
+        # This empty message will overtake the entries in flight. So its prev_log_index is the last
+        # acknowledged entry: the peer would reject an index that it has not received yet.
         first, last = progress.match_index + 1, progress.match_index
     leader.last_message_number += 1
     # No commit beyond this message: the follower's entries after it may differ from the leader's.
@@ -269,6 +270,7 @@ def handle_append_entries_reply(
         return
     leader, progress = leader_and_progress
     timeout = state.settings.election_timeout if reply is not None else 0.0
+    # False if the message has had a reply before, or was given up as lost.
     is_first = progress.in_flight.remove(request.number, state.now, timeout)
     if isinstance(reply, AppendEntriesReply) and reply.number == request.number:
         if reply.term > state.current_term:
@@ -318,8 +320,8 @@ def _back_up_next_index(
     if progress.flow is Flow.PROBE and rejected != progress.next_index - 1:
         return None  # the reply to an earlier probe
     if progress.in_flight.size_before(request.number) >= LARGE:
-        # This message has probably overtaken the entries before it, and the peer will acknowledge
-        # these later. Then continue with the entries of this message.
+        # This message has probably overtaken earlier entries, which the peer will acknowledge
+        # later. So go back only to the first entry of this message.
         return progress.probe_from(rejected + 1)
     last_common = state.log.last_index_of_term_at_most(
         reply.hint_term, min(reply.hint_index, rejected - 1)
@@ -339,7 +341,7 @@ def handle_refusal(state: State, leader: Leader, progress: Progress, refusal: Re
         Reason.CLUSTER,
         Reason.INCARNATION,
     ):
-        del leader.peers[progress.member.incarnation]  # it has left, so it knows of its removal
+        del leader.peers[progress.member.incarnation]  # the removed peer has left already
     elif refusal.reason == Reason.INCARNATION:
         if progress.answering_as != refusal.detail:
             progress.answering_as, progress.answering_since = (
@@ -382,8 +384,8 @@ def handle_append_entries(state: State, call: RequestId, request: AppendEntries)
         )
     terms.observe_term(state, request.term)
     terms.recognise_leader(state, request.route)
-    # A new leader's clock may be behind the old leader's. Follow it anyway: with the old leader's
-    # time, this node would end leases too early if it became the leader.
+    # A new leader's clock may be behind the old leader's. Follow the new clock anyway: with the old
+    # leader's time, this node would end leases too early if it became the leader.
     state.clock_offset = request.leader_time - state.now
     log, previous = state.log, request.prev_log_index
     if not _has_previous_entry(log, request):
@@ -431,8 +433,8 @@ def _has_previous_entry(log: Log, request: AppendEntries) -> bool:
 def lacks_acknowledged(state: State, request: AppendEntries | InstallSnapshot) -> bool:
     """Return whether this node lost entries or a term that it had acknowledged (docs/design.md §4).
 
-    The request names the last entry that this node had acknowledged to this leader when it was
-    sent. Only a leader of a later term can overwrite that entry. So a node that lacks the entry,
+    The request names the last entry that this node had acknowledged to this leader at the time of
+    sending. Only a leader of a later term can overwrite that entry. So a node that lacks the entry,
     or does not know the term, lost data: its write-ahead log was cut off, or an old copy of its
     files was put back. It may have lost a vote, too.
     """

@@ -82,11 +82,13 @@ class Candidate:
 class PendingAttachment:
     """New nodes that the leader asks for their incarnations, before it adds them as learners.
 
+    An incarnation is the random id of a node's data. A node that lost its data gets a new one.
+
     request: the unique name of the membership change. A caller that retries sends the same one.
     addresses: the new nodes by id.
     heartbeats_left: the attachment fails if some nodes have not replied after this number of the
-        leader's heartbeats. They are counted, so that a stall of this process, after which replies
-        may still be unread, does not use up the time.
+        leader's heartbeats. The limit is not in seconds, because a stall of this process would use
+        them up while replies may still be unread.
     catch_up_deadline: when the nodes are removed if they have not caught up as learners.
     incarnation_to_replace: '' if an operator attaches the nodes. Otherwise the only node is a
         member that lost its data, and this is its new incarnation.
@@ -108,7 +110,7 @@ class PendingDetachment:
     """Nodes that the leader removes once it knows that the cluster can go on without them.
 
     request: the unique name of the membership change.
-    node_ids: the nodes.
+    node_ids: the ids of the nodes to remove.
     index: the index of a no-op that was appended when the request arrived. The change begins when a
         majority of the remaining voters has it.
     deadline: when the leader gives up.
@@ -139,8 +141,8 @@ class Leader:
 
     first_index: the index of its no-op, the first entry of its term (§8).
     heartbeat_deadline: when the next heartbeats are due.
-    has_postponed_step_down: a majority was silent, but the leader gave it more time to reply,
-        because this process had stalled; see `replication.send_heartbeats`.
+    has_postponed_step_down: the last heartbeat was late, as this process had stalled. If the next
+        is late, too, the peers get no extra time to reply; see `replication.send_heartbeats`.
     peers: by incarnation, the progress of the other members, and of removed members that do not
         know of their removal yet. A voter that lost its data and the learner that replaces it are
         two peers with the same id.
@@ -153,10 +155,10 @@ class Leader:
     failed_changes: the error type and text of membership changes that failed, by their names. A
         caller that repeats its request gets the error.
     transfer: the leadership transfer that is in progress, if any.
-    outdated: the ids of new nodes that were not added because of their program, and warned about.
-    upgrade: the program that an operator wants to bring into use, and the name of the request.
-    handover_deadline: None unless the leader was removed. Then it is when the leader hands over,
-        even if some peers do not know the new configuration yet.
+    outdated: the ids of new nodes whose program is too old to join. Each causes only one warning.
+    upgrade: the name of an operator's request for an upgrade, and its program; see `upgrades`.
+    handover_deadline: when a removed leader hands over, even if some peers do not know the new
+        configuration yet. None unless the leader was removed.
     """
 
     name: ClassVar[RoleName] = 'leader'

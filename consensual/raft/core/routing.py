@@ -46,9 +46,9 @@ def check_route(state: State, request: Request) -> Optional[Refused]:
     if isinstance(request, RequestVote | RequestPreVote) and (
         refusal := check_membership(state, request)
     ):
-        # A removed node may reach no other node, and has to learn of its removal. So this node
-        # replies `REMOVED` even if it is detached, or has another incarnation than the request
-        # names.
+        # A removed sender has to learn of its removal, and this may be the only node that it can
+        # reach. So this node replies `REMOVED` even if it is detached, or has another incarnation
+        # than the request names.
         return refusal
     if is_for_me:
         return Refused(Reason.DETACHED)
@@ -81,7 +81,7 @@ def was_voter(state: State) -> bool:
 def is_member(state: State, route: Route) -> bool:
     """Return whether the sender, with its incarnation, is in the latest or committed configuration.
 
-    The committed one counts, too, because the latest may be rolled back.
+    The committed configuration counts, too, because the latest one may be rolled back.
     """
     return any(
         member.id == route.sender and member.incarnation == route.sender_incarnation
@@ -130,7 +130,7 @@ def configuration_position(state: State) -> tuple[int, int]:
 
 
 def assign_to_node(hard_state: HardState, node_id: NodeId, incarnation: Incarnation) -> HardState:
-    """Return the hard state with which a node can start from a copy of its own or another's data.
+    """Return the hard state for a node that starts from copied data: its own, or another node's.
 
     The copy may lack votes and acknowledgements that were given after it was made (design §4). So
     the node gets a new incarnation, which has given none, and is detached. It keeps the term, the

@@ -18,14 +18,14 @@ from consensual.raft.core.log import Command, payload_count
 Outcome = TypeVar('Outcome')
 
 CAPACITY = 1024
-"""Maximum number of sessions. One more evicts the least recently used."""
+"""Maximum number of sessions. Opening one more evicts the least recently used session."""
 
 
 def acknowledge(session_id: int, newest: int) -> Command:
-    """Return an entry by which all nodes drop the outcomes of a session.
+    """Return a command that makes all nodes drop the stored outcomes of a session.
 
-    It is not applied, because its own number is below the `lowest_pending` that it sets. So the
-    action does not matter.
+    The command is not applied, because its own number is below the `lowest_pending` that it sets.
+    So its action does not matter.
 
     newest: the number of the last command whose outcome is dropped.
     """
@@ -47,7 +47,7 @@ class Session(Generic[Outcome]):
     def forget_below(self, lowest: int) -> None:
         """Drop the outcomes of all commands below number `lowest`: the client has received them.
 
-        lowest: above `lowest_pending`.
+        lowest: must be higher than `lowest_pending`.
         """
         # `lowest` may be any number that a client sent, so do not loop over a large gap.
         if lowest - self.lowest_pending <= len(self.outcomes):
@@ -105,7 +105,7 @@ class Sessions(Generic[Outcome]):
         None means that the session is unknown or was evicted, or that the outcome was dropped. Then
         the command may have been applied before.
 
-        A batch gets its session unless the outcomes of all its commands were dropped. The caller
+        For a batch, the session is returned unless all its outcomes were dropped. The caller
         must leave out the commands below the session's `lowest_pending`.
 
         This counts as a use of the session, and drops the outcomes that the client has received.

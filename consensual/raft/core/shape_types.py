@@ -1,7 +1,7 @@
-"""What a shape consists of: commands, parts of the state, records and enums; see `shapes`.
+"""The building blocks of a shape, which is the schema of the user's commands and state.
 
-The names of classes are not in a shape, so classes can be renamed, moved and split. A type is one
-of these JSON values:
+See `shapes` for how shapes are compared. The names of classes are not in a shape, so classes can be
+renamed, moved and split. A type is written as one of these JSON values:
 
     "int"                        a scalar
     3                            the record or enum with that number in `Shape.types`
@@ -10,7 +10,7 @@ of these JSON values:
     ["union", "int", "null"]
     ["limited", "int", "ge=0"]   a type whose values are limited
 
-In Python, their arrays are tuples.
+`decode` turns the arrays into tuples. So in the code, a type is a str, an int or a tuple.
 """
 
 from functools import lru_cache
@@ -20,13 +20,13 @@ import msgspec
 from msgspec import Struct
 
 REQUIRED = ''
-"""Instead of a default: every value has the field."""
+"""A value of `Field.default`: the field has no default, and every record must have the field."""
 
 OPTIONAL = '-'
-"""Instead of a default: a value can lack the field."""
+"""A value of `Field.default`: the field has no default, but a record can lack the field."""
 
 ANY = '?'
-"""Instead of a default: there is one, but it may differ between programs, nodes or calls.
+"""A value of `Field.default`: there is a default, but it may differ by program, node or call.
 
 That does no harm to a field that a record has had from the start: the node that sends a command
 fills in the default, so all entries in the log have the field."""
@@ -61,9 +61,9 @@ class Record(Struct, frozen=True, array_like=True, tag='record'):
 
 
 class Enum(Struct, frozen=True, array_like=True, tag='enum'):
-    """A type with certain values, all of them str or all int.
+    """A type with a fixed set of values, all of them str or all int.
 
-    members: names and values. In a `Literal`, the names are the values as text.
+    members: pairs of name and value. In a `Literal`, the names are the values as text.
     kind: 'enum'; 'flag' if values can be combined; 'open' if a method of the class accepts other
         values, too; or 'literal'.
     """
@@ -72,7 +72,7 @@ class Enum(Struct, frozen=True, array_like=True, tag='enum'):
     kind: str = 'enum'
 
     def has(self, value: Union[str, int]) -> bool:
-        """Return whether the type has a value, which another program has read."""
+        """Return whether this type accepts a value that another program's type has accepted."""
         if self.kind == 'flag':
             known = 0
             for _, flag in self.members:
@@ -92,8 +92,10 @@ class Shape(Struct, frozen=True, omit_defaults=True):
     """The content of a shape.
 
     commands: by name.
-    state: for the prefix of each part of the state, the record of its attributes. It is None for an
-        object that writes its own snapshots.
+    state: for each part (a Python object) of the state, the record of its attributes; None if the
+        part writes its own snapshots. The key is the prefix of the part's commands, such as
+        'bank.', or '' if the part is the whole state.
+    types: the records and enums. Other types refer to them by position.
     """
 
     commands: dict[str, Command]
@@ -105,7 +107,7 @@ class Shape(Struct, frozen=True, omit_defaults=True):
         return msgspec.json.encode(self).decode()
 
     def key_of(self, type_: Any) -> str:
-        """Return a text that differs between the members of a union, but not between programs."""
+        """Return the key of a type: unique among a union's members, and equal in all programs."""
         if isinstance(type_, str):
             return type_
         if isinstance(type_, tuple):
@@ -118,7 +120,7 @@ class Shape(Struct, frozen=True, omit_defaults=True):
 
 @lru_cache(maxsize=64)
 def decode(text: str) -> Shape:
-    """Return the content of a shape. '' has nothing."""
+    """Decode the JSON text of a shape. The text '' stands for an empty shape."""
     if not text:
         return Shape({})
     shape = msgspec.json.decode(text, type=Shape)
@@ -144,10 +146,10 @@ def _freeze(type_: Any) -> Any:
 
 
 def members(type_: Any) -> list[Any]:
-    """Return the members of a union; of another type, that type."""
+    """Return the members of a union. Any other type is its own only member."""
     return [*type_[1:]] if isinstance(type_, tuple) and type_[0] == 'union' else [type_]
 
 
 def pairs_of(new: Any, old: Any) -> list[tuple[Any, Any]]:
-    """Return the pairs of types in two containers of the same kind."""
+    """Return (new, old) for each item type of two containers of the same kind."""
     return [(new[1], old[1])] if old[0] == 'limited' else [*zip(new[1:], old[1:], strict=True)]

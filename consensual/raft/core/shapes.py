@@ -1,7 +1,9 @@
 """Shapes: what the user's commands and state look like, as JSON text that the log can contain.
 
-All nodes write only what the shape in use has; see docs/design.md. `objects.description` makes the
-shape of a Python object. This module compares shapes.
+The log names the shape "in use", which all members understand, and nodes write only what that shape
+has; see `program`. This module compares shapes. A new shape "contains" an old one if it has all its
+commands and fields, and reads all old values as before. `objects.description` makes the shape of a
+Python object, and `shape_types` explains how types are written.
 """
 
 from collections.abc import Iterable, Iterator
@@ -27,14 +29,14 @@ from consensual.raft.core.shape_types import (
 
 
 def describe_names(names: Iterable[str], shape: str = '') -> str:
-    """Return a shape with further commands, of which only the names are known."""
+    """Return `shape` with a command added for each name. These commands have unknown types."""
     described = decode(shape)
     commands = described.commands | {name: Command() for name in names}
     return Shape(dict(sorted(commands.items())), described.state, described.types).encode()
 
 
 def find_missing(shape: str, used: str) -> str:
-    """Return what a shape lacks that another one has, such as "the command 'sell'"; '' if nothing.
+    """Return what `used` has and `shape` lacks, such as "the command 'sell'"; '' if nothing.
 
     A shape must have all that was ever in use, and read all old values exactly as before.
     """
@@ -48,13 +50,13 @@ def _find_missing(shape: str, used: str) -> str:
 
 @lru_cache(maxsize=64)
 def begin_use(shape: str, used: str) -> str:
-    """Return how the log describes a shape that comes into use after `used`, which it contains.
+    """Return the shape to write to the log when `shape` comes into use after `used`.
 
-    It is `used` itself if that has everything already.
+    `shape` must contain `used`. If it adds nothing, the result is `used` itself.
 
-    Fields that are new in old records keep their defaults, because entries and states from before
-    do not have them. All other defaults become `ANY`. So they can be changed later, and they can be
-    the name of the host, or the time at which the process was started.
+    A field that was added to an existing record keeps its default, because earlier entries and
+    states lack the field. All other defaults become `ANY`. So the user can change them later, and
+    they can differ between nodes, like the name of the host or the start time of the process.
     """
     new = decode(shape)
     constant = Comparison(new, decode(used)).constant_fields
@@ -99,8 +101,8 @@ class Comparison:
     """Finds out whether a new shape contains an old one, by a walk through both at the same time.
 
     missing: what the new shape lacks; '' if nothing.
-    constant_fields: the numbers of new records, each with the name of a field that old values lack.
-        The defaults of these fields must never change.
+    constant_fields: the fields that old values may lack, so that their defaults must never change.
+        Each is a pair: the position of the record in `new.types`, and the name of the field.
     """
 
     def __init__(self, new: Shape, old: Shape) -> None:
@@ -110,6 +112,7 @@ class Comparison:
         self.missing = next(filter(None, self._compare_all()), '')
 
     def _compare_all(self) -> Iterator[str]:
+        """Yield what the new shape lacks, for each command and part of the state; '' if nothing."""
         new, old = self._new, self._old
         for name, command in old.commands.items():
             if name not in new.commands:
@@ -119,7 +122,7 @@ class Comparison:
                 yield self._compare(new.commands[name].parameters, command.parameters, parameters)
                 yield self._compare(new.commands[name].result, command.result, result)
         for prefix in sorted(old.state.keys() | new.state.keys()) if old.state else ():
-            place = Place('attribute', path=(prefix[:-1],) if prefix else ())
+            place = Place('attribute', path=(prefix[:-1],) if prefix else ())  # without the dot
             if prefix not in new.state:
                 yield str(place)
             elif prefix not in old.state:
@@ -136,17 +139,18 @@ class Comparison:
     def _compare(self, new: Any, old: Any, place: Place) -> str:
         """Return what a new type lacks to read all values of an old one; '' if nothing."""
         additions = {self._new.key_of(each): each for each in members(new)}
-        lowest = -1
+        highest_rank = -1
         for each in members(old):
             key = self._old.key_of(each)
             if key not in additions:
                 return f'the earlier type of {place}'
             if missing := self._compare_member(additions.pop(key), each, place):
                 return missing
-            lowest = max(lowest, _rank(key))
-        # A new member must not read what an old one has read. Only unions with several numbers, and
-        # such with records with the same tag, could do that, and msgspec refuses the latter.
-        if any(-1 < _rank(key) <= lowest for key in additions):
+            highest_rank = max(highest_rank, _rank(key))
+        # A member that was added to a union must not take over values of an old member. Example: if
+        # `float` becomes `int | float`, 1 is read as an int. This can happen only with numeric
+        # types, and with records that have the same tag, which msgspec refuses.
+        if any(-1 < _rank(key) <= highest_rank for key in additions):
             return f'the earlier type of {place} (numbers would be read in another way)'
         return ''
 
@@ -192,7 +196,7 @@ class Comparison:
     def _is_same_default(self, new: Field, old: Field) -> bool:
         if new.default == old.default or not new.has_constant_default:
             return new.default == old.default
-        try:  # a record in it may have new fields
+        try:  # the default may contain a record with new fields, so compare it without them
             default = Narrower(self._new, self._old, is_strict=True).narrow(
                 msgspec.json.decode(new.default), new.type, old.type
             )
@@ -201,7 +205,11 @@ class Comparison:
         return encode_sorted(default).decode() == old.default
 
     def _add(self, record: int, fields: Iterable[Field], place: Place) -> str:
-        """Add fields to a record that is in use. Entries and states from before lack them."""
+        """Check and note the fields that a record gains; return the problem, or '' if none.
+
+        Earlier entries and states lack these fields, so each must be optional or have a constant
+        default.
+        """
         for field in fields:
             if field.default in (REQUIRED, ANY):
                 return f'data without {place.at(field.name)} (give it a constant default)'

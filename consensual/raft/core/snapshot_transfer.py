@@ -64,7 +64,7 @@ class IncomingSnapshot:
         return _identity(request) == _identity(self.first)
 
     def is_newer_than(self, request: InstallSnapshot) -> bool:
-        """Return whether a chunk is a delayed one, from an older snapshot of the same leader."""
+        """Return whether the chunk belongs to an older snapshot of the same leader: it is late."""
         return self.term == request.term and self.first.last_index > request.last_index
 
     def add_chunk(self, request: InstallSnapshot) -> None:

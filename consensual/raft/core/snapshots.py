@@ -24,7 +24,7 @@ or twice the snapshot's size if that is more.
 """
 
 LARGE_SNAPSHOT = 1 << 20
-"""Bytes of a snapshot from which on members do not take theirs at the same time."""
+"""If a snapshot has at least this many bytes, the members take snapshots at different times."""
 
 MAX_TAIL = 1 << 24
 """Maximum bytes of entries that the log keeps before a snapshot's index when no peer is slow."""
@@ -39,7 +39,7 @@ def is_due(state: State, applied_index: int, batched: int = 0) -> bool:
     not written again after a few small entries, and snapshots cost at most a few times as much as
     the log itself.
 
-    batched: `Sessions.batched` at `applied_index`.
+    batched: how many more commands than entries were applied so far; see `Sessions.batched`.
     """
     log, last_snapshot, covered = state.log, state.snapshot, state.snapshot_index
     if applied_index > state.commit_index:
@@ -55,11 +55,12 @@ def is_due(state: State, applied_index: int, batched: int = 0) -> bool:
 
 
 def _has_enough_entries(state: State, applied_index: int, batched: int) -> bool:
-    """Return whether a snapshot is due after this number of entries, or of commands in batches.
+    """Return whether enough commands were applied for a snapshot. Those in a batch each count.
 
     Members with a large state take their snapshots at different moments. Example: `snapshot_every`
     is 9000. Of three members, the first one takes them at 9000, 18000, …, the second one at 3000,
-    12000, …, and the third one at 6000, 15000, … But half of `snapshot_every` must have passed.
+    12000, …, and the third one at 6000, 15000, … A member skips its turn if it comes within half of
+    `snapshot_every` after its last snapshot.
     """
     every = state.settings.snapshot_every
     new = state.log.count(state.snapshot_index + 1, applied_index)
@@ -67,16 +68,16 @@ def _has_enough_entries(state: State, applied_index: int, batched: int) -> bool:
         return new >= every
     ids = sorted(member.id for member in state.configuration.members)
     offset = every * bisect_left(ids, state.id) // max(1, len(ids))
-    now = applied_index + batched - offset
-    return now // every > (now - new + every // 2) // every
+    position = applied_index + batched - offset  # this member's turns are the multiples of `every`
+    return position // every > (position - new + every // 2) // every
 
 
 def _is_before_programs(state: State, index: int) -> bool:
-    """Return whether a program is in use now, and none was at that index.
+    """Return whether a program is in use now, and none was at that index; see `program`.
 
     A snapshot from there could not be read by all members. Example: entry 50 brings the first
     program into use, and later this node is started with a program that has a new attribute. It
-    applies the entries again. Up to 49, its state has that attribute; from 50 on, it is left out.
+    applies the entries again. A snapshot up to 49 would have that attribute; a later one omits it.
     """
     latest = state.latest_configuration
     return (
@@ -252,7 +253,7 @@ def handle_install_snapshot(state: State, call: RequestId, request: InstallSnaps
     """Add a chunk to the incoming snapshot, install it if it is complete, and reply (§7)."""
     if request.term < state.current_term:
         return _reply(state, call, request, received=0, is_installed=False)
-    # The snapshot would hide the loss, so check this before it is installed.
+    # Check for lost data first: an installed snapshot would hide that entries were lost.
     if replication.lacks_acknowledged(state, request):
         departure.suspend_membership(state, 'lacks entries that it had acknowledged')
         return state.durability.reply_when_durable(

@@ -1,7 +1,8 @@
 """Changes that a node makes without the consent of other nodes.
 
-It starts a cluster of its own, also from a backup, dissolves a cluster of which it is the last
-member, or erases its data. See `membership` for changes that the cluster agrees on.
+A node can start a cluster of its own (also from a backup), dissolve a cluster of which it is the
+last member, or erase its data. See `membership` for changes that the cluster agrees on, and
+`program` for the "program in use", the version of the code that all members understand.
 """
 
 from hashlib import sha256
@@ -56,8 +57,8 @@ def restore(state: State, backup: RestoreRequested) -> None:
 
     The new log continues after the last entry that the backup covers, in a later term. The members
     of the old cluster, and the nodes that were detached from it, mean nothing here: so the snapshot
-    has no configuration. The program in use goes on, or that of this node comes into use if the
-    backup does not name one.
+    has no configuration. The backup's program stays in use. If the backup names no program, this
+    node's own program comes into use.
 
     Raises `NodeNotEmpty` if the node has data, also if a cluster has just added it, and
     `ProgramOutdated` if this node does not understand the backup.
@@ -86,7 +87,7 @@ def restore(state: State, backup: RestoreRequested) -> None:
 def create_cluster(state: State, change: Reconfiguration) -> None:
     """Lead a new cluster, whose first configuration has only this node.
 
-    If there is a log, it may lack entries of the cluster before; see `epochs`.
+    An existing log may lack entries of the old cluster. So the term then jumps; see `epochs`.
     """
     term = state.current_term
     state.enter_term(first_term_after(term) if state.log.last_index else term + 1)
@@ -100,7 +101,7 @@ def create_cluster(state: State, change: Reconfiguration) -> None:
 
 
 def _own_program(state: State) -> Optional[Program]:
-    """Return the program in use in a new cluster of this node."""
+    """Return this node's program, as the first configuration of a new cluster records it."""
     own = state.settings.program
     return None if own is None else extend(None, own)
 

@@ -49,7 +49,7 @@ class Settings(Struct, frozen=True):
     chunk_limit: bytes of a snapshot in one InstallSnapshot.
     chunks_in_flight: InstallSnapshot messages without a reply yet, for each peer.
     peers: the nodes that found a cluster together if all of them are empty; see `founding`.
-    program: what this node understands; None if that is only release 1.
+    program: the version of the code on this node (see `program`); None to act as release 1.
     is_held: an operator decides when a program comes into use; see `upgrades`.
     """
 
@@ -71,7 +71,7 @@ class Discovery(Struct):
     """A round of questions to the other nodes while a cluster is being founded; see `founding`.
 
     round: the number of the round; 0 before the first one.
-    replies: the replies to an empty node, by the id of the other node.
+    replies: the replies, by node id. A member of a cluster keeps those of earlier rounds, too.
     failures: why the other nodes cannot be reached, if that is known.
     wrong_ids: `{'b': 'c'}` means that a node with the id c replied at the URL of b.
     lost: the incarnations of members that do not exist any more, or have joined another cluster.
@@ -159,7 +159,7 @@ class State:
     latest_configuration: the last of them, committed or not. It is the one in force.
     committed_configuration: the last of them that is committed.
     is_open: the cluster accepts commands and reads; False while it is being founded.
-    release: the release of the program in use; 1 if none is.
+    release: the release of this library that the cluster uses; 1 if the log names no program.
     last_checked_configuration: the committed configuration in which `departure.detach_if_removed`
         last looked for this node.
     snapshot: the latest snapshot. The log may still have some of the entries that it covers.
@@ -171,7 +171,7 @@ class State:
     write_began_at: when the driver was given the latest write.
     discovery, discovery_deadline: the latest round of questions to the other nodes while a cluster
         is being founded, and when the next round is due.
-    obstacles: what kept this node's cluster from accepting commands when the last round ended.
+    obstacles: texts that say what the founding still waited for when the last round ended.
     """
 
     __slots__ = (
@@ -265,8 +265,8 @@ class State:
             )
             self.me = Member(address.id, address.url, self.incarnation)
         self.load_configurations(self.log.first_index)
-        # If a known configuration has this node, the compacted ones do not matter: a learner was
-        # not a voter before, because no incarnation joins twice.
+        # If a known configuration has this node, the compacted ones cannot hide that it was a
+        # voter: a learner was not a voter before, because no incarnation joins twice.
         self.has_all_configurations = self.snapshot is None or any(
             self.me in entry.configuration.members for entry in self.configurations
         )
@@ -389,8 +389,8 @@ class State:
     def _use_latest_configuration(self) -> None:
         """Put the latest configuration in force (§6).
 
-        Raises `ProgramOutdated` if this node does not understand the program in use. Then it must
-        not store the entry, because it could not apply those after it.
+        Raises `ProgramOutdated` if this node does not understand the program in use. Such a node
+        must not store the configuration, because it could not apply the entries after it.
         """
         latest = self.configurations[-1]
         if missing := find_missing(self.settings.program, latest.change.program):

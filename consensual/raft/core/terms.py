@@ -63,9 +63,9 @@ def reply_not_leader(state: State, call: RequestId) -> None:
 def recognise_leader(state: State, route: Route) -> None:
     """Follow the sender of AppendEntries or InstallSnapshot of the current term (§5.2, §7).
 
-    If this node has not voted in this term, it also records a vote for the leader. It may have lost
-    data, and with them the vote that it gave this leader. With the new vote, no other candidate can
-    get a second one in the same term.
+    If this node has not voted in this term, it also records a vote for the leader. The node may
+    have voted for this leader before, and lost that vote with its data. The recorded vote keeps it
+    from voting for another candidate in the same term.
     """
     sender = route.sender
     if state.voted_for is None:

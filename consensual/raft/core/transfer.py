@@ -114,7 +114,7 @@ def abort_transfer(state: State, leader: Leader) -> None:
 def handle_timeout_now_reply(state: State, request: TimeoutNow, reply: object) -> None:
     """Abort the transfer if TimeoutNow was lost, or refused by a target that is not a member.
 
-    A removed leader ends the transfer after any reply, and leaves the cluster (§6).
+    A leader that was removed from the cluster ends the transfer after any reply, and leaves (§6).
     """
     leader = state.role
     if (
@@ -131,9 +131,9 @@ def handle_timeout_now_reply(state: State, request: TimeoutNow, reply: object) -
 def hand_over_after_removal(state: State, leader: Leader) -> None:
     """Transfer leadership away from this leader, which the committed C_new has removed (§6).
 
-    First wait until the whole log is committed and all peers know that C_new is, for an election
-    timeout at most. The next leader sends nothing to removed nodes, so they have to learn it from
-    this one.
+    First wait, for an election timeout at most, until the whole log is committed and all peers know
+    that C_new is committed. The next leader sends nothing to removed nodes, so they have to learn
+    of their removal from this leader.
     """
     if leader.handover_deadline is None:
         leader.handover_deadline = state.now + state.settings.election_timeout

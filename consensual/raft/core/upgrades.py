@@ -1,6 +1,8 @@
 """Upgrades: when a program comes into use (docs/design.md §4).
 
-The driver of the leader asks all members what they understand, and reports it here. See `program`.
+A program is a version of the code: a release of this library, and the user's commands and state. It
+is "in use" once the log names it; see `program`. The leader's driver asks all members which
+programs they run, and passes the answers to `handle_reports`.
 """
 
 from collections.abc import Collection
@@ -18,7 +20,7 @@ from consensual.raft.core.state import State
 from consensual.raft.errors import NotInUse
 
 UPGRADE_DELAY = 24 * 3600.0
-"""Seconds after the last start of a member after which a new release comes into use by itself."""
+"""Seconds for which every member must have run before a new release comes into use by itself."""
 
 REQUEST = 'upgrade'
 """The name of the change if the leader brings a program into use without a request."""
@@ -27,9 +29,9 @@ REQUEST = 'upgrade'
 def handle_reports(state: State, event: ProgramsReported) -> None:
     """Bring a program into use if all members understand it, and if it is due.
 
-    The answers count only for the configuration for which they were collected: a member that was
-    added since may have an earlier program. So may a node that is about to be added. A leader that
-    was removed only hands over, because it may lack what the members have.
+    The reports count only for the configuration for which they were collected: a member that was
+    added since may have an earlier program. So may a node that is about to be added. A removed
+    leader upgrades nothing, because its own program may lack what the members' programs have.
     """
     leader, latest = state.role, state.latest_configuration
     if (
@@ -63,10 +65,14 @@ def choose_program(
 ) -> Optional[Program]:
     """Return the program that has to come into use now; None if none has to.
 
-    A program of the user comes into use as soon as all members contain it. A release does so a day
-    after the last start of a member, because after that there is no way back. An operator can
-    request both earlier, and a member with `hold` leaves both to the operator. A member that is two
-    releases ahead cannot write what is in use, so there is no choice.
+    - The user's part of a program comes into use as soon as all members have it.
+    - A new release waits for `UPGRADE_DELAY`, because no member can be downgraded afterwards.
+    - If a member was started with `hold`, both wait until an operator requests them.
+    - Nothing waits if an operator has requested the program. Nor if a member is two releases ahead
+      of the release in use, because that member cannot write the old formats.
+
+    used: the program in use now.
+    requested: the program that an operator has requested, if any.
     """
     programs = [report.program for report in reports if report.program is not None]
     if len(programs) < len(reports) or (target := smallest(programs, used)) is None:
@@ -78,14 +84,14 @@ def choose_program(
             return None
         is_new = min(report.age for report in reports) < UPGRADE_DELAY
         if target.release > release and is_new:
-            if used is None:
+            if used is None:  # while release 1 is in use, the log cannot name a program
                 return None
             target = replace(target, release=release)
     return target if target != used else None
 
 
 def describe(program: Optional[Program]) -> str:
-    """Return the release and the changes of a program, for people."""
+    """Return the release and the changes of a program as readable text."""
     if program is None:
         return 'consensual 1'
     return ', '.join([f'consensual {program.release}', *map(repr, program.changes)])
