@@ -1,4 +1,4 @@
-"""Raft for asyncio: several copies of a program that agree.
+"""Raft for asyncio: keeps the same state in several processes.
 
 `Cluster` is the easiest way to use it; see `consensual.objects`. For `Node` see `consensual.raft`.
 """

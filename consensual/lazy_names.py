@@ -1,4 +1,4 @@
-"""`load_lazily`: packages that import each of their names when it is first used."""
+"""`load_lazily`: lets a package import each of its public names when that name is first used."""
 
 import sys
 from collections.abc import Callable, Mapping
@@ -13,10 +13,11 @@ def load_lazily(
 ) -> tuple[Callable[[str], Any], Callable[[], list[str]]]:
     """Return the functions `__getattr__` and `__dir__` of a package (PEP 562).
 
-    A program then loads only what it uses: a client, for example, not the code of a node.
+    A program then loads only what it uses. For example, a client does not load the code of a node.
+    `__getattr__` also finds the names of earlier releases; see `old_names`.
 
-    modules: for each public name, the module that has it. For the name of a module, that module.
-        Names of earlier releases are found, too: see `old_names`.
+    modules: maps each public name to the module that defines it. If that module has no attribute
+        with this name, the name stands for the module itself.
     """
 
     def get_name(name: str) -> Any:

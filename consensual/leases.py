@@ -1,6 +1,7 @@
-"""`hold`: acquire a lock of a cluster, renew it while a body runs, and release it.
+"""`hold`: acquires a lock of a cluster, renews it during an `async with` body, and releases it.
 
-A `Lease` has the calls that depend on where the cluster keeps its locks.
+`hold` has the timing and the retries. A `Lease` sends the commands, which depend on the state
+machine that keeps the locks. See `locks` for the public methods.
 """
 
 import logging
@@ -56,11 +57,11 @@ logger = logging.getLogger('consensual')
 class Lease(ABC):
     """One caller's lease of a lock.
 
-    name: of the lock.
+    name: the name of the lock.
     ttl: seconds after which another caller can get the lock, unless it is renewed.
     timeout: seconds for one attempt to acquire it.
     owner: a unique id of the caller.
-    token: of the lock, once it is acquired; see `Locks.lock`.
+    token: the fencing token, valid once the lock is acquired; see `Locks.lock`.
     """
 
     def __init__(self, name: str, ttl: float, timeout: float) -> None:
@@ -81,7 +82,7 @@ class Lease(ABC):
 
     @abstractmethod
     async def leave(self) -> None:
-        """Give up the place in the queue, and the lock if it was acquired without a reply."""
+        """Leave the queue of waiting callers. Free the lock if an unanswered attempt got it."""
 
     @abstractmethod
     async def renew(self) -> bool:
@@ -96,12 +97,12 @@ class Lease(ABC):
         return not isinstance(error, (ClusterError, OutcomeUnknown))
 
     async def alternative(self, error: UnknownAction) -> 'Lease':
-        """Return a lease for a cluster that does not have these commands. Else raise the error."""
+        """Return another kind of lease, as the cluster lacks these commands; or raise `error`."""
         raise error
 
 
 class LockLease(Lease):
-    """A lease of a lock that a `Lock` keeps.
+    """A lease of a lock in the state machine `machines.Lock`.
 
     execute: `Node.execute`, or the same method of a client.
     prefix: precedes the names of the commands.
@@ -121,23 +122,25 @@ class LockLease(Lease):
     ) -> None:
         super().__init__(name, ttl, timeout)
         self.prefix = prefix
-        self.remaining = 0.0  # seconds that the lease of the other caller lasted, when last refused
-        self.place = ''  # in the queue: the owner, or '' if the cluster has no queues yet
+        self.remaining = 0.0  # seconds until the lock may be free, as the last `acquire` reported
+        self.place = ''  # this caller's name in the queue; '' while it does not use the queue
         self._execute = execute
 
     @abstractmethod
     async def read(self) -> Optional[tuple[float, float]]:
-        """Return when this caller can get the lock, and the time of the copy that was read.
+        """Read one node's copy of the lock. Return when this caller can get the lock, and the time.
 
-        Both are in seconds of the cluster's clock. Return None if the caller should try now.
+        The second value is the time of the latest command in that copy. Both are in seconds of the
+        cluster's clock. Return None if the caller should try now.
         """
 
     @abstractmethod
     async def find_release(self) -> str:
-        """Return the field `in_use` of the status of the node that gets the commands."""
+        """Return `NodeStatus.in_use`, such as 'consensual 2', of the node that gets commands."""
 
     async def acquire(self) -> bool:
         """See `Lease`."""
+        # Queues exist from release 2 on. '' means that the node does not report a release.
         if not self.place and await self.find_release() not in ('', 'consensual 1'):
             self.place = self.owner.hex
         action = 'join_queue' if self.place else 'acquire'
@@ -147,7 +150,7 @@ class LockLease(Lease):
         return bool(reply['acquired'])
 
     async def wait_until_free(self) -> None:
-        """See `Lease`. The copy may be out of date, so `acquire` decides whether it is free."""
+        """See `Lease`. `read` may be out of date, so only `acquire` shows that the lock is free."""
         clock = get_running_loop().time
         last_end, free_at = 0.0, 0.0
         while True:
@@ -201,7 +204,7 @@ class NodeLease(LockLease):
         return self._node.status.in_use
 
     def is_final(self, error: ConsensualError) -> bool:
-        """See `Lease`. A node that was removed does not return, unless it only lost its data."""
+        """See `Lease`. `NotMember` is final, unless the node waits to be added again."""
         if isinstance(error, NotMember):
             return not self._node.status.awaits_readmission
         return super().is_final(error)
@@ -211,7 +214,8 @@ class NodeLease(LockLease):
 async def hold(open_lease: Callable[[], Lease]) -> AsyncIterator[int]:
     """Wait for a lock, and hold it while the body runs; see `Locks.lock`.
 
-    open_lease: returns a new lease. As a decorator, this is called once for each call.
+    open_lease: returns a new lease. It is a function because the result of `hold` can decorate a
+        coroutine function, and then each call needs a lease of its own.
     """
     lease, expires_at = await _acquire(open_lease())
     try:
@@ -266,14 +270,15 @@ async def _acquire(lease: Lease) -> tuple[Lease, float]:
             sent_at = get_running_loop().time()
             call = create_task(lease.acquire())
             if await shield(call):
-                # The lease began later than `sent_at`, so it ends later than this.
+                # The cluster began the lease after `sent_at`, so it lasts at least this long.
                 return lease, sent_at + lease.ttl
             await lease.wait_until_free()
         except CancelledError:
             await shield(create_task(_give_up(lease, call)))
             raise
         except ConsensualError as error:
-            # `NotInUse` is temporary: the caller has reached another node, which is behind.
+            # `NotInUse` is both an `UnknownAction` and a `ClusterError`. It is temporary: the
+            # caller has reached another node, which is behind. So it needs no other kind of lease.
             if isinstance(error, UnknownAction) and not isinstance(error, ClusterError):
                 lease = await lease.alternative(error)
                 continue
@@ -286,7 +291,10 @@ async def _acquire(lease: Lease) -> tuple[Lease, float]:
 
 
 async def _give_up(lease: Lease, call: Optional[Task[bool]]) -> None:
-    """End what a cancelled caller has, or may still get by a running call."""
+    """Release the lock or leave the queue, because the caller was cancelled.
+
+    call: the latest attempt to acquire the lock. It may still be running, and may get the lock.
+    """
     with suppress(ConsensualError, TimeoutError):
         async with timeout(RELEASE_TIMEOUT):
             is_acquired = False
@@ -308,9 +316,9 @@ async def _renew(lease: Lease, limit: Timeout) -> None:
         except ConsensualError:  # the lease may still be renewed before `limit`
             delay = RETRY_DELAY
             continue
-        if limit.expired():  # too late: the body ignores the cancellation
+        if limit.expired():  # too late: the body was cancelled already, but is still running
             return
-        if not is_renewed:
+        if not is_renewed:  # the lease has ended, so cancel the body now
             return limit.reschedule(clock())
         limit.reschedule(sent_at + lease.ttl)
         delay = lease.ttl / 3

@@ -51,9 +51,9 @@ class _Arguments(Struct):
 
 
 class Locks:
-    """The methods for locks of an object that can reach a cluster.
+    """Adds `lock` and `run_exclusively` to a `Cluster` or a `Client`.
 
-    `_open_lease` is set by that object: it returns a `Lease` for a name and a `ttl`.
+    The subclass sets `_open_lease`, which returns a new `Lease` for a name and a `ttl`.
     """
 
     _open_lease: Callable[[str, float], Lease]
@@ -100,7 +100,7 @@ class Locks:
         Every process makes this call. One of them runs the job, and the others wait. If that
         process fails, is cut off from the cluster or loses the lock, another one runs the job.
 
-        name: of the lock that the processes compete for; see `lock`.
+        name: the name of the lock that the processes compete for; see `lock`.
         job: an async function. Its argument is the token of the lock; see `lock`. It can return, or
             run for ever.
         every: seconds from the beginning of one run to that of the next. Then this call never
@@ -124,7 +124,7 @@ class Locks:
                 async with self.lock(name, ttl=ttl) as token:
                     results.append(await _run(name, job, token, every))
             except (LockLost, _JobFailed) as error:
-                if not results:  # else the job has returned, although too late
+                if not results:  # otherwise the job is done, although the lock was lost meanwhile
                     logger.warning('%s', error)
             if results:
                 return results[0]
@@ -136,7 +136,7 @@ class BlockingLocks:
     """The methods of `Locks` for programs without an event loop."""
 
     def _connect_locks(self, owner: Locks, thread: LoopThread) -> None:
-        """Set what the methods use. The owner runs on the loop of the thread."""
+        """Use the locks of `owner`, a `Cluster` or `Client` on the event loop of `thread`."""
         self.__owner, self.__thread = owner, thread
 
     def lock(self, name: str, *, ttl: float = 10.0) -> AbstractContextManager[int]:
@@ -163,8 +163,8 @@ class BlockingLocks:
             is lost, so the protected resource must check the token.
         name, every, ttl: see `Locks.run_exclusively`, also for the result and the errors.
 
-        An exception that a signal handler raises ends this call, for example `KeyboardInterrupt`,
-        or that of a time limit.
+        If a signal handler raises an exception, this call raises it and does not retry the job.
+        Examples are `KeyboardInterrupt`, and the time limit of a task queue such as Celery.
         """
         _check_job(name, job, every, ttl)
         if iscoroutinefunction(job):
@@ -210,7 +210,7 @@ def _check_job(name: str, job: Any, every: Optional[float], ttl: float) -> None:
 
 
 def _next_pause(last_pause: float, duration: float) -> float:
-    """Return the seconds until the next attempt. duration: how long the last one took."""
+    """Return the seconds until the next attempt, after an attempt that took `duration` seconds."""
     return FIRST_PAUSE if duration > LONGEST_PAUSE else min(2 * last_pause, LONGEST_PAUSE)
 
 

@@ -1,8 +1,8 @@
 """Makes the text of log records safe, because it can contain values that clients have sent.
 
 Such a value must not begin a line of the log, control the terminal that shows it, or fill the disk.
-So this happens once for each record, and not where a message is logged. `consensual` imports this
-module, which protects the loggers of the package.
+A filter on the logger ensures that for every record, so code that logs need not escape anything.
+Importing this module adds the filter to the loggers of the package; `consensual` does that.
 """
 
 import logging
@@ -13,11 +13,11 @@ MESSAGE_LIMIT, TRACEBACK_LIMIT = 2000, 20_000
 """Maximum number of characters of a message and of a traceback, before characters are escaped."""
 
 FOLDER = __file__.removesuffix('log_text.py')
-"""The folder of this package, as it begins the `pathname` of the records that the package makes."""
+"""The folder of this package. The `pathname` of each record that the package logs is in it."""
 
 
 def protect(logger: Any) -> None:
-    """Make the records safe that this package writes to the logger, with any handler.
+    """Add a filter to the logger, which applies `make_safe` to the records of this package.
 
     A program may write to the same logger. Its own records stay as they are.
     """
@@ -39,7 +39,7 @@ def make_safe(record: logging.LogRecord) -> bool:
     """
     try:
         text = record.getMessage()
-    except Exception:  # noqa: BLE001 - the arguments do not fit, and the handler reports that
+    except Exception:  # noqa: BLE001 - the arguments do not fit the format; the handler reports it
         return True
     if len(text) > MESSAGE_LIMIT or not text.isprintable():
         record.msg, record.args = escape(shorten(text, MESSAGE_LIMIT)), ()
@@ -58,7 +58,7 @@ def escape(text: str) -> str:
 def shorten(text: str, limit: int) -> str:
     """Return the text without its middle if it is longer than `limit` characters.
 
-    The end of an error message often says what to do.
+    The end is kept because the end of an error message often says what to do.
     """
     if len(text) <= limit:
         return text

@@ -3,10 +3,12 @@
 A thread that waits for the event loop can be interrupted at any moment, by a signal handler or by
 the garbage collector, which calls `__del__`. The code that interrupts it may raise an exception, or
 use the same event loop. So no thread holds a lock while it passes a call to the loop, or while the
-loop works for it: changes are single steps of a `dict` or an attribute, and a thread waits for a
-`SimpleQueue`, which is written in C. The locks within Python's `Future` can stay locked for ever
-after an interruption, and stop the event loop. That is why this module does not use
-`asyncio.run_coroutine_threadsafe`, which returns such a future, or a portal that is built on one.
+loop works for it. Each change of shared data is one atomic operation on a `dict` or an attribute.
+A thread waits on a `SimpleQueue`, which is written in C.
+
+The locks within `concurrent.futures.Future` can stay locked for ever after an interruption, and
+block the event loop. That is why this module does not use `asyncio.run_coroutine_threadsafe`, which
+returns such a future, or a "blocking portal" that is built on one.
 """
 
 import asyncio
@@ -41,10 +43,10 @@ CLOSE_TIMEOUT = 1.0
 class LoopThread:
     """An event loop in a thread of its own. Threads may share it.
 
-    The thread does not exist in a forked process, and does not run any more when the interpreter
-    calls `__del__` at its end. There, `run` raises, and `close` does nothing.
+    The thread does not exist in a forked process, and does not run any more while the interpreter
+    shuts down and calls `__del__`. In both cases, `run` raises `error`, and `close` does nothing.
 
-    owner: the object with this loop, such as 'client', for error messages.
+    owner: a word for the object that uses this loop, such as 'client', for error messages.
     error: the exception that is raised if the loop is not open.
     can_reopen: whether the owner can be opened again after `close`.
     fork_advice: what to do in a forked process, for error messages.
@@ -122,11 +124,11 @@ class LoopThread:
             raise
 
     def closed_during_call(self) -> Exception:
-        """Return the error for a call that the event loop has cancelled at its end."""
+        """Return the error for a call that was cancelled because the event loop was closed."""
         return self._error(f'the {self._owner} was closed during this call')
 
     def submit(self, call: Coroutine[Any, Any, Any]) -> None:
-        """Run a coroutine on the loop, without waiting for it. It begins, unless this raises."""
+        """Schedule a coroutine on the loop, and do not wait. It will begin unless this raises."""
         try:
             running = self._open_loop()
         except BaseException:
@@ -152,7 +154,7 @@ class LoopThread:
         return self._error(f'the {self._owner} is not open: use it inside `with`')
 
     def close(self, last_call: Coroutine[Any, Any, None]) -> None:
-        """Run one more coroutine, which must end all other calls. Then end the thread.
+        """Run `last_call`, which must make all other calls end. Then end the thread.
 
         If another call of `close` is in progress, only wait until it has ended the thread. On the
         event loop itself, do not wait.
@@ -175,7 +177,7 @@ class LoopThread:
         return closing.result() if is_added else None
 
     def abandon(self) -> None:
-        """Refuse all calls in a forked process, which has no such thread."""
+        """Refuse all further calls. Called in a forked process, where the thread does not exist."""
         self._opening = RLock()  # another thread may have held it
         if self._running is not None and not self._running.has_ended:
             self._running.is_forked = True
@@ -223,7 +225,8 @@ class _RunningLoop:
         self._added[id(call)] = call
         with suppress(RuntimeError):  # the loop is closed
             self._loop.call_soon_threadsafe(self._begin, id(call))
-        # If the loop accepts calls here, it will find this one at its end at the latest.
+        # While `_accepts_calls` is True, `_run` will still begin this call, at the latest when the
+        # loop ends. Otherwise take the call back. If it is gone, the loop has begun it already.
         if self._accepts_calls or self._added.pop(id(call), None) is None:
             return True
         call.close()
@@ -237,7 +240,10 @@ class _RunningLoop:
             task.add_done_callback(self._tasks.discard)
 
     async def finish(self, last_call: '_Call[None]') -> None:
-        """Run the last call, wait for the others, and stop the loop. Only the first time."""
+        """Run the last call, wait for all other calls and jobs, and stop the loop.
+
+        If `close` is called several times, only the first of its last calls runs.
+        """
         if self._is_finishing:
             last_call.drop()
             return
@@ -266,8 +272,8 @@ class _RunningLoop:
     def wait(self) -> None:
         """Wait until the thread has ended."""
         while True:
-            # Without a timeout, Python 3.11 and 3.12 would wait for ever if a signal handler calls
-            # this method, and has interrupted the same line.
+            # A signal handler may interrupt this `join` and call `wait` again. Without a timeout,
+            # that second `join` would wait for ever in Python 3.11 and 3.12.
             self.thread.join(CLOSE_TIMEOUT)
             if self.has_ended:
                 return
@@ -280,7 +286,7 @@ class _RunningLoop:
                 loop.run_forever()
                 break
             except (SystemExit, KeyboardInterrupt):
-                continue  # a call raised it; its caller gets it, too, but only if the loop goes on
+                continue  # raised in a call: the loop must go on to pass it to the waiting thread
             except RuntimeError as error:
                 failure = RuntimeError(
                     f'the {self._owner} cannot be opened while another event loop runs, because '
@@ -302,7 +308,7 @@ class _RunningLoop:
 
 def _end_calls(loop: AbstractEventLoop) -> None:
     """Cancel the calls of other threads, which still wait if Ctrl-C has interrupted `close`."""
-    # Each has to begin before it is cancelled, or it would not report its end.
+    # Each call has to begin before it is cancelled, or the thread that waits for it would not wake.
     loop.run_until_complete(sleep(0))
     if unfinished := all_tasks(loop):
         for call in unfinished:
@@ -311,9 +317,9 @@ def _end_calls(loop: AbstractEventLoop) -> None:
 
 
 class _Jobs(Threads):
-    """Runs the jobs that calls start by `asyncio.to_thread`.
+    """The default executor of the loop, which runs the jobs of `asyncio.to_thread`.
 
-    unfinished: their futures.
+    unfinished: the futures of the jobs that are still running.
     """
 
     def __init__(self) -> None:
@@ -360,7 +366,7 @@ class _Call(Generic[Result]):
             self._task.cancel()
 
     def result(self) -> Result:
-        """Wait in another thread, and return the result."""
+        """Block the calling thread until the coroutine has ended. Return or raise its outcome."""
         self._end.get()
         if isinstance(self._error, asyncio.CancelledError):
             raise CancelledError from self._error
@@ -370,7 +376,7 @@ class _Call(Generic[Result]):
 
 
 _loop_threads: WeakSet[LoopThread] = WeakSet()
-"""All of this process. A forked process has none of their threads."""
+"""All `LoopThread` objects of this process. After a fork, the child has none of their threads."""
 
 
 def _abandon_all() -> None:

@@ -1,7 +1,8 @@
 """Names of earlier releases that have changed. They still work, with a `DeprecationWarning`.
 
-`RENAMED` is the list. `lazy_names` looks up names of modules in it. The decorator `with_old_names`
-adds attributes to classes, and parameters to functions. Neither `dir()` nor a signature shows them.
+`RENAMED` maps a module, class or function to its old names, and each old name to the new one.
+`lazy_names` calls `find_renamed` for names in modules. The decorator `with_old_names` adds old
+attributes to classes, and old parameters to functions. Neither `dir()` nor a signature shows them.
 """
 
 from collections.abc import Callable, Mapping
@@ -13,7 +14,7 @@ from warnings import warn
 Item = TypeVar('Item', bound=Callable[..., Any])
 
 RENAMED: Mapping[str, Mapping[str, str]] = {
-    # Names of modules.
+    # Names in modules.
     'consensual.http.clients': {'Clients': 'consensual.http.client_server.ClientServer'},
     'consensual.raft': {
         'Measures': 'consensual.raft.NodeMetrics',
@@ -48,7 +49,7 @@ RENAMED: Mapping[str, Mapping[str, str]] = {
 
 
 def find_renamed(module: str, name: str) -> Any:
-    """Return what a module called by that name earlier. Raises `AttributeError` if nothing.
+    """Return the object that had this name in the module. Raises `AttributeError` if none had.
 
     Call it from `__getattr__` of the module: the warning names the line that uses the old name.
     """
@@ -76,6 +77,7 @@ def _add_old_attributes(kind: Any, names: Mapping[str, str]) -> None:
         _warn(f'{kind.__name__}.{name}', names[name], 3)
         return getattr(self, names[name])
 
+    # If a subclass overrides a method by its old name, the new name must call that method, too.
     def rename_overridden(subclass: Any, /, **options: Any) -> None:
         super(kind, subclass).__init_subclass__(**options)
         for name in names.keys() & vars(subclass).keys():
@@ -100,6 +102,6 @@ def _with_old_parameters(function: Item, names: Mapping[str, str]) -> Item:
 
 
 def _warn(old: str, new: str, level: int) -> None:
-    """Warn about an old name. level: as `stacklevel` of `warnings.warn`, counted from here."""
+    """Warn about an old name. `level` is the `stacklevel` for `warn`: 1 is this function."""
     advice = f'use {new}' if new else 'leave it out'
     warn(f'{old} is an old name: {advice}', DeprecationWarning, stacklevel=level)

@@ -1,6 +1,7 @@
-"""`RemoteObject`: the commands and queries of a replicated object, for a client.
+"""`RemoteObject`: a proxy through which a client calls the methods of a replicated object.
 
-See `consensual.objects` for the marks of such methods.
+A method is *marked* if it has the decorator `@command` or `@query`; see `consensual.objects`. An
+object without marked methods can have *parts*: annotated attributes whose classes have some.
 """
 
 from collections.abc import Callable, Mapping
@@ -9,7 +10,7 @@ from inspect import getattr_static
 from typing import Any, Optional, Protocol, get_type_hints
 
 MARK = '_consensual_method'
-"""The attribute of a marked function that has its `MarkedMethod`."""
+"""The name of the attribute in which a marked function keeps its `MarkedMethod`."""
 
 
 class MarkedMethod(Protocol):
@@ -36,12 +37,12 @@ class Sender(Protocol):
 
 
 class RemoteObject:
-    """Has the marked methods of a class, and those of its parts. Has no state.
+    """A proxy with the marked methods of a class, or with its parts. It has no copy of the state.
 
     type_: the class of the replicated object.
     call: carries out a call. Its arguments are the name of the command or query, the method, and
         the packed arguments.
-    prefix: the beginning of the names, for a part.
+    prefix: precedes the names of commands and queries: 'jobs.' in the proxy for the part `jobs`.
 
     Raises `TypeError` if the class has no marked methods, and no parts with such methods.
     """

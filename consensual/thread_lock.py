@@ -1,8 +1,8 @@
-"""`ThreadLock`: a lock that an event loop holds for a thread without one.
+"""`ThreadLock`: a lock of the cluster for a blocking thread. An event loop holds it for the thread.
 
 The thread can be interrupted at any moment: by Ctrl-C, or by the time limit of a task queue. So the
-two exchange messages through a `SimpleQueue`, which is written in C. The locks within Python's
-`Future` and `Condition` can stay locked for ever after an interruption, and stop the event loop.
+loop sends it messages through a `SimpleQueue`, which is written in C. The locks within Python's
+`Future` and `Condition` can stay locked for ever after an interruption, and block the event loop.
 """
 
 from asyncio import CancelledError, Event, Task, current_task, timeout
@@ -21,15 +21,15 @@ from consensual.loop_thread import LoopThread
 from consensual.raft.errors import ConsensualError
 
 OpenLock = Callable[[], AbstractAsyncContextManager[int]]
-"""Returns a lock for the event loop, with the token as its value."""
+"""Returns a context manager for `async with` that holds the lock and yields its fencing token."""
 
 
 class ThreadLock(ContextDecorator, AbstractContextManager[int]):
-    """A lock for the `with` statement of a thread. The value is its token.
+    """A lock for the `with` statement of a thread. The statement yields the fencing token.
 
     thread: the event loop that acquires, renews and releases the lock.
     open_lock: returns the lock for the event loop.
-    ttl: the event loop checks three times in this number of seconds whether the lock is needed.
+    ttl: seconds. Every `ttl / 3`, the event loop checks whether the thread still needs the lock.
     """
 
     def __init__(self, thread: LoopThread, open_lock: OpenLock, ttl: float) -> None:
@@ -41,7 +41,7 @@ class ThreadLock(ContextDecorator, AbstractContextManager[int]):
         return type(self)(self._thread, self._open_lock, self._ttl)
 
     def is_held_by(self, holding: '_Holding') -> bool:
-        """Return whether that work of the event loop is still needed."""
+        """Return whether the `with` statement that created `holding` is still running."""
         return self._holding is holding
 
     def __enter__(self) -> int:
@@ -56,8 +56,9 @@ class ThreadLock(ContextDecorator, AbstractContextManager[int]):
             raise
 
     def __exit__(self, error_type: Optional[type[BaseException]], *_: object) -> None:
-        # If this is interrupted before its first line, nothing refers to this object soon. After
-        # it, the event loop finds None. In both cases, it releases the lock by itself.
+        # The event loop releases the lock even if this method is interrupted. Before the next line:
+        # this object is soon garbage, and `_Holding` has only a weak reference to it. After that
+        # line: `is_held_by` returns False.
         holding, self._holding = self._holding, None
         if holding is None:
             return
@@ -70,7 +71,7 @@ class ThreadLock(ContextDecorator, AbstractContextManager[int]):
                 raise
 
     def pause(self, seconds: float) -> None:
-        """Do nothing for some time. Raise `LockLost` as soon as the lock is lost."""
+        """Sleep for that many seconds. Raise `LockLost` as soon as the lock is lost."""
         if self._holding is not None:
             with suppress(Empty):
                 self._receive(self._holding, max(0, seconds))
@@ -87,9 +88,10 @@ class ThreadLock(ContextDecorator, AbstractContextManager[int]):
 
 
 class _Holding:
-    """The work of the event loop for one `with` statement.
+    """Acquires, holds and releases the lock on the event loop, for one `with` statement.
 
-    messages: the token, and 0 when the lock is released; or an error instead of one of them.
+    messages: for the thread: first the token, then 0 when the lock is released. An error can take
+        the place of either.
     """
 
     def __init__(self, lock: ThreadLock, open_lock: OpenLock, ttl: float) -> None:
@@ -97,7 +99,7 @@ class _Holding:
         self._lock = ref(lock)
         self._open_lock, self._ttl = open_lock, ttl
         self._is_over = Event()
-        self._acquiring: Optional[Task[Any]] = None  # None before and after the lock is acquired
+        self._acquiring: Optional[Task[Any]] = None  # the task of `run`, until it has the lock
 
     async def run(self) -> None:
         """Hold the lock while it is needed."""
@@ -116,7 +118,7 @@ class _Holding:
             self.messages.put(0)
 
     async def end(self) -> None:
-        """Notice at once that the lock is not needed any more."""
+        """Make `run` release the lock now, or stop waiting for it."""
         self._is_over.set()
         if self._acquiring is not None:
             self._acquiring.cancel()

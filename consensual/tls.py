@@ -18,7 +18,7 @@ class TLS:
 
     certificate, key: identify the node. The key must not have a password.
     authority: the certificate of the authority that has signed the certificates of all nodes. No
-        other authority is trusted. With None, those of the system are trusted.
+        other authority is trusted. With None, the authorities of the system are trusted.
     mutual: if there is an authority, whether every client needs a certificate signed by it, too
         (mutual TLS). Without mutual TLS, the nodes need a token.
     """
@@ -47,7 +47,7 @@ def client_context(
     """Return the settings for connections to nodes. Raises `InvalidParameters`.
 
     certificate, key: identify the client, for mutual TLS.
-    authority: the only one that is trusted. With None, those of the system are trusted.
+    authority: the only trusted certificate authority. With None, those of the system are trusted.
     """
     return _context(ssl.Purpose.SERVER_AUTH, certificate, key, authority)
 
@@ -58,7 +58,7 @@ def _context(
     key: Optional[File],
     authority: Optional[File],
 ) -> ssl.SSLContext:
-    files = [authority]  # those that are loaded at the moment
+    files = [authority]  # the files that are being loaded, for the error message
     try:
         # With a `cafile`, the authorities of the system are not trusted. An empty string would
         # be ignored, but `Path('')` is an error.

@@ -73,8 +73,8 @@ class Receiver(_Receiver):
     def start(self) -> None:
         """Add the node to the dict, so that it receives messages.
 
-        A node whose event loop was closed does not answer any more. It loses its address to this
-        one, with a `ResourceWarning`, because the program forgot to stop it.
+        If the dict has a node with the same address whose event loop was closed, this node replaces
+        it. That gives a `ResourceWarning`, because the program forgot to stop the old node.
 
         Raises `RuntimeError` if the receiver is already running, and `OSError` if another receiver
         uses the address.
@@ -101,5 +101,5 @@ class Receiver(_Receiver):
         """Remove the node from the dict. Does nothing if already stopped."""
         if self._is_running:
             self._is_running = False
-            if self._nodes.get(id_of(self._node.url)) is self._node:  # else another one replaced it
+            if self._nodes.get(id_of(self._node.url)) is self._node:  # unless `start` replaced it
                 del self._nodes[id_of(self._node.url)]

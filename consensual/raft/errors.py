@@ -1,6 +1,6 @@
 """All exceptions that consensual raises, in one tree grouped by cause.
 
-This module contains exception classes only.
+A *processor* is the user's function that applies a command. An *action* is the name of a command.
 
 ConsensualError
 ├── CallerError                     the call is wrong: nothing was done; correct the call
@@ -99,7 +99,7 @@ class SnapshotUnsupported(CallerError):
 
 
 class HistoryCompacted(CallerError):
-    """The changes after that revision are not available any more.
+    """The changes after the revision at which a watch should begin are not available any more.
 
     Read the keys again, and watch them from the revision of that read on.
     """
@@ -161,7 +161,7 @@ class NotMember(ClusterError):
 class UnknownMember(NotMember, CallerError, LookupError):
     """The node to detach is not a member of the cluster, or the node to lead is not a voter.
 
-    This error of the caller is also a `NotMember`, as which earlier releases raised it.
+    It is also a `NotMember`, because earlier releases raised that error in these cases.
     """
 
 
@@ -189,10 +189,10 @@ class AttachFailed(ClusterError):
 
 
 class NotInUse(ClusterError, UnknownAction):
-    """The command, or a new part of it, is not in use yet: a member does not have it.
+    """The command, or a new part of it, cannot be used yet: a member's program does not have it.
 
-    The message names that member. This error is also an `UnknownAction`, as which earlier releases
-    raised it.
+    The message names that member. This error is also an `UnknownAction`, because earlier releases
+    raised that error in this case.
     """
 
 
@@ -234,8 +234,8 @@ class StorageLocked(StorageError):
 class StorageMismatch(StorageError):
     """The storage contains the data of another node. This node did not start.
 
-    The data are unchanged. The message names the owner, and the command that assigns them to this
-    node.
+    The data are unchanged. The message names the node that owns them, and the shell command that
+    assigns them to this node.
     """
 
 

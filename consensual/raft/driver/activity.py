@@ -1,4 +1,4 @@
-"""Counts what a node does, while a program asks for the counts."""
+"""Counts the commands and commits of a node for its `MemberReport`, while reports are requested."""
 
 from asyncio import AbstractEventLoop
 from collections.abc import Callable
@@ -13,11 +13,11 @@ IDLE_TIME = 15.0
 
 
 class Activity(Struct, frozen=True):
-    """What a node has done since the first of several regular calls of `ActivityCounter.read`.
+    """Running totals of what a node has done while it was counted. Use the difference of two.
 
-    commands: number of commands that it has applied.
-    commits: number of log entries that it has committed as the leader.
-    commit_seconds: the sum of the times that these took, from the append to the commit.
+    commands: number of commands that the node has applied.
+    commits: number of log entries that the node has committed as the leader.
+    commit_seconds: the sum of the times that these entries took from the append to the commit.
     """
 
     commands: int = 0

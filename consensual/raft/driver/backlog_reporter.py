@@ -29,8 +29,8 @@ MEGABYTE = 1e6
 class BacklogReporter:
     """Logs every few seconds while a node is loading its data, or is far behind.
 
-    It is far behind if it receives a snapshot, or has not applied an entry that was committed
-    `INTERVAL` ago. If it has known no leader for so long, it warns of the nodes that are silent.
+    A node is far behind while it receives or restores a snapshot, or has not applied an entry that
+    was committed `INTERVAL` ago. After `INTERVAL` without a leader, it warns of silent voters.
     """
 
     def __init__(self, runtime: RaftRuntime) -> None:
@@ -45,7 +45,7 @@ class BacklogReporter:
         self._last_commit_index = 0
         self._last_text, self._last_done = '', 0.0
         self._had_leader = False  # at the last report
-        self._silent: set[NodeId] = set()  # named in the last warning since there was a leader
+        self._silent: set[NodeId] = set()  # the voters in the last warning; a leader clears it
 
     def begin(self) -> None:
         """Begin to report that the node is loading its data."""
@@ -54,7 +54,7 @@ class BacklogReporter:
     def handle_loaded(self) -> None:
         """Report from now on what the node restores and applies."""
         self._is_loaded = True
-        # It takes a leader to know which of these entries are committed. Then all of them are due.
+        # The loaded entries count as a backlog as soon as a leader says that they are committed.
         self._last_commit_index = self._runtime.recovered_index
         self._last_text, self._last_done, _ = self._measure()
         self._schedule()
@@ -77,7 +77,7 @@ class BacklogReporter:
             return
         self._check_leader()
         was_behind, commit_index = self._is_behind, self._runtime.state.commit_index
-        # The commit index can be lower than that: after the start, and after a reset.
+        # After a start or a reset, the commit index can be lower than `_last_commit_index`.
         due_index = min(self._last_commit_index, commit_index)
         is_receiving = self._runtime.state.incoming_snapshot is not None
         is_changing_state = is_receiving or self._applier.is_restoring
@@ -129,7 +129,7 @@ class BacklogReporter:
             self._runtime.send_to_member(member, GetReport, partial(handle_reply, member))
 
     def _measure(self) -> tuple[str, float, float]:
-        """Return a text about the present work, how much of it is done, and all of it."""
+        """Return a format string for the present work, the amount that is done, and the total."""
         if (incoming := self._runtime.state.incoming_snapshot) is not None:
             text = 'receives a snapshot: {:.1f} of {:.1f} MB'
             return text, incoming.received / MEGABYTE, incoming.first.size / MEGABYTE

@@ -1,7 +1,7 @@
-"""Large dicts and lists, as JSON texts of a few items each.
+"""Large dicts and lists in the state of a state machine, split into JSON texts of a few items each.
 
 The JSON encoder and decoder hold the GIL. So a large value in one text would block the event loop,
-and the node would miss its heartbeats.
+and the node would miss its heartbeats. For batches of commands, see `core.command_batches` instead.
 """
 
 from collections.abc import Callable, Iterable
@@ -18,8 +18,8 @@ _decode = json.Decoder().decode
 class LargeItem(NamedTuple):
     """An item of a dict or list that is too large for one text.
 
-    key: that in a dict, as JSON text with a colon; empty in a list.
-    value: JSON types, or one of the classes here.
+    key: the item's key as JSON text with a colon, such as `b'"a":'`; empty for an item of a list.
+    value: JSON types, `Batches`, `Deferred` or `Divided`.
     """
 
     key: bytes
@@ -29,9 +29,7 @@ class LargeItem(NamedTuple):
 class Batches:
     """A large dict or list.
 
-    is_dict: otherwise it is a list.
-    texts: each is a JSON dict or list with some of the items, or a `LargeItem`. They can be read
-        only once.
+    texts: each is a JSON dict or list with some of the items, or a `LargeItem`. Iterate only once.
     """
 
     def __init__(self, texts: Iterable[bytes | LargeItem], *, is_dict: bool) -> None:
@@ -56,7 +54,7 @@ def decode_part(text: bytes | LargeItem) -> Any:
 class Deferred:
     """A value that is made when it is read, because that can take long.
 
-    make: returns JSON types, or one of the classes here.
+    make: returns the value: JSON types, `Batches`, `Deferred` or `Divided`.
     """
 
     def __init__(self, make: Callable[[], Any]) -> None:
@@ -76,7 +74,7 @@ class Divided(dict[str, Any]):
 
 
 def join(value: Any) -> Any:
-    """Return a value as JSON types, without the classes here."""
+    """Return a value as plain JSON types: resolve all `Batches`, `Deferred` and `Divided` in it."""
     return value.join() if isinstance(value, Divided | Batches | Deferred) else value
 
 
@@ -88,7 +86,7 @@ def is_large(value: Any) -> bool:
 
 
 def is_deferred(value: Any) -> bool:
-    """Return whether a part of a value takes long, and cannot be read in short lines."""
+    """Return whether a value is or contains a `Deferred`, which is made in one long step."""
     if isinstance(value, Divided):
         return any(map(is_deferred, value.values()))
     return isinstance(value, Deferred)

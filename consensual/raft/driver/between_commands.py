@@ -1,4 +1,4 @@
-"""Functions that must be called while no command is half applied, such as the copy of a state."""
+"""Defers functions, such as one that copies the state, until no command is half applied."""
 
 from asyncio import Future, get_running_loop
 from collections.abc import Callable
@@ -9,7 +9,7 @@ from consensual.raft.errors import ConsensualError
 
 
 class CallsBetweenCommands:
-    """The functions that wait for their call, with the futures for their results."""
+    """The deferred functions, each with the future for its result and its flag `is_copy`."""
 
     def __init__(self) -> None:
         self._waiting: list[tuple[Callable[[], Any], Future[Any], bool]] = []
@@ -17,14 +17,14 @@ class CallsBetweenCommands:
     def add(self, call: Callable[[], Result], *, is_copy: bool) -> 'Future[Result]':
         """Add a function; return a future for its result or exception.
 
-        is_copy: it must not be called in the middle of a batch.
+        is_copy: the function copies the state, so it also waits for the end of a batch of commands.
         """
         future: Future[Result] = get_running_loop().create_future()
         self._waiting.append((call, future, is_copy))
         return future
 
     def run(self, *, is_in_batch: bool) -> None:
-        """Call all functions, except those whose callers do not wait any more."""
+        """Call the functions whose callers still wait. In a batch, defer those with `is_copy`."""
         waiting, self._waiting = self._waiting, []
         for call, future, is_copy in waiting:
             if is_copy and is_in_batch:

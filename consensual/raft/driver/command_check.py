@@ -1,7 +1,7 @@
 """Checks whether the cluster understands a command before it is sent (docs/design.md §4).
 
-A command must not enter the log before all members have it, because the others would stop. What
-they have is the program in use; see `core.program`.
+A command must not enter the log before the programs of all members have it: a member without it
+would stop. The log records what all of them have: the *program in use*; see `core.program`.
 """
 
 from typing import Optional
@@ -15,13 +15,13 @@ from consensual.raft.errors import NotInUse
 
 
 class CommandCheck:
-    """The check of one run of a node."""
+    """Adapts commands to the program in use, or refuses them, from a node's start to its stop."""
 
     def __init__(self, runtime: RaftRuntime, reports: MemberReports) -> None:
         self._runtime = runtime
         self._reports = reports
         self._processors = processors = runtime.applier.processors
-        self._complete: Optional[ConfigurationEntry] = None  # the last one with the whole program
+        self._complete: Optional[ConfigurationEntry] = None  # the last one for which `has_all` held
         self._plain = frozenset(
             name for name, processor in processors.items() if not hasattr(processor, 'complete')
         )
@@ -50,10 +50,10 @@ class CommandCheck:
         return committed is self._complete
 
     def fit(self, action: str, text: str) -> str:
-        """Return the parameters as all members understand them.
+        """Return `text`, the parameters as JSON, in a form that all members understand.
 
-        Raises `NotInUse` if they do not, as far as this node knows; see `is_certain`. Raises
-        `ValueError` if the parameters do not fit to their types.
+        Raises `NotInUse` if there is no such form, as far as this node knows; see `is_certain`.
+        Raises `ValueError` if the parameters do not fit their types.
         """
         committed = self._runtime.state.committed_configuration
         used = committed.change.program
@@ -61,10 +61,10 @@ class CommandCheck:
         if processor is None:  # such as the marker of `verification`, which is not applied
             return text
         if used is not None and (complete := getattr(processor, 'complete', None)) is not None:
-            text = complete(text)  # every node would fill in defaults for itself
+            text = complete(text)  # adds the defaults, or each node would compute its own
         if self.has_all:
             return text
-        needed = getattr(processor, 'release', 1)
+        needed = getattr(processor, 'release', 1)  # see `ports.Processor` for these attributes
         if not committed.index or needed > (1 if used is None else used.release):
             raise NotInUse(f'consensual {needed}')
         if used is None:
@@ -72,7 +72,7 @@ class CommandCheck:
         narrow = getattr(processor, 'narrow', None)
         if narrow is not None:
             return narrow(text, used.shape)  # type: ignore[no-any-return]
-        # The shape has the user's commands, and not those of the built-in state machines.
+        # A shape describes only the user's commands, so do not look for a built-in command in it.
         name, own = shapes.describe_names([action]), self._runtime.settings.program
         is_described = own is not None and not shapes.find_missing(own.shape, name)
         if is_described and (missing := shapes.find_missing(used.shape, name)):
@@ -81,7 +81,7 @@ class CommandCheck:
 
     @property
     def rounds(self) -> int:
-        """How often the members have reported their programs; for `is_certain`."""
+        """How many times this node has collected the members' reports; for `is_certain`."""
         return self._reports.rounds
 
     def is_certain(self, since: int) -> bool:
@@ -100,7 +100,7 @@ class CommandCheck:
     def is_coming(self) -> bool:
         """Return whether the leader is about to bring this node's program into use.
 
-        All members have it, and none of them holds it back. A new release can take a day, though.
+        All members must have it, none with `hold`. A new release does not count: it can take a day.
         """
         own, used = self._runtime.settings.program, self._runtime.state.latest_configuration
         in_use = used.change.program

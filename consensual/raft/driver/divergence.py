@@ -1,11 +1,11 @@
 """Notices that a node differs from the others, and stops it (docs/design.md, "Equal copies").
 
 While commands are applied, the leader writes the checksums of their outcomes every few seconds; see
-`outcome_checksums`. A node that finds others than its own compares the states of all members:
+`outcome_checksums`. A node whose own checksums differ compares the states of all members:
 
 - If a majority of the voters has one state, the log gets the digest of that state. Each node with
   another digest stops.
-- If no state has a majority, nothing stops. The log, the page and the metrics name the nodes.
+- If no state has a majority, nothing stops. Logging, the web page and the metrics name the nodes.
 - If all states are equal, only the results of a command differ. A warning names the command.
 """
 
@@ -32,16 +32,16 @@ from consensual.raft.driver.verification import Verifier
 from consensual.raft.errors import ConsensualError, InvariantViolated, SnapshotUnsupported
 
 OUTCOMES, RIGHT_STATE = '@outcomes', '@right state'
-"""The names of commands in session 0, which no node applies."""
+"""The names of two commands that only carry data, and are never applied; see `verification`."""
 
 INTERVAL = 3.0
-"""Seconds from the first command to the next checksums, and between two attempts."""
+"""Seconds between two rounds of checksums or comparisons; also the timeout to add an entry."""
 
 PAUSE = 60.0
 """Seconds until the states are compared again because of the same command, if they differ."""
 
 IN_USE = 'consensual 2'
-"""Only while this release is in use, all nodes can compute the same checksums."""
+"""The release that must be in use (`core.program`) for all nodes to compute the same checksums."""
 
 
 class RightState(Struct, frozen=True, array_like=True):
@@ -59,10 +59,7 @@ class RightState(Struct, frozen=True, array_like=True):
 
 
 class Divergence(RunPart):
-    """Writes and compares the checksums during one run of a node.
-
-    Its task runs only while outcomes have to be compared.
-    """
+    """Writes and compares the checksums, in a task that ends when nothing is left to compare."""
 
     def __init__(self, runtime: RaftRuntime, reports: MemberReports, verifier: Verifier) -> None:
         self._runtime = runtime
@@ -75,8 +72,9 @@ class Divergence(RunPart):
         self._urgent: Optional[Future[None]] = None  # ends the pause of the task
         self._early_at = -inf  # when the checksums were last written without a pause
         self._suspects: set[str] = set()  # commands whose outcomes differ
-        self._compared: dict[str, float] = {}  # such commands, and when to compare for them again
-        self._is_suspect = False  # this node differed before it was started
+        # For each former suspect, the earliest time at which it may cause another comparison.
+        self._compared: dict[str, float] = {}
+        self._is_suspect = False  # this node's state was wrong before a restart or a snapshot
         checksums.on_outcome, checksums.on_process_error = self._begin, self._hurry
         checksums.is_watched = False
         self._is_stopped = False
@@ -109,9 +107,9 @@ class Divergence(RunPart):
             self._urgent.set_result(None)
 
     def _hurry(self) -> None:
-        """Write the checksums now, because this process may have failed, and not the command.
+        """Write the checksums now: a command raised an error like `MemoryError`, perhaps only here.
 
-        All nodes may raise the same error each time, so do this once in a while only.
+        All nodes may raise that error for every command, so do this at most once per `INTERVAL`.
         """
         now = self._runtime.loop.time()
         if now >= self._early_at + INTERVAL:
@@ -151,12 +149,13 @@ class Divergence(RunPart):
         return bool(self._suspects) or self._is_suspect
 
     async def _write_checksums(self) -> None:
+        """Add an entry that ends the current interval of the log, then one with its checksums."""
         await self._verifier.add_entry(OUTCOMES, encode_interval(None), INTERVAL)
         if (interval := self._checksums.latest) is not None:
             await self._verifier.add_entry(OUTCOMES, encode_interval(interval), INTERVAL)
 
     def _handle_outcomes(self, text: str) -> None:
-        """End an interval of the log, or compare the checksums of one with those of this node."""
+        """End the current interval if the entry has no checksums; else compare them with ours."""
         interval = decode_interval(text)
         if interval is None:
             return self._checksums.end_interval(self._applier.applied_index + 1)
@@ -231,7 +230,7 @@ class Divergence(RunPart):
             return
         own = self._reports.digests.get(right.index, StateDigest()).text
         if not own or right.index <= self._applier.restored_index:
-            # The node was started or received a snapshot since then, and may be right now.
+            # A restart or a snapshot may have corrected this node's state since, so compare again.
             self._is_suspect = True
             self._wake()
         elif own != right.digest and self._is_majority(right.right):

@@ -20,17 +20,16 @@ INTERVAL = 0.05
 """Shortest time between two commands, in seconds. So expiries in quick succession share one."""
 
 BACKLOG_INTERVAL = 0.005
-"""The shortest time while more has expired than one command deletes.
+"""Replaces `INTERVAL` while more data have expired than one command deletes.
 
-In the pause, the nodes apply the commands of callers.
-"""
+In the pause, the nodes apply the commands of callers."""
 
 TIMEOUT = 5.0
 """Seconds after which a command that was not applied is sent again."""
 
 
 class ExpiryRequests(RunPart):
-    """The `expire` commands of one run of a node, one at a time."""
+    """Sends the `expire` commands, one at a time, from a node's start to its stop."""
 
     def __init__(self, runtime: RaftRuntime, commands: CommandRequests) -> None:
         state_machine = runtime.applier.machine.state_machine
@@ -40,7 +39,8 @@ class ExpiryRequests(RunPart):
         self._timer = Timer(runtime.loop, runtime.schedule)
         self._call: Optional[PendingCommand] = None
         self._last_sent = -inf  # in the time of the event loop
-        self._seen_time = -inf  # of the cluster, when the last command was sent
+        # The cluster's time at the last command. Data that had expired by then are a backlog.
+        self._seen_time = -inf
 
     def before_step(self) -> None:
         """Send the command if this node is the leader and something has expired."""

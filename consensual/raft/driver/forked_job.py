@@ -1,21 +1,21 @@
 """Runs a job in a forked process, which has a copy of this process's memory.
 
-`os.fork` takes about 30 ms with a million objects: the kernel copies only its tables, and a page
-when one of the two processes writes to it.
+`os.fork` takes about 30 ms with a million objects: the kernel copies only the page tables. A page
+of memory is copied when one of the two processes writes to it.
 
 Other threads of this process may hold locks at that moment. The child does not have these threads,
-so the locks would never be released. It is safe for these reasons:
+so the locks would never be released. Forking is safe nevertheless, for these reasons:
 
-- It has the GIL, and runs only Python code, `msgspec`, `zlib` and `hashlib`, which need no other
-  lock. The locks of `malloc`, `logging` and of the import system are renewed by the C library and
-  by Python. But a module that another thread was just importing would never be complete, so the job
-  must import nothing.
-- It never uses the event loop, the storage or a socket, and ends by `os._exit`, which runs no code
-  of the program. It keeps inherited files open, because threads that a library starts again in the
-  child may use them (grpcio does that). So it ends together with its parent.
-- Classes of the program can have code that runs all the same, such as `__post_init__` or `__eq__`.
-  It can neither print nor log. And libraries can have functions for `os.register_at_fork`. If one
-  of them hangs, the child ends after `SILENCE` seconds. The next copy is made in another way.
+- The child has the GIL, and runs only Python code, `msgspec`, `zlib` and `hashlib`, which need no
+  other lock. The C library and Python renew the locks of `malloc`, `logging` and the import system.
+  The job must import nothing: a module that another thread was importing would never be complete.
+- The child never uses the event loop, the storage or a socket, and ends by `os._exit`, which runs
+  no code of the program. It keeps inherited files open, because threads that a library starts again
+  in the child may use them (grpcio does that). So that it does not keep them open for longer than
+  the parent, it is killed when the parent ends.
+- Code of the program can still run, such as `__post_init__` or `__eq__`; its output and logging are
+  discarded. Libraries can also have functions for `os.register_at_fork`. If such code hangs, the
+  child ends after `SILENCE` seconds, and `state_copies` makes the next copy without a fork.
 """
 
 import gc
@@ -37,21 +37,21 @@ IS_SUPPORTED = sys.platform == 'linux'
 """Elsewhere, `os.fork` is missing, or libraries of the system do not work after it (macOS)."""
 
 SILENCE = 300
-"""Seconds without a new line after which the child ends."""
+"""Seconds that the child may take for one line of the state. After that, `SIGALRM` ends it."""
 
 END_WITH_PARENT = 1
 """`PR_SET_PDEATHSIG` of Linux: sends a signal when the thread that forked this process ends."""
 
 NICENESS = 1
-"""The event loop of the node has priority over its child, but only a little. With 5, the child gets
-a third of a program's share on a busy machine. Then `verify` times out, and the node needs twice
-its memory for minutes."""
+"""Added to the child's nice value, so that the node has priority, but only a little. With 5, the
+child gets a third of a normal share of a busy CPU. Then `verify` times out, and the node needs
+twice its memory for minutes."""
 
 PIECE = 1 << 18
 """Bytes that are read at once."""
 
 Job = Callable[[Iterator[bytes]], Iterable[bytes]]
-"""Makes a result, in pieces, from the lines of a state."""
+"""Takes a state as lines of JSON (see `snapshot_codec`); yields a snapshot or digest in pieces."""
 
 
 class ProcessEnded(SnapshotFailed):
@@ -67,13 +67,14 @@ class ForkedJob:
     """
 
     def __init__(self, job: Job, lines: Iterator[bytes]) -> None:
-        from ctypes import CDLL  # noqa: PLC0415 - takes long. The storage needs it in the child, too
+        # A slow import, so it comes late. It must precede the fork: the child's storage needs it.
+        from ctypes import CDLL  # noqa: PLC0415
 
         set_process_option, parent = CDLL(None).prctl, os.getpid()
 
         def end_with_parent() -> None:
             set_process_option(END_WITH_PARENT, signal.SIGKILL)
-            if os.getppid() != parent:  # it has ended before
+            if os.getppid() != parent:  # the parent ended before the option was set
                 os._exit(1)
 
         files: list[int] = []
@@ -94,8 +95,8 @@ class ForkedJob:
         os.close(status)
         self._lock = Lock()
         self._is_running = True
-        # Deleting a copied state changes each object in it, so that the system would have to copy
-        # nearly all memory for the child.
+        # Keep the lines until the child ends. Freeing the state behind them would write to each of
+        # its objects, so that the kernel would have to copy nearly all pages.
         self._lines: Optional[Iterator[bytes]] = lines
 
     def __repr__(self) -> str:
@@ -135,13 +136,13 @@ class ForkedJob:
 
 
 COMPLETE = '+'
-"""What the child reports instead of an error."""
+"""What the child writes to the status pipe after a success. After an error, it writes its text."""
 
 
 def _run(
     prepare: Callable[[], None], job: Job, lines: Iterator[bytes], output: int, status: int
 ) -> NoReturn:
-    """Do the job in the child. This must never return, or the program would go on twice."""
+    """Do the job in the child. This must never return, or the child would run the parent's code."""
     try:
         prepare()
         gc.disable()  # it would change all objects, so that their memory would be copied
@@ -171,7 +172,7 @@ def _watch(lines: Iterator[bytes]) -> Iterator[bytes]:
 
 
 def _end_output() -> None:
-    """Let code of the program write nothing. Another thread can have had the lock of a file."""
+    """Discard all logging and printing: another thread may have held the lock of a stream."""
     logging.disable()
     sys.stdout = sys.stderr = Path(os.devnull).open('w', encoding='utf-8')  # noqa: SIM115 - kept
 

@@ -1,4 +1,4 @@
-"""Calls the user's state machine, which may raise anything."""
+"""Resets, upgrades, reads and restores the user's state machine, by the interfaces in `ports`."""
 
 from collections.abc import Awaitable, Generator, Iterator
 from typing import Any, Optional
@@ -19,12 +19,12 @@ from consensual.raft.errors import SnapshotFailed, SnapshotUnsupported
 
 
 class GuardedMachine:
-    """The state machine of a node, and the program that is in use at its position of the log.
+    """A node's state machine, and the program in use (`core.program`) at the last applied entry.
 
-    state_machine: that of the user; None without one.
-    can_snapshot: it has `snapshot` and `restore`.
-    has_views: it takes large values as `Batches`.
-    changes: the changes of meaning in use; see `Context`.
+    state_machine: the user's state machine; None if the node has only processors.
+    can_snapshot: the state machine has `snapshot` and `restore`.
+    has_views: the state machine returns and accepts large values in parts; see `SupportsViews`.
+    changes: the names of the changes in behaviour that are in use; see `Context.changes`.
     """
 
     def __init__(self, state_machine: Optional[StateMachine]) -> None:
@@ -43,7 +43,7 @@ class GuardedMachine:
     def use(
         self, program: Optional[Program], *, is_restoring: bool = False
     ) -> Optional[Awaitable[None]]:
-        """Follow the program in use; return what has to be awaited, if anything.
+        """Tell the state machine which program is in use; return what must be awaited, if anything.
 
         Raises the exceptions of the state machine. See `Upgradable`.
         """
@@ -55,12 +55,12 @@ class GuardedMachine:
         return None
 
     def read_state(self, *, can_fork: bool) -> tuple[Iterator[bytes], Iterator[bytes], bool]:
-        """Return the lines of the state: those to be read before the next command, and the rest.
+        """Return the state as JSON lines (see `snapshot_codec`), in two iterators, and a flag.
 
-        Also return whether a single line can take long.
+        The first iterator reads the live state, so it must be used up before the next command. The
+        second reads a copy. One of the two is empty. The flag says that one line can take long.
 
-        can_fork: a forked process will read the lines if they are many. Otherwise, a copy of the
-            state is better, because commands can go on while it is read.
+        can_fork: a forked process will read a large state, so this method need not copy it.
 
         Raises `SnapshotUnsupported`, and `SnapshotFailed`, now or while the lines are read.
         """
@@ -82,7 +82,7 @@ class GuardedMachine:
     def restore(self, state: Any, program: Optional[Program]) -> Generator[None, None, None]:
         """Replace the state by that of a snapshot, in steps. Raises what the state machine raises.
 
-        program: the one that was in use there.
+        program: the program that was in use at the snapshot's last entry.
         """
         before, machine = self._program, self.check_snapshot_support()
         self.use(program, is_restoring=True)
@@ -107,7 +107,7 @@ class GuardedMachine:
 
 
 def _replaces_only(cls: type, method: str, variant: str) -> bool:
-    """Return whether a subclass of the user has replaced a method, but not its variant."""
+    """Return whether a subclass overrides `method` but not `variant`, which would bypass it."""
     return next(
         (
             method in vars(each) and variant not in vars(each)

@@ -25,9 +25,9 @@ class LateReplies:
 
     timeout: seconds after which a call fails.
 
-    For each peer, one call that has timed out is not cancelled. If the replies to two of them
-    arrive, and no other reply was in time, a warning says which heartbeat is long enough. The first
-    reply alone would not show that: it may have waited for a connection.
+    For each peer, one call that has timed out is not cancelled. If two such calls get a reply, and
+    no reply in between was in time, a warning says which heartbeat is long enough. One late reply
+    would prove nothing: that call may have waited for a connection.
     """
 
     def __init__(self, timeout: float, loop: AbstractEventLoop, logger: logging.Logger) -> None:
@@ -39,7 +39,7 @@ class LateReplies:
         self._warned_at: dict[NodeId, float] = {}
 
     def watch(self, peer: NodeId, call: object, cancel: Callable[[], object]) -> None:
-        """Wait for the reply to a call that has timed out, or cancel the call."""
+        """Keep a call that has timed out; cancel it if a recent one to that peer is still kept."""
         now, watched = self._loop.time(), self._watched.get(peer)
         if watched is not None and now - watched.timed_out_at < WATCH_LIMIT * self._timeout:
             cancel()

@@ -28,7 +28,7 @@ PAGE_SIZE = 4096 if not hasattr(os, 'sysconf') else os.sysconf('SC_PAGE_SIZE')
 
 
 class StateDigest(Struct, frozen=True):
-    """The digest of a member's state, or why it cannot be computed. Both are empty until then."""
+    """The digest of a member's state, or why there is none. Both are '' while it is computed."""
 
     text: str = ''
     error: str = ''
@@ -50,10 +50,10 @@ class Verification(Struct, frozen=True):
     """What a comparison of the members' states has found.
 
     index: the states after this log entry were compared.
-    agreeing: the members with the state that a majority of all members has. If not enough members
-        have answered, but all of them have the same state, these.
-    differing: the members with another state. If no state has a majority, all that have answered:
-        then it is not known which copy is right.
+    agreeing: the members with the state that a majority of all members has. If all members that
+        have answered have the same state, these members, even if they are not a majority.
+    differing: the members with another state. If states differ and none has a majority, all members
+        that have answered: then it is not known which copy is right.
     unverified: the members that have not answered.
     """
 
@@ -115,12 +115,12 @@ class MemberReport(Struct, frozen=True):
     version: the version of this library on that node.
     status, metrics: the fields of its `NodeStatus` and `NodeMetrics`.
     digests: digests of its state after some log entries, by index; see the module `verification`.
-    verification: the fields of the latest `Verification`, if this member has made it.
-    activity: the fields of its `Activity`, for the difference between two reports.
+    verification: the fields of the latest `Verification`, if this member has started it.
+    activity: the fields of its `Activity`: running totals, to be compared with an earlier report.
     memory: bytes of memory that its process uses; None if the system does not tell (not Linux).
-    program: what it understands; None for release 1, which does not say.
+    program: its release, commands and state; see `core.program`. None for release 1 of consensual.
     age: seconds since it was started.
-    is_held: its operator decides when a program comes into use.
+    is_held: it was started with `hold`: a new program comes into use only at an operator's request.
     disk_used, disk_free: bytes that its storage uses, and that are free on the same disk; None if
         the storage does not tell.
     """
@@ -141,10 +141,10 @@ class MemberReport(Struct, frozen=True):
 
 
 class MemberReports:
-    """The reports of one run of a node: makes its own, and collects those of all members.
+    """Makes this node's own report, and collects the reports of all members.
 
     digests, verification: parts of this node's own report, which `Verifier` sets.
-    latest, rounds: the latest reports of the members, and how often they were collected.
+    latest, rounds: the reports that were collected last, and the number of collections so far.
     """
 
     def __init__(self, runtime: RaftRuntime) -> None:
@@ -189,7 +189,7 @@ class MemberReports:
         return {URL(member.url): report for member, report in reports.items()}
 
     async def collect_by_member(self) -> Mapping[Member, MemberReport]:
-        """Return the reports of all members, as `collect`."""
+        """Do the same as `collect`, but return the reports by `Member`."""
         runtime, me = self._runtime, self._runtime.state.me
         members = runtime.state.configuration.members
         # A new learner does not know the members until it has received the log or a snapshot.

@@ -1,4 +1,4 @@
-"""Requests for membership changes and leadership transfers, which the leader carries out.
+"""Asks the leader for membership changes, upgrades and leadership transfers, and waits for them.
 
 A leader only replies that it has accepted a change. The change is complete when this node has
 applied the configuration that results from it, so a call also survives a change of leader. Until
@@ -45,10 +45,10 @@ Applied = tuple[int, Reconfiguration]
 class MembershipCall(LeaderCall, kw_only=True):
     """A membership change or leadership transfer that a caller waits for.
 
-    state: that of this node.
+    state: the state of this node's Raft core.
     is_in_flight: the current leader has not replied to the last request yet.
-    accepted_index: the outcome is in the log at this index or later. None until a leader has
-        accepted the request.
+    accepted_index: None until a leader has accepted the request. Then the index in its reply: the
+        configuration that shows the outcome is at this index of the log, or later.
     unanswered: number of requests without a reply. Each of them may still take effect.
     """
 
@@ -75,7 +75,7 @@ class MembershipCall(LeaderCall, kw_only=True):
     def refuse(self, refusal: Refused) -> None:
         """Fail the call if the refusal is final. Otherwise the request can be repeated.
 
-        The refusals in `_MAY_BE_DONE` are different. Example: one leader attaches the node, and the
+        A refusal in `_MAY_BE_DONE` may mean success. Example: one leader attaches the node, and the
         next leader refuses the repeated request with `AlreadyMember`. So these refusals are ignored
         if a leader has accepted the request. If no leader has accepted it, but one did not reply,
         they fail the call with `OutcomeUnknown`.
@@ -123,7 +123,7 @@ class PendingChange(MembershipCall):
     """A membership change. Either `attach` or `detach` is empty.
 
     request_id: the same in every repetition of the request, so that the change is begun only once.
-    was_added: a configuration had the new nodes as learners, which had not caught up yet.
+    was_added: an applied configuration has had the new nodes, but not yet all of them as voters.
     """
 
     name = 'the membership change'
@@ -135,7 +135,7 @@ class PendingChange(MembershipCall):
 
     def make_request(self, route: Route) -> Request:
         """See `MembershipCall`."""
-        # The leader times out earlier than the caller, so that its error arrives.
+        # The leader must time out before the caller does, so that the leader's error still arrives.
         margin = min(4 * self.state.settings.election_timeout, self.timeout / 4)
         # Never 0, because that means no limit in the message.
         remaining = max(self.deadline - margin - self.future.get_loop().time(), 0.001)
@@ -172,7 +172,7 @@ class PendingChange(MembershipCall):
 
 
 class PendingUpgrade(MembershipCall):
-    """A request to bring a program into use."""
+    """A request that the cluster begins to use a newer program; see `core.program`."""
 
     name = 'the upgrade'
 
@@ -209,8 +209,8 @@ class PendingTransfer(MembershipCall):
     def update(self, _applied: Applied) -> None:
         """Complete the transfer if the new leader is known.
 
-        This node may take the target for the leader from the beginning, because it has old
-        information. So a transfer to a target also needs a leader that has accepted the request.
+        Out-of-date information may name the target as the leader before the transfer has begun. So
+        a transfer to a target is complete only after a leader has also accepted the request.
         """
         if self.old_leader is None:
             self.old_leader, self.old_term = self.state.leader, self.state.current_term
@@ -236,7 +236,7 @@ class PendingTransfer(MembershipCall):
 
 
 class MembershipRequests(LeaderRequests[MembershipCall]):
-    """The membership changes and transfers that callers wait for during one run of a node."""
+    """The changes, upgrades and transfers that callers wait for, until the node stops."""
 
     def __init__(self, runtime: RaftRuntime) -> None:
         super().__init__(runtime)
@@ -299,7 +299,8 @@ class MembershipRequests(LeaderRequests[MembershipCall]):
             # A reply, or an entry that is not applied yet, may still show the outcome.
             return self._retry_later()
         if not (state.is_attached or state.awaits_readmission or founding.is_discovering(state)):
-            # A voter may have informed this node of its removal. Then its log does not show that.
+            # This node was removed, which completes a request to leave. Its own log may not show
+            # the removal, because it can also learn of it from a voter's message.
             for call in self._calls:
                 is_leaving = isinstance(call, PendingChange) and call.detach == [state.id]
                 if is_leaving and not call.future.done():

@@ -137,9 +137,9 @@ class MetricsReporter(RunPart):
         self._applier = applier
         self._term: Optional[int] = None
         self._last_index = 0
-        # Batches of entries, in log order: the last index, a count, and when it was appended or
-        # committed. `_appended` counts entries that are not committed yet. `_committed` counts the
-        # commands among those that are not applied yet.
+        # Groups of entries in log order, each as (last index, count, time). `_appended`: not yet
+        # committed, with the time of the append. `_committed`: not yet applied, with the time of
+        # the commit; here only commands are counted.
         self._appended: deque[tuple[int, int, float]] = deque()
         self._committed: deque[tuple[int, int, float]] = deque()
 
@@ -159,7 +159,7 @@ class MetricsReporter(RunPart):
         return unregister
 
     def begin(self, state: Optional[State]) -> None:
-        """Report only what happens after that state; None for a new run of the node."""
+        """Report only what happens after `state`, which is None if the node is about to start."""
         self._term = None if state is None else state.current_term
         self._last_index = 0 if state is None else state.log.last_index
         self._appended.clear()
@@ -167,7 +167,7 @@ class MetricsReporter(RunPart):
 
     def record_effects(self, state: State, effects: Effects, now: float) -> None:
         """Report what happened in a turn. Commands are reported later, when they are applied."""
-        if self._term is None:  # the first turn of a run: do not report what was recovered
+        if self._term is None:  # the first turn after a start: do not report the loaded entries
             self._term, self._last_index = state.current_term, state.log.last_index
         if self._term != state.current_term:
             self._term = state.current_term
@@ -200,7 +200,7 @@ class MetricsReporter(RunPart):
                 observer.entries_committed(count, now - since)
 
     def index_advanced(self) -> None:
-        """Report the batches of committed entries that are applied."""
+        """Report each group of committed entries that is now applied completely."""
         while self._committed and self._committed[0][0] <= self._applier.applied_index:
             _, commands, since = self._committed.popleft()
             for observer in self.observers if commands else ():

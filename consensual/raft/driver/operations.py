@@ -40,13 +40,12 @@ from consensual.raft.errors import (
 
 
 class Operations:
-    """The operations behind the methods of `Node` with the same names, and backups.
+    """Implements the methods of `Node` with the same names, and others such as backups.
 
-    Most of those methods return errors as text. These raise them. Only this class has `back_up` and
-    `restore`.
+    Most of those methods of `Node` return errors as text. The methods of this class raise them.
 
-    Each returns when the operation is complete. A membership change is then committed, and applied
-    on this node.
+    Each method returns when the operation is complete. A membership change is then committed, and
+    applied on this node.
     """
 
     def __init__(
@@ -183,9 +182,9 @@ class Operations:
         return await run.member_reports.collect()
 
     async def upgrade(self, *, timeout: float = CHANGE_TIMEOUT) -> str:
-        """Bring into use what the programs of all members have; return it as text.
+        """Let the cluster use what the programs of all members have; return a description of that.
 
-        After that, no node can go back to an earlier program. The states are compared before.
+        First this compares the members' states. Afterwards no node can go back to an older program.
 
         timeout: seconds.
 
@@ -217,8 +216,8 @@ class Operations:
         backup: from `back_up`, or from `storage.backup.read_backup`.
 
         Raises `NodeNotEmpty` if the node has data, `SnapshotUnsupported` if its state machine has
-        no `restore()`, `InvalidParameters` if `backup` has log entries or no snapshot, and
-        `ProgramOutdated` if its program does not understand the backup, and
+        no `restore()`, `InvalidParameters` if `backup` has log entries or no snapshot,
+        `ProgramOutdated` if the node's program does not understand the backup, and
         `OutcomeUnknown` if the restore has begun but was not seen completed.
         """
         run = await self._running('restore')
@@ -253,7 +252,7 @@ class Operations:
     ) -> Verification:
         """Compare the states of all members. See `Node.verify`.
 
-        only_small: do nothing if it takes longer than a few milliseconds to copy the state.
+        only_small: a member whose state takes over 10 ms to copy is reported as unverified.
         """
         run = await self._running('verify')
         return await run.verifier.verify(check_timeout(timeout), only_small=only_small)
@@ -266,14 +265,14 @@ class Operations:
 
     @property
     def differing(self) -> tuple[URL, ...]:
-        """The members with another state than the majority, in that result."""
+        """The members whose state differs, according to `latest_verification`."""
         verification = self.latest_verification
         return () if verification is None else verification.differing
 
     async def _running(self, call: str) -> Run:
-        """Return the current run of the node; raise if a processor makes the call.
+        """Return the parts of the running node. Raise if a processor calls, which would deadlock.
 
-        call: what is called, for the error text.
+        call: the name of the operation, for the error text.
         """
         run = await self._lifecycle.running()
         forbid_in_processor(call)

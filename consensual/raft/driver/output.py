@@ -1,4 +1,4 @@
-"""Lets no command fail because of its output.
+"""Prevents errors of `print` and logging from failing a command.
 
 A command runs on every node. If `print` raised an error on one of them, for example because the
 process that reads its log has ended, half of the command would be missing there.
@@ -12,7 +12,7 @@ from contextlib import suppress
 from typing import Any
 
 _streams: tuple[Any, ...] = ()
-"""The values of `sys.stdout` and `sys.stderr` that `guard_output` has changed last."""
+"""`sys.stdout` and `sys.stderr` as they were when `guard_output` last wrapped their methods."""
 
 
 def guard_output(is_in_command: Callable[[], bool]) -> None:
@@ -39,8 +39,8 @@ def guard_output(is_in_command: Callable[[], bool]) -> None:
 class _Guarded:
     """A method of a stream that does not raise in commands.
 
-    Only the method is replaced. So the stream is the same object as before, for those that compare
-    it, and for the handlers of `logging` that have it already.
+    Only the method is replaced, not the stream. So code that compares streams sees no change, and
+    handlers of `logging` that already have the stream are guarded, too.
     """
 
     def __init__(

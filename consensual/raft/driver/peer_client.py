@@ -39,15 +39,15 @@ from consensual.raft.driver.validation import url_of
 from consensual.raft.errors import ConsensualError, InvalidMessage
 
 MAX_CALLS_PER_PEER = 256
-"""Maximum number of concurrent calls to one peer.
+"""Maximum number of concurrent calls of `Sender.send` to one peer; not of `DirectSender.post`.
 
 Calls that timed out count until the Sender returns, so a Sender that ignores cancellation cannot
 accumulate tasks without limit."""
 
 LATENESS = 8
-"""Election timeouts for which a late reply to AppendEntries is still awaited.
+"""For how many further election timeouts the reply to an AppendEntries is awaited.
 
-The leader's core counts such replies, and decides by itself when it sends entries again."""
+The leader's core still uses a late reply, and decides by itself when it sends entries again."""
 
 OnReply = Callable[[Request, Optional[Reply]], None]
 """Called with a request and its reply, or None if there is no reply."""
@@ -57,7 +57,7 @@ class PeerClient:
     """Sends requests to the peers whose URLs it knows, and keeps the calls in progress.
 
     own_url: the URL of this node; see `url_of`.
-    settings: a call fails after the election timeout, or later if its message is large.
+    settings: has the election timeout, after which a call fails; `_lateness_of` can extend it.
     failures: why the last call to each peer failed. Kept until the peer replies.
     """
 
@@ -130,7 +130,7 @@ class PeerClient:
                 )
 
     def _expire(self, call: '_Call', cancel: Callable[[], object]) -> None:
-        """End a call that timed out, without waiting until the Sender handles the cancellation."""
+        """Extend a call's timeout once, or fail the call without waiting for its cancellation."""
         if not call.is_late and (seconds := self._lateness_of(call.request)):
             call.is_late = True
             call.timer = self._loop.call_later(seconds, self._expire, call, cancel)
@@ -176,7 +176,7 @@ class PeerClient:
     def _handle_reply(
         self, call: '_Call', decode: Callable[[Request, Any], Reply], data: Any
     ) -> None:
-        """Decode a reply and pass it on. `data` can also be the reason why there is none."""
+        """Decode a reply and pass it on. `data` is an error instead if there was no reply."""
         reply: Optional[Reply] = None
         if isinstance(data, ConsensualError):
             self._logger.debug('no reply from %s: %s', call.url, data)

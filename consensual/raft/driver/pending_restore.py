@@ -1,4 +1,4 @@
-"""A snapshot that will replace the state of a node."""
+"""Restores a state machine from a snapshot without blocking the event loop for long."""
 
 from asyncio import AbstractEventLoop, Future
 from collections.abc import Callable, Generator
@@ -16,9 +16,9 @@ from consensual.raft.driver.threads import own_threads
 
 
 class PendingRestore:
-    """A snapshot that will replace the state, after the running processor has returned.
+    """A snapshot that will replace the state once no command is being applied.
 
-    lines: its data. The position in them shows how much is restored.
+    lines: the snapshot's data. Their read position shows how much is restored.
     """
 
     def __init__(self, snapshot: Snapshot) -> None:
@@ -38,9 +38,9 @@ class PendingRestore:
         machine: GuardedMachine,
         on_end: Callable[['PendingRestore', 'Future[Sessions[Outcome]]'], None],
     ) -> None:
-        """Begin to replace the state. `on_end` gets the sessions, or the error.
+        """Begin to replace the state. `on_end` gets a future with the client sessions or an error.
 
-        The data are decoded in another thread. Then the state machine changes in slices.
+        The data are decoded in another thread. Then the state machine restores them; see `slices`.
         """
 
         def replace(image: DecodedSnapshot) -> Generator[None, None, Sessions[Outcome]]:
@@ -56,7 +56,7 @@ class PendingRestore:
             else:
                 self._steps = replace(decoding.result())
                 replacing = run_in_slices(loop, self._steps)
-            if replacing.done():  # so that a small state is there in this turn
+            if replacing.done():  # a small state need not wait for the next iteration of the loop
                 on_end(self, replacing)
             else:
                 replacing.add_done_callback(partial(on_end, self))
@@ -66,7 +66,7 @@ class PendingRestore:
         self._decoding.add_done_callback(end_decoding)
 
     def cancel(self) -> None:
-        """Do not replace the state, because of a newer snapshot, a reset, or the end of the run."""
+        """Do not replace the state, because of a newer snapshot, a reset, or a stop of the node."""
         if self._decoding is not None:
             self._decoding.cancel()
         if self._steps is not None:

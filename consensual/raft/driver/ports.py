@@ -25,18 +25,17 @@ Processor = Callable[..., Any]
 It may be async. If it has a keyword-only parameter `context`, it also receives a `Context`. It
 must be deterministic, because every node runs it for itself.
 
-An exception is the command's outcome. Only `InvariantViolated`, if the processor is not async,
-stops the node instead.
+An exception is the command's outcome. But `InvariantViolated` from a processor that is not async
+stops the node. A processor can have these attributes:
 
-If it has an attribute `decode`, that function decodes its parameters from JSON text; the default
-returns dicts, lists and so on. If it has an attribute `check`, the node calls that function
-before it accepts a command. It raises an error if the command must not enter the log now. If it
-has an attribute `empty`, that JSON text replaces `null` in the log, for callers without parameters.
-A built-in command can have a `size_limit` of its own, in bytes.
-
-The other attributes are for upgrades; see `core.program`. `release` is the release of consensual
-that brought a built-in command. `narrow` gets JSON text and the shape in use, and returns the text
-as nodes with that shape read it. It raises `NotInUse` if they cannot.
+- `decode`: decodes the parameters from JSON text. The default returns dicts, lists and so on.
+- `check`: called before the node accepts a command. Raises if it must not enter the log now.
+- `empty`: the JSON text that replaces `null` in the log, for callers without parameters.
+- `size_limit`: a built-in command's own size limit, in bytes.
+- `release`: the number of the release of consensual that added a built-in command.
+- `complete`: takes the parameters as JSON text, and returns them with all defaults filled in.
+- `narrow`: takes that text and the shape in use (see `core.program`). Returns the text as nodes
+  with that shape read it, or raises `NotInUse` if they cannot.
 """
 
 
@@ -45,10 +44,10 @@ class Context(Struct, frozen=True):
 
     index: a number that is greater than that of all earlier commands. It is at least the index of
         the command's log entry, which can have several commands.
-    term: that of the log entry.
+    term: the term of the log entry.
     time: seconds of the cluster's own clock, which never goes backwards. It is not a wall clock.
-    changes: the changes of meaning that are in use; see `Node.from_url`. Those of this library are
-        `consensual 2` and so on.
+    changes: the names of the changes in behaviour that all members have agreed on at this entry:
+        those from `changes` of `Node.from_url`, and this library's own, such as 'consensual 2'.
     """
 
     index: int
@@ -77,9 +76,8 @@ class Sender(ABC):
         url: the node to send to.
 
         Messages may be lost, delayed, duplicated and reordered. A message has at most 6.5 MiB as
-        JSON with escaped characters. The node cancels a call that takes too long (after its
-        election timeout, or up to nine of them for a heartbeat, and longer for large messages), and
-        retries by itself where needed.
+        JSON with escaped characters. The node cancels a call after one election timeout. It waits
+        nine for AppendEntries, and longer for large messages. It retries by itself where needed.
 
         Raises `ReceiverUnavailable` if there is no reply.
         """
@@ -116,7 +114,7 @@ class Receiver(ABC):
         """Start to receive messages. May return an awaitable.
 
         Raises `RuntimeError` if it is running already, and `OSError` if another receiver uses the
-        address, also if there is no port that only one program can open.
+        address. That also applies to a transport without real ports, such as one in memory.
         """
 
     @abstractmethod
@@ -159,10 +157,10 @@ class SnapshotStaging(Protocol):
     def stage(self, data: bytes) -> Awaitable[None]:
         """Store the data of a snapshot durably, before the write that refers to them.
 
-        Store them in pieces, so that calls of `write` can run in between. The later write has the
-        same `bytes` object as its `snapshot.data`, and does not have to store it again. That write
-        may also never come. The node calls this concurrently with `write`, for one snapshot at a
-        time, and cancels it before `close`. After any exception, the node stops.
+        Store them in pieces, so that calls of `write` can run in between. If that write comes, its
+        `snapshot.data` is the same `bytes` object, which need not be stored again. But it may never
+        come. The node calls this method concurrently with `write`, for one snapshot at a time, and
+        cancels it before `close`. After any exception, the node stops.
         """
 
 
@@ -171,7 +169,7 @@ class MeasuredStorage(Protocol):
     """Optional part of a `Storage`: measures how much of the disk it uses."""
 
     def measure_disk(self) -> Optional[tuple[int, int]]:
-        """Return the bytes that it uses and those that are free; None if they are unknown.
+        """Return the bytes that the storage uses, and the free bytes of its disk; None if unknown.
 
         Called on the event loop, so it must be quick.
         """
@@ -226,12 +224,12 @@ class RestoresInSteps(SupportsSnapshot, Protocol):
 
 @runtime_checkable
 class LendsState(SupportsSnapshot, Protocol):
-    """Optional part of a `StateMachine`: a node that can fork needs no copy of the state."""
+    """Optional part of a `StateMachine`: saves a node that can fork from copying the state."""
 
     def lend_state(self) -> Any:
-        """Return the JSON types of `snapshot`, but not as a copy: later commands may change them.
+        """Return the same value as `snapshot`, but not as a copy: later commands may change it.
 
-        The node reads them before the next command, or in a forked process.
+        The node reads the value before the next command, or in a forked process.
         """
 
 
@@ -246,13 +244,13 @@ class SupportsViews(RestoresInSteps, Protocol):
         """Return the state like `snapshot`, but later commands may change it.
 
         The node reads it before the next command, or in a forked process. Large values can be
-        `Batches`, in dicts that are `Divided`.
+        split into parts; see `Batches` and `Divided` in the module `batches`.
         """
 
 
 @runtime_checkable
 class Upgradable(Protocol):
-    """Optional part of a `StateMachine`: describes itself, so that it can change step by step.
+    """Optional part of a `StateMachine`: allows upgrades of one node at a time; see `core.program`.
 
     shape: its commands and its state, as `core.shapes` describes them.
     """
@@ -262,9 +260,9 @@ class Upgradable(Protocol):
     def use(
         self, program: Optional[Program], *, is_restoring: bool = False
     ) -> Optional[Awaitable[None]]:
-        """Follow the program in use. Called between two commands, and awaited if necessary.
+        """Behave as `program` from now on. Called between two commands, and awaited if necessary.
 
-        program: None if that is `consensual 1`.
+        program: what all members understand from this entry on; None for release 1 of consensual.
         is_restoring: `restore` follows, so the present state does not matter.
         """
 
@@ -277,9 +275,8 @@ EXPIRE = 'expire'
 class Expiring(Protocol):
     """Optional part of a `StateMachine`: lets the state change with time, without a caller.
 
-    The state machine must have a processor `expire`, which takes no parameters, and removes what
-    has expired at the time of its `Context`, or a part of it. The leader sends this command while
-    something is due.
+    The state machine must have a processor `expire` without parameters. It removes some or all of
+    what has expired at `Context.time`. The leader sends this command while something is due.
     """
 
     @property
@@ -350,12 +347,12 @@ class DirectEndpoint(Protocol):
 
 
 async def result_of(value: Union[Result, Awaitable[Result]]) -> Result:
-    """Return what a method of a port returned; if it is awaitable, await it first."""
+    """Return the result of a method that may be async: await `value` if it is awaitable."""
     return await value if isinstance(value, Awaitable) else value
 
 
 def has_succeeded(awaitable: Awaitable[Any]) -> bool:
-    """Return whether it is a future that has its result already."""
+    """Return whether the awaitable is a future that has its result already."""
     if not isinstance(awaitable, Future) or not awaitable.done():
         return False
     return not awaitable.cancelled() and awaitable.exception() is None

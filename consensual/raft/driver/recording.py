@@ -46,7 +46,7 @@ class Recorder(Protocol):
     """Receives the inputs and outputs of a node's core, in order. It must not change them."""
 
     def begin(self, initial: InitialState, state: State, /) -> None:
-        """Record the start of a run. `state` is the core's own object: do not modify it."""
+        """Record that the node starts. `state` is the core's own object: do not modify it."""
 
     def step(self, event: Event, now: float, /) -> None:
         """Record an event, before the core processes it."""

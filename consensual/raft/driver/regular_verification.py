@@ -1,7 +1,7 @@
 """Compares the states of all members from time to time.
 
-The checksums of `divergence` find a node whose commands return something else. This also finds a
-state that differs although the results are the same.
+The module `divergence` finds a node on which commands return different results. This comparison
+also finds a state that differs although all results are the same.
 """
 
 from asyncio import sleep
@@ -20,8 +20,8 @@ DAY = 24 * 3600.0
 EARLY = 5.0, 5.0, 10.0, 20.0, 40.0
 """Seconds between the comparisons in the first minutes of a node, unless the user chooses.
 
-Each node makes them, because a difference often comes from the process that was started last: it
-has another version of Python, or applies its log in another way.
+Followers make these comparisons, too, because the process that was started last is often the one
+that differs: it has another version of Python, or applies its log in another way.
 """
 
 
@@ -31,8 +31,8 @@ async def verify_regularly(node: 'Node', interval: Optional[float]) -> None:
     The node logs the result. Returns only if the interval is infinite, or if the state machine
     has no `snapshot`.
 
-    interval: seconds. None for once a day, and a few times after the start while the state is
-        small. If commands would have to wait for the copy of a large one, that is never compared.
+    interval: seconds. None for the default: after each pause in `EARLY` if the state is small, then
+        once a day. The default skips a large state if the node cannot fork, as commands would wait.
     """
     for pause in EARLY if interval is None else ():
         await sleep(pause)

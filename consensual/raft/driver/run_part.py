@@ -1,4 +1,4 @@
-"""`RunPart`: how the parts of a run learn what happens in the runtime and in the applier."""
+"""`RunPart`: the base class of the parts of a running node; `RaftRuntime` and `Applier` call it."""
 
 from collections.abc import Mapping
 
@@ -10,22 +10,22 @@ from consensual.raft.errors import ConsensualError
 
 
 class RunPart:
-    """Each method is called on all parts, in the order of `Run`. A part overrides what it needs."""
+    """Hooks, called on all parts in the order in `lifecycle.Run`. Override those that you need."""
 
     def before_step(self) -> None:
-        """Send waiting requests, or add events. Called at the beginning of every turn."""
+        """Send waiting requests, or add events. Called whenever the core is about to run."""
 
     def handle_stop(self, error: ConsensualError, /) -> None:
         """Fail all waiting calls, and end all tasks, because the node stops with that error."""
 
     def commands_applied(self, index: int, applied: AppliedCommands, /) -> None:
-        """Handle commands of the entry at that index that have got their outcomes."""
+        """Handle the outcomes of some or all commands in the entry at `index`."""
 
     def command_rejected(self, command: Command, /) -> None:
-        """Handle a command that its session does not accept; see `Sessions.find`."""
+        """Handle a command that is skipped: its session is unknown, or has marked it finished."""
 
     def session_opened(self, index: int, request_id: str, /) -> None:
-        """Handle a new session. Its id is the index."""
+        """Handle a new client session. Its id is `index`, the entry that opened it."""
 
     def configuration_applied(self, index: int, applied: Reconfiguration, /) -> None:
         """Handle a configuration that was applied, or restored with a snapshot."""
@@ -37,4 +37,4 @@ class RunPart:
         """Handle a snapshot, with these sessions, that has replaced the state up to that index."""
 
     def index_advanced(self) -> None:
-        """Handle that some entries were applied; see `Applier.applied_index`."""
+        """Handle progress of `Applier.applied_index`, which may also be unchanged."""

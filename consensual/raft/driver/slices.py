@@ -7,15 +7,15 @@ from typing import TypeVar
 Result = TypeVar('Result')
 
 PAUSE = 0.01
-"""Seconds that the event loop works without a pause."""
+"""The length of a slice: seconds of work after which other tasks can run."""
 
 
 def run_in_slices(
     loop: AbstractEventLoop, steps: Generator[None, None, Result]
 ) -> 'Future[Result]':
-    """Run a generator, for at most `PAUSE` in each turn of the loop. The first slice runs now.
+    """Run a generator for about `PAUSE` in each iteration of the loop. The first slice runs now.
 
-    To end it early, cancel the future or close the generator. Then the future has no result.
+    To end it early, cancel the future, or close the generator, which makes the result None.
     """
     future: Future[Result] = loop.create_future()
 

@@ -3,8 +3,8 @@
 The sessions contain the outcomes of commands, so that a retry is not applied again; see
 `core.sessions`.
 
-This runs in a worker thread. The JSON encoder holds the GIL, so a large value would block the event
-loop. Therefore the text is encoded and decoded in short lines, between which the loop can run.
+The JSON encoder holds the GIL, so a large value would block the event loop, even from a worker
+thread. Therefore the text is encoded and decoded in short lines, between which the loop can run.
 For example, `{'b': [0, 1, …, 599]}` becomes:
 
     {
@@ -40,7 +40,7 @@ OPENING, MIDDLE, END = b'{"sessions":[', b'],"state":', b'}'
 """The lines before the sessions, between the sessions and the state, and after the state."""
 
 _BATCHED = re.compile(rb'\{"batched":([0-9]{1,19}),"sessions":\[')
-"""The first line instead of `OPENING` after a batch; see `Sessions.batched`."""
+"""Replaces `OPENING` once commands have shared a log entry. The number is `Sessions.batched`."""
 
 _SCALARS = frozenset([str, int, float, bool, type(None)])
 
@@ -75,7 +75,7 @@ _decode_session = msgspec.json.Decoder(StoredSession).decode
 
 
 def session_lines(sessions: Sessions[Outcome]) -> Iterator[bytes]:
-    """Yield the lines before the state. Results are encoded, because callers may change them."""
+    """Yield the lines before the state. They encode the kept results, which callers may change."""
     yield b'{"batched":%d,%b' % (sessions.batched, OPENING[1:]) if sessions.batched else OPENING
     for number, (session_id, session) in enumerate(sessions.by_id.items()):
         outcomes = [_to_stored(sequence, it) for sequence, it in session.outcomes.items()]
@@ -87,7 +87,7 @@ def session_lines(sessions: Sessions[Outcome]) -> Iterator[bytes]:
 def join_lines(lines: Iterable[bytes]) -> Iterator[bytes]:
     """Yield the data of a snapshot in pieces. Raises `SnapshotFailed` if they are too large.
 
-    lines: those of the sessions, and those of the state.
+    lines: the lines of `session_lines`, followed by the lines of the state.
     """
     size = 0
     for line in lines:
@@ -114,8 +114,8 @@ class DecodedSnapshot(Struct, frozen=True):
 def decode(lines: BytesIO, *, is_divided: bool = False) -> DecodedSnapshot:
     """Decode the data of a snapshot. Raises `msgspec.MsgspecError` if they are not valid.
 
-    lines: the data. The caller can read their position meanwhile. They are not `bytes`, because
-        `split` would hold the GIL until it has copied all lines.
+    lines: the data. The caller can read their position to see the progress. They are not `bytes`,
+        because `bytes.split` would hold the GIL until it has copied all lines.
     is_divided: return the state as a `Divided` dict, whose large values are not decoded yet.
     """
     sessions: Sessions[Outcome] = Sessions()
@@ -169,7 +169,7 @@ def _encode_checked(value: Any) -> bytes:
     """Return the value as JSON text. Raises if the text would decode to a different value."""
     data = _encode(value)
     decoded = _decode(data)
-    if decoded != value:  # also true for tuples, which `check_round_trip` accepts
+    if decoded != value:  # a tuple comes back as a list, but `check_round_trip` accepts that
         parameters.check_round_trip(value, decoded, path='it')  # as in: "it[0] is …"
     return data
 
@@ -185,7 +185,7 @@ def encode_copy(state: Any) -> Iterator[bytes]:
 
 
 def encode_in_batches(value: Any, depth: int = 4) -> Iterator[bytes]:
-    """Yield the JSON text of a value in short lines. Values below `depth` levels are not split.
+    """Yield the JSON text of a value in short lines. Only the outer `depth` levels are split.
 
     value: JSON types, or a `Divided` dict.
     """
@@ -239,7 +239,7 @@ def _encode_large(value: Deferred | Batches) -> Iterator[bytes]:
 
 def _need_own_lines(values: Collection[Any]) -> bool:
     """Return whether one of the values, or one of their items, has too many items for one line."""
-    # The first condition makes snapshots with many strings or numbers 1.5 times as fast.
+    # The first condition is a shortcut: 1.5 times as fast for snapshots of many strings or numbers.
     return not _SCALARS.issuperset(map(type, values)) and any(map(_needs_own_lines, values))
 
 
@@ -289,7 +289,10 @@ def _read_value(lines: BytesIO, *, is_divided: bool) -> Any:
 
 
 def _find_batches(opening: bytes, lines: BytesIO) -> Optional[Batches]:
-    """Skip a dict or list of several lines, and return it; None if an item has lines of its own."""
+    """Skip the dict or list after `opening`, and return it as `Batches` that read its lines later.
+
+    Skip nothing and return None if it has only one line of items, or an item has lines of its own.
+    """
     begin, places = lines.tell(), list[tuple[int, int]]()
     end = b'}' if opening == b'{' else b']'
     while (line := _next_line(lines)) != end:

@@ -25,18 +25,18 @@ from consensual.raft.driver.state_copies import Copy
 from consensual.raft.errors import ConsensualError, NotMember, SnapshotFailed
 
 Begun = Optional[tuple[int, Incarnation, Future[Copy]]]
-"""The index and the incarnation of a snapshot, and its copy of the state; None if none is taken."""
+"""A snapshot's last index, the node's incarnation, and the future data; None if none is needed."""
 
 
 class Snapshotter(RunPart):
-    """Takes the snapshots of one run of a node, one at a time."""
+    """Takes the snapshots of a node, one at a time, from its start to its stop."""
 
     def __init__(self, runtime: RaftRuntime) -> None:
         self._runtime = runtime
         self._applier = runtime.applier
         self._taking: Optional[Task[None]] = None  # the snapshot in progress
         self._retry_at_count = 0  # after a failure, wait for this `Applier.applied_count`
-        self._has_warned = False  # that the log cannot be compacted
+        self._has_warned = False  # about a state machine without snapshots
 
     def before_step(self) -> None:
         """Start a snapshot if the log has grown enough since the last one."""
@@ -81,7 +81,7 @@ class Snapshotter(RunPart):
         await self._runtime.until_durable()
 
     async def back_up(self) -> Stored:
-        """Return a copy of the present state, as a storage has it after a snapshot.
+        """Return the present state as the contents of a storage: a snapshot, and no log entries.
 
         Raises `SnapshotUnsupported`, `SnapshotFailed`, and `NotMember` if the data of the node are
         being erased.
@@ -103,7 +103,8 @@ class Snapshotter(RunPart):
         state, index = self._runtime.state, self._applier.applied_index
         if not state.log.base_index <= index <= state.commit_index or not index:
             raise NotMember(f'{state.id} has left its cluster, so its state cannot be backed up')
-        # A node that starts with a copy of this backup must not vote as this node.
+        # A new incarnation (the random id of a node's data): a node that starts with a copy of this
+        # backup must not vote as this node.
         hard_state = routing.assign_to_node(state.hard_state, state.id, token_hex(8))
         snapshot = snapshots.make_snapshot(state, index, b'', 0)
         copying = self._applier.copy(join_lines, has_sessions=True)
@@ -116,7 +117,6 @@ class Snapshotter(RunPart):
 
     def _begin(self) -> 'Task[None]':
         began_at = self._runtime.loop.time()
-        # A reset changes the incarnation, so the core can tell that the snapshot is out of date.
         beginning = self._applier.call_between_commands(self._begin_copy, is_copy=True)
         self._taking = self._runtime.loop.create_task(self._take(began_at, beginning))
         self._taking.add_done_callback(partial(self._end, beginning))
@@ -127,6 +127,7 @@ class Snapshotter(RunPart):
         state, index = self._runtime.state, self._applier.applied_index
         if not state.snapshot_index < index <= state.commit_index:
             return None  # nothing new to compact, or the core has just been reset
+        # A reset changes the incarnation, so the core can tell that the snapshot is out of date.
         return index, state.incarnation, self._applier.copy(join_lines, has_sessions=True)
 
     async def _take(self, began_at: float, beginning: Future[Begun]) -> None:
@@ -138,7 +139,7 @@ class Snapshotter(RunPart):
         await runtime.stage_snapshot(data)
         runtime.metrics_reporter.record_snapshot(len(data), runtime.loop.time() - began_at)
         runtime.add_event(SnapshotTaken(incarnation, index, data, checksum))
-        await sleep(0)  # until the core has processed the event, in the turn that is scheduled now
+        await sleep(0)  # the core processes the event in the next iteration of the event loop
 
     def _end(self, beginning: Future[Begun], taking: 'Task[None]') -> None:
         self._taking = None

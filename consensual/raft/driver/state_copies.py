@@ -1,10 +1,10 @@
 """Copies the state of a node at one entry of its log, without a long pause of the event loop.
 
-A state is read as lines of JSON, see `snapshot_codec`. That begins on the event loop, between two
-commands. If it takes longer than `PAUSE`, a forked process goes on: it has all that the state
-machine had at that moment. Where that is not possible, the event loop goes on itself, in slices.
-Heartbeats are sent in between, but commands have to wait. What `snapshot` of a state machine has
-copied already is read by another thread instead, which slows the event loop down.
+A state is read as lines of JSON (`snapshot_codec`). Reading begins on the event loop, between two
+commands. After `PAUSE`, a forked process continues, with the memory of that moment. If the node
+cannot fork, the event loop continues in slices: heartbeats are sent in between, but commands wait.
+Slices are not needed for a copy that the state machine's `snapshot` has made. Without a fork, a
+thread reads that copy. Then commands go on, although the thread slows the event loop down.
 """
 
 from asyncio import FIRST_COMPLETED, AbstractEventLoop, Future, get_running_loop, wait
@@ -24,11 +24,11 @@ from consensual.raft.driver.threads import own_threads
 from consensual.raft.errors import SnapshotFailed
 
 MAX_FORKED = 2
-"""Forked processes at the same time: each needs a processor and memory."""
+"""Maximum number of forked processes at a time: each needs a CPU core and memory."""
 
 
 class Copy(NamedTuple):
-    """What a job has made of a state, and its CRC-32."""
+    """The output of a `Job`, such as the data of a snapshot or a digest, and its CRC-32."""
 
     data: bytes
     checksum: int
@@ -74,12 +74,12 @@ class StateCopies:
         *,
         only_small: bool = False,
     ) -> 'Future[Copy]':
-        """Begin to copy the state. Call this between two commands. Return what `job` makes of it.
+        """Begin to copy the state, and return a future of `job`'s output. Call it between commands.
 
-        sessions: those whose lines precede those of the state.
-        only_small: give up if that takes longer than `PAUSE`.
+        sessions: the client sessions, if their lines should precede the lines of the state.
+        only_small: raise `SnapshotFailed` if reading the state takes longer than `PAUSE`.
 
-        Raises `SnapshotUnsupported`, and `SnapshotFailed`, here or by the future.
+        Raises `SnapshotUnsupported` and `SnapshotFailed`. The future can raise the latter, too.
         """
         loop = get_running_loop()
         current, copied, has_long_lines = self._machine.read_state(can_fork=self._can_fork)
@@ -106,6 +106,7 @@ class StateCopies:
         current: Iterator[bytes],
         copied: Iterator[bytes],
     ) -> 'Future[Copy]':
+        """Read the rest of a large state. See `GuardedMachine.read_state` for the two iterators."""
         self.is_state_large = True
         if self._can_fork:
             try:
@@ -144,7 +145,10 @@ class StateCopies:
             self._on_resume()
 
     def state_changes(self) -> None:
-        """Handle that the state is erased or replaced. Forked processes have the old one."""
+        """Fail the copies that are read in slices, because the state is erased or replaced.
+
+        A forked process goes on, because it still has the old state.
+        """
         for reading in self._in_slices:
             if not reading.done():
                 reading.set_exception(SnapshotFailed('the state was replaced meanwhile: try again'))

@@ -1,7 +1,7 @@
 """Computes a short digest of a state, which is the same for equal states in all processes.
 
-The state is given as the lines that `snapshot_codec` writes. The order of a dict does not count,
-that of a list does.
+The state is given as the lines that `snapshot_codec` writes. The order of a dict's keys does not
+affect the digest; the order of a list's items does.
 
 This can run in a worker thread. The JSON encoder and `sorted` hold the GIL, so a large value would
 block the event loop. Therefore only small parts are encoded, and the digests of the entries of a
@@ -19,7 +19,7 @@ SMALL = 64
 """Maximum number of values in a part that is encoded at once."""
 
 SHORT = 2 * SMALL
-"""Bytes of JSON that cannot contain more than `SMALL` values."""
+"""A JSON text of at most this many bytes cannot contain more than `SMALL` values."""
 
 _SCALARS = frozenset([str, int, float, bool, type(None)])
 
@@ -39,12 +39,12 @@ def compute_digest(lines: Iterator[bytes]) -> str:
 
 
 def write_digest(lines: Iterator[bytes]) -> list[bytes]:
-    """Return the digest as a job of `StateCopies` does."""
+    """Return the digest as a list of one piece, so that this function is a `forked_job.Job`."""
     return [compute_digest(lines).encode()]
 
 
 def _read(lines: Iterator[bytes]) -> Any:
-    """Return the next value, as JSON types if it is small."""
+    """Return the next value: as JSON types if it is small, otherwise perhaps as `_Large`."""
     line = next(lines)
     if line == b'{':
         return _read_dict(lines)
@@ -88,10 +88,7 @@ def _hash(text: bytes) -> bytes:
 
 
 def _summarise(value: Any) -> bytes:
-    """Return the JSON text of a small value. For a large one, return a text with its digest.
-
-    No JSON text begins like those of large values.
-    """
+    """Return a small value as JSON, and a large one as its kind and digest, which is not JSON."""
     if isinstance(value, _Large):
         return value.summary
     text = _encode(value)
@@ -109,7 +106,7 @@ def _summarise(value: Any) -> bytes:
 def _add_up(entries: dict[str, Any]) -> int:
     total = 0
     for key, item in entries.items():
-        # This is `_hash` and `_summarise`. Their calls would take half of the time.
+        # `_hash` and the common case of `_summarise` are inlined: calls would take half the time.
         if type(item) is _Large or len(text := _encode(item)) > SHORT:
             text = _summarise(item)
         total += int.from_bytes(blake2b(b'%b:%b' % (_encode(key), text), digest_size=16).digest())
@@ -121,7 +118,7 @@ def _is_small(value: Any) -> bool:
 
 
 def _walk(value: Any) -> Iterator[Any]:
-    """Yield a value and all values in it. A large one counts as many."""
+    """Yield a value and all values in it. A `_Large` is yielded more than `SMALL` times."""
     if isinstance(value, _Large):
         yield from repeat(value, SMALL + 1)
     yield value

@@ -47,14 +47,14 @@ class NodeStatus(Struct, frozen=True):
     failure: the error that stopped the node, as text. None if it runs or was stopped by `stop`.
     awaits_readmission: the node's data are out of date, so it does not vote or serve requests
         until its cluster adds it again. That needs a majority of the voters without this node.
-    obstacles: what the node waits for until its cluster accepts commands, if the cluster forms from
-        a list of nodes.
+    obstacles: while a new cluster forms from `peers`, what the node still waits for, as sentences.
     version: the version of this library on the node.
-    in_use: the release and the changes that are in use, such as 'consensual 2'.
+    in_use: the release and the named changes that all members have agreed to use, such as
+        'consensual 2'; see docs/operations.md.
     differing: the members whose state differed from that of the majority, or from each other, in
-        the latest comparison, if this node has made it.
-    last_count, commit_count, applied_count: like the three indexes, but commands that share an
-        entry count one by one. Compare `Context.index` with these. When `execute` has returned,
+        the latest comparison of states. Empty unless this node has started that comparison.
+    last_count, commit_count, applied_count: like the indexes of these names, but commands that
+        share an entry count one by one, as in `Context.index`. When `execute` has returned,
         `applied_count` includes that command, and `applied_index` may not include its entry yet.
     """
 
@@ -104,7 +104,8 @@ def make_status(
         return NodeStatus(url, node_id, 'detached', failure=failure_text, **applied)
 
     def count_up_to(index: int) -> int:
-        # Batches in a snapshot count only when it is restored.
+        # `batched` is how many more commands than entries were applied. It includes the commands
+        # of a snapshot only once that snapshot is restored.
         first = max(applied_index, state.log.base_index) + 1
         return min(index, first - 1) + applier.batched + state.log.count(first, index)
 
@@ -158,7 +159,7 @@ class Watchers:
         self._queues: set[Queue[Optional[NodeStatus]]] = set()
 
     def publish(self, status: Optional[NodeStatus]) -> None:
-        """Send a new status to all watchers. See `end` for None."""
+        """Send a new status to all watchers. None ends their iteration."""
         for queue in self._queues:
             if queue.full():
                 queue.get_nowait()

@@ -23,12 +23,12 @@ RETRY_DELAY = 0.1
 async def take_over(
     attempt: Callable[[], Awaitable[T]], is_in_use: Callable[[Exception], bool]
 ) -> T:
-    """Return the result of the first attempt that finds nothing in use.
+    """Call `attempt` until no other process has the address or the file; return its result.
 
     is_in_use: returns whether an error of `attempt` says that another process has the address or
         the file. The first such error is logged.
 
-    Raises every other error, and after `TAKEOVER_TIMEOUT` also such an error.
+    Raises other errors at once, and an "in use" error once `TAKEOVER_TIMEOUT` has passed.
     """
     loop = get_running_loop()
     deadline, has_logged = loop.time() + TAKEOVER_TIMEOUT, False

@@ -17,8 +17,8 @@ Result = TypeVar('Result')
 class Threads(ThreadPoolExecutor):
     """Runs each job at once, in a thread of its own.
 
-    Only `shutdown` waits for the threads. They also run after the main thread has ended. At that
-    time, Python shuts all other thread pools down, although further threads may still need them.
+    Only `shutdown` waits for the threads. Jobs are still accepted after the main thread has ended,
+    when Python has shut all other thread pools down, although other threads may still need them.
 
     This is a `ThreadPoolExecutor` because event loops accept no other default executor.
     """

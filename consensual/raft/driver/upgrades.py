@@ -1,7 +1,7 @@
-"""Asks the members what they understand, while another program is in use than that of this node.
+"""Asks the members for their programs, as long as this node's program is not completely in use.
 
-The core of the leader decides when a program comes into use; see `core.upgrades`. Other nodes ask,
-too, because they name the member that lacks a command; see `command_check`.
+`core.program` explains "in use". The leader's core decides from the answers; see `core.upgrades`.
+Other nodes ask, too, so that errors can name the member that lacks a command; see `command_check`.
 """
 
 from asyncio import Task
@@ -25,7 +25,7 @@ INTERVAL = 1.0
 
 
 class Upgrades(RunPart):
-    """Brings programs into use during one run of a node."""
+    """Reports the members' programs to the core, and carries out an operator's `upgrade`."""
 
     def __init__(
         self,
@@ -40,7 +40,7 @@ class Upgrades(RunPart):
         self._membership_requests = membership_requests
         self._timer = Timer(runtime.loop, runtime.schedule)
         self._asking: Optional[Task[None]] = None
-        self._complete: Optional[ConfigurationEntry] = None  # the last one with the whole program
+        self._complete: Optional[ConfigurationEntry] = None  # the last one for which `has_all` held
 
     def before_step(self) -> None:
         """Ask the members every second, unless this node's own program is in use."""
@@ -75,7 +75,7 @@ class Upgrades(RunPart):
     async def _has_equal_copies(self) -> bool:
         """Return whether the members have the same state, so that a release can come into use.
 
-        After that there is no way back, and a difference would be more difficult to explain.
+        A release cannot be undone, and a difference found after it would be harder to explain.
         """
         if not self._runtime.applier.machine.can_snapshot:
             return True
@@ -93,7 +93,7 @@ class Upgrades(RunPart):
             self._runtime.logger.warning('the programs of the members are not known: %s', error)
 
     async def upgrade(self, timeout: float) -> str:
-        """Bring what all members understand into use now; return what that is, for people.
+        """Bring what all members understand into use now; return a description of it.
 
         Raises `NodeUnreachable` if a member does not reply, `NotInUse` if the programs or the
         states of the members do not fit together, and the errors of `MembershipRequests`.

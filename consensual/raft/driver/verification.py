@@ -41,20 +41,17 @@ MARKER = '@verify'
 """The name of the command. No processor is called, so a processor can have the same name."""
 
 ANY_STATE, SMALL_STATE = 'null', '"small"'
-"""Its parameters: a state that takes long to read is copied, or it is not compared."""
+"""The marker's possible parameters: compare a state of any size, or only a small one."""
 
 MAX_DIGESTS = 4
-"""Number of the latest digests that a node keeps, and of those that it computes at a time.
-
-It computes those of a large state one at a time.
-"""
+"""How many of the latest digests a node keeps, and computes at once (one for a large state)."""
 
 PATIENCE = 5.0
 """Seconds to wait for members that do not reply at all, when all others have answered."""
 
 
 class Verifier(RunPart):
-    """Computes this node's digests during one run, and compares those of all members."""
+    """Computes this node's digests, and compares the digests of all members."""
 
     def __init__(
         self, runtime: RaftRuntime, commands: CommandRequests, reports: MemberReports
@@ -63,7 +60,7 @@ class Verifier(RunPart):
         self._applier = runtime.applier
         self._commands = commands
         self._reports = reports
-        # For each marker of this node, the index whose state is compared; None until it is known.
+        # For each marker of this node, by number: the index whose state is compared, once known.
         self._indexes: dict[int, Optional[int]] = {}
 
     def command_rejected(self, command: Command) -> None:
@@ -75,7 +72,7 @@ class Verifier(RunPart):
             # The log can contain the marker twice: the first one counts.
             self._indexes[command.sequence] = self._indexes[command.sequence] or index
         else:
-            self._reports.verification = None  # another node has begun a newer one
+            self._reports.verification = None  # another node has begun a newer verification
         # After a restart the log is applied again, and no node waits for the digests in it. A node
         # that catches up with many markers must not copy its state for each of them.
         is_old = index < self._runtime.recovered_index
@@ -153,13 +150,13 @@ class Verifier(RunPart):
     async def add_entry(
         self, action: str, parameters: str, timeout: float, number: Optional[int] = None
     ) -> None:
-        """Add a command that no node applies. Return when this node has reached it."""
+        """Add a command in session 0, which no node applies; wait until this node reaches it."""
         number = self._runtime.random.getrandbits(62) if number is None else number
         command = Command(0, number, 0, action, parameters)
         call = self._commands.submit_numbered(command, timeout)
         try:
             await call.future
-        except SessionLost:  # as expected
+        except SessionLost:  # expected: session 0 does not exist
             return
         finally:
             self._commands.abandon(call)  # this does not use the event loop, which may be closed
@@ -167,21 +164,21 @@ class Verifier(RunPart):
     async def _collect(self, index: int, deadline: float) -> dict[URL, MemberReport]:
         """Return the reports of all members, once they have the digest or cannot have it."""
         loop, answered = self._runtime.loop, dict[URL, MemberReport]()
-        impatient_at = min(loop.time() + PATIENCE, deadline)
+        silence_deadline = min(loop.time() + PATIENCE, deadline)
         while True:
             reports = await self._reports.collect()
             answered |= {url: it for url, it in reports.items() if _has_answered(it, index)}
             reports = {url: answered.get(url, report) for url, report in reports.items()}
             waiting = [report for url, report in reports.items() if url not in answered]
             is_silent = all(report.error for report in waiting)
-            if not waiting or loop.time() >= (impatient_at if is_silent else deadline):
+            if not waiting or loop.time() >= (silence_deadline if is_silent else deadline):
                 return reports
             await sleep(self._runtime.settings.heartbeat)
             self._runtime.raise_if_stopped()
 
 
 def _has_answered(report: MemberReport, index: int) -> bool:
-    """Return whether a member has the digest of the state at that index, or never will."""
+    """Return whether a member has the digest of the state at that index, or will never have it."""
     digest = report.digests.get(index)
     if digest is None:
         return not report.error and report.status['applied_index'] > index
