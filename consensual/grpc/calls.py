@@ -1,4 +1,4 @@
-"""One call of a client: reads its messages, and sends those of the node within the limits."""
+"""One gRPC call: decodes its requests and encodes its responses, with limits on size and time."""
 
 from asyncio import timeout as time_limit
 from collections.abc import AsyncIterator, Mapping
@@ -21,11 +21,11 @@ LARGE_RESPONSE = 1 << 20
 """A larger response is encoded in a thread, so that it does not delay heartbeats. See `_weigh`."""
 
 RECORD_WEIGHT = 1000
-"""An item of a list takes about as long to encode as so many characters of a value."""
+"""An item of a list takes about as long to encode as this many characters of a value."""
 
 
 class Call:
-    """One call.
+    """One gRPC call. It is also a `Reader` for `UnreadAnswers`, which limits unsent responses.
 
     limit: the largest size of a request, in bytes.
     unsent: the size of the response that grpcio has not sent completely, in bytes.
@@ -73,12 +73,12 @@ class Call:
         return messages.decode(self._method.request, data)
 
     async def encode(self, fields: Mapping[str, Any]) -> bytes:
-        """Return a response. It counts as unread until `release` is called."""
+        """Return an encoded response. It counts as unread until `release` is called."""
         if _weigh(fields) > LARGE_RESPONSE:
             data = await self._api.convert(messages.encode_in_pieces, self._method.response, fields)
         else:
             data = messages.encode(self._method.response, fields)
-        if self._method.has_many_responses:  # the client can continue at another member
+        if self._method.has_many_responses:  # only streams may be refused: they resume elsewhere
             self._api.unread.check_room(len(data))
         self.unsent = len(data)
         self._api.unread.add(self, len(data))
@@ -103,7 +103,7 @@ class Call:
 
 
 def _weigh(value: Any) -> int:
-    """Return how much work it is to encode a value, in characters. Long lists are not searched."""
+    """Estimate the work to encode a value, in characters. A long list counts only by its length."""
     if isinstance(value, str):
         return len(value)
     if isinstance(value, dict):

@@ -1,4 +1,7 @@
-"""The little of HTTP/2 that a relay needs to tell a client to use another connection (RFC 9113)."""
+"""Just enough HTTP/2 (RFC 9113) for `port.Relay` to insert a GOAWAY frame between grpcio's frames.
+
+GOAWAY tells a client to use another connection.
+"""
 
 HEADER_SIZE = 9
 """Bytes before the payload of a frame. The first three are the size of the payload (§4.1)."""
@@ -11,7 +14,7 @@ Its payload is the greatest possible id of a stream, and the code for "no error"
 
 
 class Frames:
-    """Follows the frames that a server sends.
+    """Tracks the frame boundaries in the bytes that a server sends.
 
     Headers with more than 16 KiB would take several frames, which must not be separated. The
     responses of a node have no such headers.
@@ -26,11 +29,11 @@ class Frames:
 
     @property
     def is_between(self) -> bool:
-        """Whether another frame may be inserted now. The first one must be the server's own."""
+        """Whether a frame may be inserted now: between two frames, and after the server's first."""
         return self._has_begun and not self._header and not self._remaining
 
     def feed(self, data: bytes) -> None:
-        """Take the next bytes."""
+        """Advance over the next bytes that the server has sent."""
         self._has_begun = True
         data, position = self._header + data, self._remaining
         while position + HEADER_SIZE <= len(data):

@@ -10,14 +10,15 @@ from consensual.http.etcd.streams import OpenRequests, Send
 
 LEADERLESS_TIMEOUT = 3.0
 """Seconds without a leader after which the calls of clients that require one are ended or refused.
-An election takes less, so these calls continue after it."""
+A normal election takes less time, so it does not interrupt these calls."""
 
 
 class Health:
     """The health of one node.
 
     open_requests: closed when the node shuts down.
-    with_leader: the streams of clients that require a leader. Closed while there is none.
+    with_leader: the streams of clients that require a leader (gRPC metadata `hasleader`). Closed
+        after `LEADERLESS_TIMEOUT` without a leader, until a leader is known again.
     """
 
     def __init__(self, node: 'raft.Node', open_requests: OpenRequests) -> None:
@@ -46,7 +47,7 @@ class Health:
                 timer.cancel()
 
     async def check(self, value: Any) -> dict[str, Any]:
-        """Answer a health check; see `Call`."""
+        """Answer a health check; see `http.etcd.api.Call`."""
         status = self._status_of(value)
         if status == 'SERVICE_UNKNOWN':
             raise EtcdError(NOT_FOUND, "unknown service: use '' or 'liveness'")

@@ -20,7 +20,7 @@ TIMEOUT = 1.0
 """Seconds to wait for a member. After that, its last known port is used."""
 
 ANSWER_LIMIT = 1 << 12
-"""Bytes of an answer that are read."""
+"""Largest number of bytes that are read of a response to `GET /version`."""
 
 
 class _Version(msgspec.Struct):
@@ -41,7 +41,7 @@ class Members:
         self._asking: Optional[Task[None]] = None
 
     async def close(self) -> None:
-        """Stop asking."""
+        """Cancel the requests to other members that are in progress."""
         if self._asking is not None:
             self._asking.cancel()
             await gather(self._asking, return_exceptions=True)

@@ -7,6 +7,8 @@ same rules for connections.
 
 grpcio listens on a port of the loopback address that the system chooses. It serves only the calls
 that arrive through a `Relay`, so other processes of the machine cannot use it to avoid mutual TLS.
+
+A connection is authorised after its first call with a valid token; see `server`.
 """
 
 import socket
@@ -25,20 +27,20 @@ from consensual.http.port import UNAUTHORISED_LIMIT, Port, count_descriptors
 LOOPBACK = '127.0.0.1'
 
 UNAUTHORISED_SHARE, CLIENT_SHARE = 1 / 48, 1 / 16
-"""Largest numbers of unauthorised connections and of those of clients, as shares of the file
-descriptors. Each takes three descriptors, so together they use a quarter."""
+"""Largest numbers of unauthorised and of authorised connections, as shares of the file descriptors.
+A relayed connection takes three descriptors, so both kinds together use a quarter at most."""
 
 UNAUTHORISED_BYTES = 1 << 16
 """Bytes after which a connection is not read any further, until a call on it is authorised."""
 
 AUTHORISATION_TIMEOUT = 5.0
-"""Seconds after which such a connection is closed."""
+"""Seconds after which a connection that is paused by `UNAUTHORISED_BYTES` is closed."""
 
 
 class Relay(Protocol):
-    """The connection of a client, with its own connection to grpcio.
+    """Relays the connection of one client to grpcio ("the server" here), over a second connection.
 
-    calls: the number of open calls. Increase it, and call `end_call` later.
+    calls: the number of open calls. `GrpcServer` increments it, and later calls `end_call`.
     """
 
     def __init__(self, port: 'GrpcPort') -> None:
@@ -65,14 +67,14 @@ class Relay(Protocol):
             self._client.abort()
 
     def authorise(self) -> None:
-        """Allow the client to send any amount."""
+        """Mark the connection as authorised, which lifts the limit `UNAUTHORISED_BYTES`."""
         self.is_authorised = True
         self._control_reading()
 
     def send_away(self) -> None:
-        """Tell the client to make further calls elsewhere.
+        """Send a GOAWAY frame as soon as possible, so that the client makes new calls elsewhere.
 
-        grpcio does that only when it stops, and then cancels the calls that are on their way.
+        grpcio itself sends one only when it stops, and then cancels the calls that are in transit.
         """
         self._must_send_away = True
         self._send_away_if_possible()
@@ -94,7 +96,8 @@ class Relay(Protocol):
         """Count the end of a call."""
         self.calls -= 1
         if not self.calls and not self.is_authorised:
-            # grpcio keeps nothing of what it has received. So health checks can go on for ever.
+            # Without open calls, grpcio holds none of the received data. Reset the count, so that
+            # health checks, which need no token, never reach `UNAUTHORISED_BYTES`.
             self._received = 0
             self._control_reading()
 
@@ -151,7 +154,7 @@ class Relay(Protocol):
 
     def _control_reading(self) -> None:
         # The token is in the headers of a call, which precede its data. So a client with a large
-        # first request is authorised in a moment, and may go on.
+        # first request is paused only briefly, until its token has been checked.
         has_sent_too_much = not self.is_authorised and self._received > UNAUTHORISED_BYTES
         if has_sent_too_much and self._deadline is None:
             self._deadline = get_running_loop().call_later(AUTHORISATION_TIMEOUT, self.abort)
@@ -220,7 +223,7 @@ class _ServerSide(Protocol):
 
 def _tune(transport: BaseTransport) -> None:
     """Make a connection fast for small messages."""
-    # Otherwise the system holds a frame back until the one before is acknowledged, for 40 ms.
+    # Otherwise Nagle's algorithm delays a frame until the previous one is acknowledged: 40 ms.
     with suppress(OSError):  # the connection is closed
         transport.get_extra_info('socket').setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     limit_reads(transport)
@@ -231,7 +234,7 @@ class GrpcPort(Port):
 
     inner_port: where grpcio listens. Set it before `open`.
     relays: all open connections.
-    by_peer: the same, by the name that grpcio has for the other end of its connection.
+    by_peer: the relays, by the address that grpcio reports for a call: 'ipv4:127.0.0.1:PORT'.
     """
 
     def __init__(self, host: str, port: int, context: Optional[ssl.SSLContext]) -> None:

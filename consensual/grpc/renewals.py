@@ -9,8 +9,8 @@ from consensual.http.etcd.errors import EtcdError
 from consensual.http.etcd.streams import Send
 
 RENEWALS = 64
-"""Number of leases that a stream renews at the same time. One after another, a client with many
-leases would lose some."""
+"""Number of leases that a stream renews at the same time. If they were renewed one after another,
+some leases of a client that has many would expire."""
 
 
 async def renew_leases(api: EtcdApi, requests: AsyncIterator[Any], send: Send) -> None:

@@ -81,7 +81,7 @@ UNAUTHORISED_CALL_LIMIT = 8
 """Largest number of open calls on one connection that is not authorised."""
 
 STREAM_LIMIT = 1000
-"""Largest number of open calls on one connection. A client waits with further ones."""
+"""Largest number of open calls on one connection. The client queues further calls."""
 
 OPTIONS = (
     ('grpc.so_reuseport', 0),  # otherwise another process could listen on the same port
@@ -108,7 +108,7 @@ class GrpcServer(grpc.GenericRpcHandler):
 
     api: answers the requests, and checks tokens and limits. The JSON API uses the same object.
     host, port: the address to listen on. An empty host means all addresses of this machine.
-    ssl: the `SSLContext` for TLS. It is changed, so do not use it for another port.
+    ssl: the `SSLContext` for TLS. Its ALPN protocols are set, so do not use it for another port.
     outgoing_ssl: the `SSLContext` for connections to other nodes.
 
     The caller must check that tokens or mutual TLS protect a network address.
@@ -235,8 +235,8 @@ class GrpcServer(grpc.GenericRpcHandler):
         except EtcdError as error:
             code, text = error.code, str(error)
         except ConsensualError as error:
-            # With this code, etcd's client continues a watch at another member. It would end the
-            # watch after any other code, and after etcd's own text for a missing leader.
+            # Not `error_of`: etcd's client continues a watch at another member only if the code is
+            # `UNAVAILABLE`, and the text is not etcd's own text for a missing leader.
             code, text = UNAVAILABLE, f'etcdserver: {error}'
         else:
             return

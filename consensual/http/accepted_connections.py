@@ -1,8 +1,8 @@
-"""The connections that a `Receiver` has accepted, until they are upgraded.
+"""Protects a `Receiver` against dead HTTP connections, and against unfinished request headers.
 
-They are closed if the other end has vanished. The largest are also closed if all of them together
-have sent too many headers without an end: these need no token, and aiohttp accepts 1 MiB of them on
-each connection.
+TCP keepalive closes a connection whose other end has vanished. Unfinished headers have a limit for
+all connections together, because sending them needs no token, and aiohttp buffers 1 MiB of them on
+each connection. Headers are counted until a connection is upgraded; see `upgrade`.
 """
 
 import socket
@@ -25,19 +25,16 @@ PROBE_INTERVAL, PROBE_COUNT = 20, 9
 after which it is closed."""
 
 HEADERS_LIMIT = 64 << 20
-"""Bytes of unfinished headers on all connections together. Above this, the largest are closed."""
+"""Total bytes of unfinished headers. Above this, the connections that sent the most are closed."""
 
 END_OF_HEADERS = b'\r\n\r\n'
 
 TCP_RXT_CONNDROPTIME = 0x80
-"""Its value in netinet/tcp.h of macOS. Python has no name for it."""
+"""The TCP option of macOS that limits retransmission time (netinet/tcp.h). `socket` lacks it."""
 
 
 def loss_options() -> Mapping[int, int]:
-    """Return the TCP options that close a connection after `LOSS_TIMEOUT`, with their values.
-
-    They differ between systems.
-    """
+    """Return this system's TCP options and values that close a connection after `LOSS_TIMEOUT`."""
     idle = LOSS_TIMEOUT - PROBE_COUNT * PROBE_INTERVAL
     by_name = {
         # Probes are only sent while no data wait for an acknowledgement.
@@ -45,7 +42,7 @@ def loss_options() -> Mapping[int, int]:
         'TCP_KEEPALIVE': idle,  # the same on macOS
         'TCP_KEEPINTVL': PROBE_INTERVAL,
         'TCP_KEEPCNT': PROBE_COUNT,
-        # If data wait, this limits how long they are sent again. In milliseconds, on Linux.
+        # On Linux, this limits how long unacknowledged data are retransmitted, in milliseconds.
         'TCP_USER_TIMEOUT': 1000 * LOSS_TIMEOUT,
     }
     options = {
@@ -59,12 +56,12 @@ def loss_options() -> Mapping[int, int]:
 def detect_loss(transport: Optional[BaseTransport]) -> None:
     """Let the system close a connection if the other end has vanished.
 
-    Streams need it in an application that does not use `HTTPProtocol`, too: they have no timeout.
+    Streaming handlers call this, too: they have no timeout, and may run without `HTTPProtocol`.
     """
     connection = None if transport is None else transport.get_extra_info('socket')
     if connection is not None:
         for option, value in loss_options().items():
-            with suppress(OSError):  # the system does not have it, or the connection is closed
+            with suppress(OSError):  # the option is unsupported, or the connection is closed
                 connection.setsockopt(socket.IPPROTO_TCP, option, value)
 
 
@@ -81,7 +78,7 @@ class AcceptedConnections:
 
     @web.middleware
     async def _handle(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        """Handle a request. What arrives on the connection after it are the next headers."""
+        """Handle a request, then count the bytes after its body as headers of the next request."""
         try:
             return await handler(request)
         finally:
@@ -92,12 +89,12 @@ class AcceptedConnections:
                     request.content.on_eof(request.protocol.expect_headers)
 
     def count(self, protocol: 'HTTPProtocol', size: int) -> None:
-        """Count a part of unfinished headers. If there are too many, close the largest ones."""
+        """Count `size` bytes of unfinished headers. Close connections above `HEADERS_LIMIT`."""
         self._unfinished[protocol] = self._unfinished.get(protocol, 0) + size
         self._total += size
         if self._total <= HEADERS_LIMIT:
             return
-        # Make room for more than the next part, because sorting many connections takes long.
+        # Free a sixteenth of the limit at once, because sorting many connections takes long.
         for largest in sorted(self._unfinished, key=self._unfinished.__getitem__, reverse=True):
             if self._total <= HEADERS_LIMIT - HEADERS_LIMIT // 16:
                 break
@@ -106,7 +103,7 @@ class AcceptedConnections:
                 largest.transport.abort()
 
     def forget(self, protocol: 'HTTPProtocol') -> None:
-        """Do not count the headers on a connection: they are finished, or it is closed."""
+        """Stop counting the headers of a connection that has finished them, or is closed."""
         self._total -= self._unfinished.pop(protocol, 0)
 
 

@@ -23,7 +23,7 @@ from consensual.raft.errors import InvalidParameters
 _HOST = re.compile(r'(?:\[([0-9a-f:.]+)\]|([^][:/@?#\s]+))(?::\d*)?|([0-9a-f:.]+)')
 
 SESSION_COOKIE = 'consensual_session'
-"""Name of the cookie that a browser keeps after a login."""
+"""Name of the login cookie that `Access.check_page` reads. See `Access.make_session`."""
 
 
 class InsecureAddress(InvalidParameters):
@@ -59,7 +59,7 @@ class Access:
     ) -> None:
         client = encode_token(client_token, 'client')
         operator = encode_token(operator_token, 'operator')
-        # The tokens that are accepted for each kind of request. If it is empty, none is needed.
+        # The tokens that are accepted for each kind of request. An empty list: no token is needed.
         self._client_tokens = [token for token in (client, operator) if token is not None]
         self._operator_tokens = self._client_tokens if operator is None else [operator]
         self._hosts = None if hosts is None else frozenset(map(_checked_host, hosts))
@@ -97,8 +97,7 @@ class Access:
     def accepts(self, header: Optional[str], *, as_operator: bool = False) -> bool:
         """Return whether a client may make requests with that `Authorization` header.
 
-        The token may have no `Bearer` before it, which is how clients of etcd send it.
-
+        header: the token, with or without `Bearer` before it. Clients of etcd send it without.
         as_operator: whether the request needs the operator token.
         """
         if not self._client_tokens:
@@ -112,16 +111,16 @@ class Access:
         return any(matches)
 
     def make_session(self, request: web.BaseRequest) -> str:
-        """Return what a browser keeps in its cookie, for a request that `check_client` has allowed.
+        """Return the value of `SESSION_COOKIE`, for a request that `check_client` has allowed.
 
-        It allows the browser to read what the web page shows, and nothing else. It does not show
-        the token. All nodes with the same tokens accept it.
+        The cookie only allows a browser to read what the node's web page shows, and does not reveal
+        the token. All nodes with the same tokens accept it in `check_page`.
         """
         _, _, token = request.headers.get('Authorization', '').partition(' ')
         return _session_of(token.strip().encode('utf-8', 'surrogateescape'))
 
     def check_page(self, request: web.BaseRequest) -> None:
-        """Raise unless the node's own web page makes the request, after a login if it needs one.
+        """Check that the node's own web page makes the request, with a login if a token is set.
 
         Raises `HTTPUnauthorized` or `HTTPForbidden`.
         """
@@ -139,9 +138,9 @@ class Access:
 
 
 class OwnAccess(Access):
-    """Access control by an object of a program, which may have no other method than `check_client`.
+    """Adapts an object that the application passes to `Rest` in place of an `Access`.
 
-    This method then decides about all requests, except those that anyone may make.
+    The object only needs the method `check_client`, which checks all requests except public ones.
     """
 
     def __init__(self, access: Any) -> None:
@@ -192,9 +191,9 @@ def refuse_foreign_page(request: web.Request) -> None:
 
 
 def refuse_foreign_cookie(request: web.BaseRequest) -> None:
-    """Raise `HTTPForbidden` if a browser reports that another page than the node's own asks.
+    """Raise `HTTPForbidden` if a browser reports that a page of another origin made the request.
 
-    A browser also sends the cookie of a login with requests of pages at other ports of the host.
+    The login cookie is not enough: browsers also send it for pages at other ports of the same host.
     """
     if request.headers.get('Sec-Fetch-Site', 'none') not in ('same-origin', 'none'):
         raise access_denied(

@@ -1,7 +1,7 @@
-"""`assemble`: build a node with its sender and its receiver, for `Cluster` and for `serve`.
+"""Builds a node with its sender and its receiver, for `Cluster` and for `consensual serve`.
 
-Each of them starts the parts itself. A `Cluster` first takes its address, and then opens its file.
-`serve` opens its file and reads a backup before it listens.
+The two callers start the parts themselves, in different orders. A `Cluster` listens first, and then
+opens its storage file. `serve` opens its storage file and reads a backup before it listens.
 """
 
 from collections.abc import Callable
@@ -28,7 +28,7 @@ def assemble(
     """Return a node with its sender and its receiver. None of them is started.
 
     make_node: returns the node with that URL and sender.
-    tls, peer_token: for the connections to other nodes, and for those from them.
+    tls, peer_token: both are used for outgoing and for incoming connections.
     insecure_text: the message of `InsecureAddress`, which names the settings of the caller.
     receiver_options: further arguments of `Receiver`.
 

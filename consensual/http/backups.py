@@ -1,6 +1,6 @@
 """`GET /backup`: sends a backup of the state that the cluster replicates.
 
-The body is one line of JSON, the `Stored` without the data of its snapshot, and then these data.
+The body is one line of JSON (a `raft.Stored` with empty snapshot data), then the raw snapshot data.
 """
 
 from collections.abc import Callable
@@ -20,7 +20,7 @@ from consensual.raft.errors import Overloaded
 READ_TIMEOUT = 30.0
 """Seconds to wait until the node has applied all earlier commands. The client may choose less.
 
-The client's timeout may be longer than that, because it includes the transfer.
+A longer timeout in a request is valid, because it includes the transfer, but does not extend this.
 """
 
 CHUNK_SIZE = 1 << 18
@@ -41,8 +41,8 @@ class Backups:
     async def serve(self, request: web.Request) -> web.StreamResponse:
         """Send a backup.
 
-        Raises `Overloaded` if another one is being sent, `HTTPForbidden` for a web page of another
-        site, and the errors of `Operations.back_up`.
+        Raises `Overloaded` if another backup is being sent, `HTTPForbidden` for a web page of
+        another site, and the errors of `Operations.back_up`.
         """
         refuse_other_sites(request)
         timeout = min(timeout_of(request, READ_TIMEOUT, ATTACH_LIMIT), READ_TIMEOUT)
@@ -51,7 +51,7 @@ class Backups:
         self._is_sending = True
         try:
             backup = await self._node.operations.back_up(timeout=timeout)
-            assert backup.snapshot is not None  # noqa: S101 - `back_up` returns no other
+            assert backup.snapshot is not None  # noqa: S101 - every backup has a snapshot
             without_data = replace(backup, snapshot=replace(backup.snapshot, data=b''))
             head, data = msgspec.json.encode(without_data) + b'\n', memoryview(backup.snapshot.data)
             response = web.StreamResponse(headers={'Content-Type': 'application/octet-stream'})
@@ -69,13 +69,13 @@ class Backups:
 def refuse_other_sites(request: web.Request) -> None:
     """Raise `HTTPForbidden` unless a program, the user, or a page of this site makes the request.
 
-    A page of another site cannot read the backup, but each picture in it with this URL could make
-    the node copy its state. Browsers send no `Origin` for pictures. They send `Sec-Fetch-Site` only
-    to https URLs and to this machine, and a page can suppress `Referer`, but not change it.
+    A page of another site cannot read the backup, but each `<img>` with this URL could make the
+    node copy its state. Browsers send no `Origin` for images, and `Sec-Fetch-Site` only to https
+    URLs and to localhost. So the fallback is `Referer`, which a page can suppress, but not change.
     """
     headers = request.headers
     site = headers.get('Sec-Fetch-Site')
-    # Some programs send the first of these headers, or the second one. Browsers always send both.
+    # Browsers always send both of these headers. Some other programs send one of them.
     is_browser = (
         headers.get('User-Agent', '').startswith('Mozilla/') and 'Accept-Language' in headers
     )
@@ -92,7 +92,7 @@ def refuse_other_sites(request: web.Request) -> None:
 
 
 async def receive_backup(response: ClientResponse, report: Callable[[int], None]) -> Stored:
-    """Read the body of a response.
+    """Return the backup in a response to `GET /backup`. This is the client's side.
 
     report: called with the number of bytes of each part that has arrived.
 

@@ -87,8 +87,8 @@ class BlockingClient(BlockingLocks):
 
         type_: see `Client.object`, also for the errors raised.
 
-        Its methods return the results, without `await`: `client.object(Counter).add(1)`. Type
-        checkers do not know these methods: for them, the object is `Any`.
+        The methods of the proxy block and return their results: `client.object(Counter).add(1)`.
+        Type checkers do not know these methods: for them, the proxy is `Any`.
         """
 
         def call(*arguments: Any) -> Any:
@@ -99,7 +99,7 @@ class BlockingClient(BlockingLocks):
     def watch(
         self, prefix: str = '', *, since: Union[KeyChange, int, None] = None
     ) -> Iterator[KeyChange]:
-        """Yield the changes of some keys, and wait for further ones. See `Client.watch`."""
+        """Yield the changes of the keys with that prefix as they happen. See `Client.watch`."""
         changes = self._client.watch(prefix, since=since)
         while True:
             yield self._thread.run(anext(changes))

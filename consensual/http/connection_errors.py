@@ -1,4 +1,4 @@
-"""Why a connection to a node could not be opened, and what to do about it."""
+"""Error texts that say why a connection to a node could not be opened, and what to do about it."""
 
 import ssl
 from socket import gaierror
@@ -6,8 +6,8 @@ from socket import gaierror
 from yarl import URL
 
 _EXPIRED, _NOT_YET_VALID, _OTHER_NAMES = 10, 9, (62, 64)
-"""Values of `SSLCertVerificationError.verify_code`, which OpenSSL calls `X509_V_ERR_…`. The last
-two are for a name and for an IP address."""
+"""Values of `SSLCertVerificationError.verify_code`, which OpenSSL calls `X509_V_ERR_…`.
+`_OTHER_NAMES` has the codes for a mismatch of the host name, and of the IP address."""
 
 _OWN_CERTIFICATE = '--tls-cert and --tls-key, or certificate= and key= of TLS'
 
@@ -21,7 +21,7 @@ class NoResponse(ConnectionError):
 
 
 def explain(error: Exception, url: URL) -> str:  # noqa: C901 - a table
-    """Return the reason for an error of a connection as one short text, with advice.
+    """Return the reason for a connection error, with advice. "It" in the text is the other end.
 
     url: the URL to which the connection was to be opened. The text does not contain its password.
     """
@@ -77,7 +77,7 @@ def _explain_certificate(error: ssl.SSLCertVerificationError, url: URL) -> str:
             f'its certificate is for another name than {url.host}: give that node a certificate '
             'for this name'
         )
-    # Never advise to trust the authority of the other program: that may be a stranger's.
+    # Never advise trusting the other program's certificate authority: it may be an attacker's.
     return (
         f'its certificate is not trusted ({error.verify_message.rstrip(".")}). If the authority of '
         'your nodes has signed it, this program needs the certificate of that authority (--tls-ca, '

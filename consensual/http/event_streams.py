@@ -16,8 +16,8 @@ from consensual.http.responses import encode_result, write_part
 from consensual.raft.errors import NodeStopped, Overloaded
 
 HEARTBEAT = 15.0
-"""Seconds after which a comment is sent if the status has not changed. Without comments, a proxy or
-a client could close the connection as idle."""
+"""Seconds without a status change after which the stream gets a comment line, which clients ignore.
+Without it, a proxy or a client could close the connection as idle."""
 
 STREAM_LIMIT = 64
 """Largest number of open streams."""

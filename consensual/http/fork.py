@@ -1,9 +1,9 @@
 """A forked process closes the sockets of its parent's nodes and clients.
 
-Otherwise it would keep the port of a node that has ended, and its connections: other nodes would
-not notice its end before a timeout. Both processes share each socket, and also the `epoll` object
-of the event loop. So the child must not shut a connection down, nor use the event loop or its
-transports: it only gives up its own descriptors. It does that before `os.fork` returns.
+Otherwise the child would keep a node's port and connections open after the parent has exited. Other
+nodes would then notice the exit only by a timeout. Both processes share each socket, and also the
+`epoll` object of the event loop. So the child must not shut a connection down, nor use the event
+loop or its transports. It only releases its own descriptors, before `os.fork` returns.
 """
 
 import os
@@ -22,11 +22,11 @@ def close_in_children(item: socket) -> None:
 
 
 def _close_all() -> None:
-    # Replace the descriptors instead of closing them. Objects that were copied from the parent
-    # still have their numbers, and could close a new file of this process.
+    # Point the descriptors at the null device instead of closing them. Objects copied from the
+    # parent still hold these numbers, and could close a new file that has reused one of them.
     numbers = [item.fileno() for item in [*_sockets]]
     if open_numbers := [number for number in numbers if number >= 0]:
-        os.close(open_numbers[0])  # the process may have no other descriptor left
+        os.close(open_numbers[0])  # free one for `os.open`: the process may be at its limit
         null = os.open(os.devnull, os.O_RDWR)
         for number in open_numbers:
             if number != null:

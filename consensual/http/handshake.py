@@ -46,7 +46,7 @@ NODE_HEADER = 'Consensual-Node'
 """The URL of the node that sends the request or the response."""
 
 NONCE_HEADER, CHALLENGE_HEADER = 'Consensual-Nonce', 'Consensual-Challenge'
-"""The nonce of the node that sends the header, and the nonce of B, which A sends back."""
+"""Headers for the sender's own nonce, and for the accepting node's nonce when it is sent back."""
 
 PROOF_HEADER = 'Consensual-Proof'
 
@@ -72,7 +72,7 @@ SendRequest = Callable[[Mapping[str, str]], Awaitable[Response]]
 
 
 class HandshakeClient:
-    """The connecting side.
+    """The connecting side of the handshake: A in the module's docstring.
 
     url: the URL of the node that connects.
     token: the peer token; None connects without a proof.
@@ -141,11 +141,11 @@ def _unexpected(response: Response) -> HandshakeFailed:
 
 
 class HandshakeServer:
-    """The accepting side: checks the proof of each node that connects.
+    """The accepting side, B in the module's docstring: checks the proof of each node that connects.
 
     url: the URL of the node that accepts connections.
     token: the peer token. None accepts nodes that have no token, and refuses all others.
-    clock: returns seconds, for the age of nonces.
+    clock: returns the time in seconds, to measure the age of nonces.
     """
 
     def __init__(

@@ -1,6 +1,7 @@
 """Keeps a client connected: to the leader if it is reachable, otherwise to another node.
 
-See `client_connection` for the connection, and `client` for the calls on it.
+A seed is a node whose URL the user has given to the client. A connection is silent if it is open,
+but nothing has arrived for a while: see `client_connection`. See `client` for the calls.
 """
 
 from asyncio import Event, Task, get_running_loop, timeout, wait
@@ -21,7 +22,7 @@ doubles with each failure, and the longest one."""
 PATIENCE = 1.5
 """Seconds after which the client tries the next node, too, if a node has not answered yet.
 
-The attempt goes on, because a busy node may have done most of the work for it. If many clients gave
+The first attempt continues, because a busy node may have nearly completed it. If many clients gave
 up at the same time and began again, none of them would ever be connected. For the same reason, the
 client keeps a silent connection until it has another one.
 """
@@ -30,7 +31,7 @@ NO_LEADER_TIMEOUT = 0.7
 """Seconds after which the client leaves a node that knows no leader."""
 
 IDLE_DELAYS = 1.0, 3.0
-"""Shortest and longest time, in seconds, after which a client without calls replaces a connection.
+"""Shortest and longest delay, in seconds, before a client without calls reconnects.
 
 When a leader fails, all clients lose their connections. The other nodes then need their time for
 the election, and for the clients that have calls."""
@@ -41,8 +42,7 @@ class _NodeHealth(Struct):
 
     failures: the number of failures in a row, for the delay before the next attempt.
     not_before: the time of the event loop at which the node may be tried again.
-    last_error: why the last attempt failed, or that it is late; empty if it succeeded, or if there
-        was none.
+    last_error: why the last attempt failed, or a note that it is slow. Empty if there is no error.
     """
 
     failures: int = 0
@@ -58,11 +58,11 @@ class LeaderTracker:
     on_connection_change: called when the connection has changed, or is lost.
     random: the source of random delays, and of the order in which the seeds are tried.
 
-    cluster: an attribute that the client sets: the id of the only cluster whose nodes are used. An
-        empty string allows any. A seed may have left the cluster for another one, to which commands
-        must not be sent.
-    ended_session: an attribute that the client sets before it cancels `run`: its session, whose
-        results no node has to keep any more; 0 for none.
+    The client sets two attributes:
+    cluster: the id of the only cluster whose nodes are used; empty allows any. A seed may have
+        moved to another cluster, to which commands must not be sent.
+    ended_session: the number of the client's session, or 0. Set before `run` is cancelled, which
+        then tells the node that the results of that session's commands need not be kept.
     """
 
     def __init__(
@@ -82,8 +82,8 @@ class LeaderTracker:
         # The result of an attempt is None if it has failed.
         self._attempts: dict[URL, Task[Optional[ClientConnection]]] = {}
         self._next_attempt = 0.0  # when the next node may be tried, in the time of the event loop
-        # After a connection has ended: the leader that its node reported, which is tried first, and
-        # the URL of its node. That node is skipped once, and then tried like a seed.
+        # Set when a connection ends. The leader that its node reported is tried first. The node
+        # itself, `_last_url`, is skipped once, and then tried like a seed.
         self._reported_leader: Optional[URL] = None
         self._last_url: Optional[URL] = None
         self._skips_last_url = False
@@ -114,7 +114,7 @@ class LeaderTracker:
         return hide_credentials('; '.join(filter(None, errors)))
 
     def has_searched_all_nodes(self, seconds: float) -> bool:
-        """Return whether there was no connection for that time, and no known node is usable."""
+        """Return whether there has been no connection for `seconds`, and all candidates failed."""
         return (
             self._disconnected_since is not None
             and get_running_loop().time() - self._disconnected_since >= seconds
@@ -125,14 +125,14 @@ class LeaderTracker:
     def _candidates(self) -> list[URL]:
         """The nodes to try without a connection: the seeds, and the node of the last connection.
 
-        That node need not be a seed: it may have been reported as the leader. All seeds may have
-        left the cluster since then.
+        The last node may be a reported leader that is not a seed. It is included because all seeds
+        may have left the cluster since then.
         """
         last = self._last_url
         return self._seeds if last is None or last in self._seeds else [*self._seeds, last]
 
     def wake(self) -> None:
-        """Check the connection again: its leader has changed, or it has ended."""
+        """Make `run` check the connection again: it has ended, is silent, or has a new leader."""
         self._has_update.set()
 
     def switch_node(self) -> None:
@@ -160,7 +160,7 @@ class LeaderTracker:
         """Try one node after the other until there is a connection that is not silent."""
         while (connection := self.connection) is None or connection.is_silent:
             self._has_update.clear()
-            if connection is None and self._connection is not None:  # a silent one is lost
+            if connection is None and self._connection is not None:  # it was silent, now lost
                 await self._switch_to(None)
             now = get_running_loop().time()
             url, due = self._next_node(), now + PATIENCE
@@ -175,10 +175,10 @@ class LeaderTracker:
                 self._next_attempt = now + PATIENCE
 
     def _next_node(self) -> Optional[URL]:
-        """Return the node to try next, when the delay after its last failure is over.
+        """Return the node to try next. The caller must wait until its `not_before`.
 
-        This is the leader that was reported last, or one of `_candidates`. None if there is no
-        other node than those that are being tried, and that of a silent connection.
+        This is the leader that was reported last, or one of `_candidates`. None if each of them
+        already has an attempt in progress, or the silent connection.
         """
         used = {*self._attempts}
         if self._connection is not None:
@@ -193,8 +193,8 @@ class LeaderTracker:
         # Try another node before the previous one.
         previous = self._last_url if self._skips_last_url else None
         candidates = [url for url in self._candidates if url != previous] or self._seeds
-        # The node whose delay ends, or ended, first. Of several that never failed, the one that was
-        # tried least recently.
+        # Choose the earliest `not_before`. Among nodes that never failed, `min` returns the first
+        # in `_seeds`, which was tried least recently.
         return min(
             (url for url in candidates if url not in used),
             key=lambda url: self._nodes[url].not_before,
@@ -219,7 +219,7 @@ class LeaderTracker:
         return None
 
     async def _end_attempts(self, *, keep: Optional[URL] = None) -> None:
-        """End the attempts to connect to other nodes than `keep`, and close their connections."""
+        """Cancel all attempts except the one for `keep`, and close the connections they opened."""
         others = {url: attempt for url, attempt in self._attempts.items() if url != keep}
         for attempt in others.values():
             attempt.cancel()
@@ -252,7 +252,7 @@ class LeaderTracker:
         return connection
 
     def _report_delay(self, url: URL) -> None:
-        """Keep the reason why a call may fail now, before the attempt to connect has ended."""
+        """Record that an attempt is slow, so that a call that times out meanwhile can say why."""
         self._nodes[url].last_error = (
             f'{url}: it has not answered yet: it may be busy; otherwise check that its host runs, '
             'and any firewall in between'
@@ -266,7 +266,7 @@ class LeaderTracker:
         health.not_before = get_running_loop().time() + back_off * self._random.uniform(0.5, 1.5)
 
     async def _switch_to(self, connection: Optional[ClientConnection]) -> None:
-        """Use a new connection for calls, or none, after the old one is closed.
+        """Close the old connection, then use `connection` for calls. None only disconnects.
 
         The old node first reports which commands it did not apply. The client queues new calls
         meanwhile.
@@ -278,7 +278,7 @@ class LeaderTracker:
                 await old.disconnect()
         finally:  # if this task is cancelled, `run` closes the new connection
             self._connection = connection
-        self._must_leave = self._is_needed = False  # the client repeats `request` for its calls
+        self._must_leave = self._is_needed = False  # waiting calls will call `request` again
         self._on_connection_change()
 
     async def _follow_leader(self) -> None:
@@ -301,7 +301,7 @@ class LeaderTracker:
                 continue
             self._nodes[connection.url].failures = 0
             await self._end_attempts(keep=leader)
-            if leader is None or leader == connection.url:  # the client must not or need not switch
+            if leader is None or leader == connection.url:  # None: the leader has another scheme
                 await self._has_update.wait()
             elif (leader_connection := self._take_connection()) is not None:
                 await self._switch_to(leader_connection)
@@ -349,7 +349,7 @@ class LeaderTracker:
         return url
 
     async def _wait_for_update(self, seconds: float) -> bool:
-        """Wait for `wake` or `switch_node`. Return False after that number of seconds."""
+        """Wait for `wake`, `switch_node` or `request`. Return False if `seconds` pass first."""
         try:
             async with timeout(seconds):
                 await self._has_update.wait()

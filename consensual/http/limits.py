@@ -1,7 +1,7 @@
-"""Limits that several routes of a node share, with each other or with the command line."""
+"""Limits that several HTTP routes of a node share, with each other or with the command line."""
 
 ATTACH_LIMIT = 86_400.0
-"""Longest timeout, in seconds, of a request that may wait until a whole state has been copied."""
+"""Longest timeout, in seconds, of requests that process the whole state, such as adding a node."""
 
 MAX_LAG = 1000
 """A member has caught up if it is at most this many log entries behind."""

@@ -1,9 +1,8 @@
-"""Finds the addresses of a host.
+"""DNS lookups that block neither the event loop nor the exit of the program.
 
 A name server that does not answer delays a lookup for 10 s or more, and a thread that waits for it
-cannot be stopped. So each lookup has a thread of its own, which nothing waits for at the end of the
-program. Attempts to connect to the same host share one lookup, so they do not add up to many
-threads.
+cannot be stopped. So each lookup has a thread of its own, which is not joined when the program
+exits. Attempts to connect to the same host share one lookup, so that threads do not pile up.
 """
 
 import socket
@@ -21,8 +20,8 @@ AddressInfo = tuple[socket.AddressFamily, socket.SocketKind, int, str, tuple[Any
 """What `socket.getaddrinfo` returns for each address."""
 
 _lookups: 'dict[tuple[object, ...], Future[Sequence[AddressInfo]]]' = {}
-"""The lookups that have not ended, by process and arguments: a forked process has no thread that
-would end those of its parent."""
+"""The lookups in progress, by process id and arguments. A forked process must not wait for a lookup
+of its parent, because it does not inherit the thread."""
 
 
 async def find_addresses(
@@ -33,7 +32,7 @@ async def find_addresses(
     host: a name or an IP address. None means this machine.
 
     Raises `OSError` if the name cannot be resolved, `UnicodeError` if it is invalid, and
-    `RuntimeError` if there is no thread left.
+    `RuntimeError` if no thread can be started.
     """
     try:  # an IP address needs no name server, and no thread
         return _look_up(host, port, flags | socket.AI_NUMERICHOST)

@@ -113,7 +113,7 @@ class _Calls:
         self._tasks: set[Task[None]] = set()
 
     def _start(self, kind: int, number: int, data: bytes) -> None:
-        """Pass a message to the node, or refuse it if there are too many."""
+        """Pass a message to the node, or refuse it if too many calls are in progress."""
         if self._count >= CALL_LIMIT or self._bytes > CALL_BYTES:
             return self.connection.send(FAILURE, number, b'too many calls on this connection')
         self._count += 1
@@ -130,7 +130,7 @@ class _Calls:
         return None
 
     def _reply(self, number: int, size: int, data: bytes, kind: int = REPLY) -> None:
-        """Send the reply to a message of that size."""
+        """Send `data` as the reply to message `number`, and stop counting its `size` bytes."""
         self._count -= 1
         self._bytes -= size
         if len(data) > MESSAGE_LIMIT:
@@ -138,7 +138,7 @@ class _Calls:
         self.connection.send(kind, number, data)
 
     async def _answer(self, kind: int, number: int, data: bytes) -> None:
-        """Pass a message to a node that cannot receive it directly, and send the reply."""
+        """Decode a message that `receive_directly` did not take, pass it on, and send the reply."""
         reply_kind = FAILURE
         try:
             message = msgspec.to_builtins(_decode(data))  # JSON types: bytes become text

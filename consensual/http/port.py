@@ -44,14 +44,14 @@ DESCRIPTOR_LIMIT = 1 << 16
 """Number of file descriptors that is assumed if the system allows more, or does not tell."""
 
 BACKLOG = 4096
-"""Connections that may wait to be accepted, unless the system allows fewer. Linux ignores further
-ones, so their clients try again after a second."""
+"""Connections that may wait to be accepted, unless the system allows fewer. Linux drops further
+connection attempts, and their clients try again after a second."""
 
 BATCH = 16
 """Connections that are accepted before other tasks of the event loop get a turn."""
 
 PURGE = UNAUTHORISED_LIMIT
-"""Connections that are checked at most for each new one, to find those that are closed."""
+"""Largest number of connections that one call of `is_full` checks, to remove closed ones."""
 
 ACCEPT_PAUSE = 0.05
 """Seconds until the next attempt after the system failed to accept a connection."""
@@ -75,7 +75,7 @@ class _Connections(OrderedDict[BaseProtocol, socket]):
     def __init__(self, limit: int) -> None:
         super().__init__()
         self.limit = limit
-        self._purge_at = min(64, limit)  # when there are so many, remove the closed ones
+        self._purge_at = min(64, limit)  # at this length, `is_full` removes closed connections
         self._unchecked: list[BaseProtocol] = []  # the next calls of `is_full` go on with these
 
     def is_full(self) -> bool:
@@ -131,7 +131,7 @@ class Port:
         app.middlewares.insert(0, self._classify)
 
     async def open(self, make_protocol: Callable[[], BaseProtocol]) -> None:
-        """Start listening. If another process uses the address, wait until it ends.
+        """Start listening. If another process uses the address, wait until the address is free.
 
         make_protocol: returns the protocol for a new connection.
 
@@ -195,7 +195,6 @@ class Port:
         return is_in_use and not self._is_used_by_this_process
 
     def _in_use_error(self) -> OSError:
-        """Return the error for a port in use, which says what may use it, and what to do."""
         text = (
             'another process uses it, such as another worker of the web server, the parent process '
             'of a debug reloader, or another node. End that process first, and run only one '
@@ -258,7 +257,7 @@ class Port:
             # TLS buffers, 256 KiB each, until the garbage collector runs.
             clear_frames(error.__traceback__)
             reason = error.reason or '' if isinstance(error, ssl.SSLError) else ''
-            # With mutual TLS, only this side knows what is wrong with the certificate of the other.
+            # With mutual TLS, only this node knows why it rejects a certificate, so log the reason.
             if 'CERTIFICATE' in reason and 'ALERT' not in reason:
                 text = explain(error, URL.build(scheme='https', host=host))
                 self._warnings.log(f'port {self._port}: refusing a connection of {host}: {text}')
@@ -291,7 +290,7 @@ class Port:
                 self._unauthorised[protocol] = connection
 
     def _log_refusal(self) -> str:
-        """Log that a client is refused because there are too many. Return the text for it."""
+        """Log that a client is refused at the connection limit. Return the error text to send."""
         text = (
             f'too many connections of clients are open ({len(self._clients)}): use another node, '
             'or raise the limit of open files of this one (ulimit -n)'
@@ -301,7 +300,7 @@ class Port:
 
 
 async def _cancel(tasks: Iterable[Task[None]]) -> None:
-    """Cancel tasks, and wait until they have ended. Those of a closed event loop have ended."""
+    """Cancel tasks and wait for them. Skip finished tasks: their event loop may be closed."""
     running = [task for task in tasks if not task.done()]
     for task in running:
         task.cancel()

@@ -34,7 +34,7 @@ _PEER_GAUGES = (
 
 
 class Histogram:
-    """Counts durations by their length.
+    """Counts durations in the buckets of `BOUNDS`.
 
     total: the sum of all durations, in seconds.
     """
@@ -57,10 +57,10 @@ class Histogram:
 class PrometheusCollector(Collector):
     """Collects the metrics of a node: its status, and what it has done since this object was made.
 
-    It is an `Observer`: the node calls its methods. All durations are in seconds.
+    It implements `Observer`: the node calls a method for each event. All durations are in seconds.
 
-    content_type: the content type of `text`.
-    close: stops observing the node.
+    content_type: the content type of what `text()` returns.
+    close: a function that stops observing the node.
     """
 
     content_type = CONTENT_TYPE_LATEST

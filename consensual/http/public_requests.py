@@ -1,8 +1,8 @@
 """Requests that need no token, such as `GET /health`.
 
-`Port` limits the connections of clients. Public requests do not take part in that. Otherwise,
-anybody could take the places of all clients, and a supervisor would restart a healthy node whose
-`/health` is refused. Their connections count as unauthorised; see `port`.
+`port.Port` limits the number of client connections. Public requests bypass that limit, and their
+connections count as unauthorised. Otherwise, anybody could use up the limit without a token. And at
+the limit, `/health` would be refused, so a supervisor would restart a healthy node.
 """
 
 from aiohttp import web

@@ -14,7 +14,7 @@ logger = getLogger('consensual.http')
 class RateLimitedWarnings:
     """Logs each warning at most once in `INTERVAL` seconds, and counts the suppressed ones.
 
-    clock: returns seconds.
+    clock: returns the time in seconds.
     """
 
     def __init__(self, clock: Callable[[], float] = monotonic) -> None:

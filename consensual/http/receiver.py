@@ -50,8 +50,8 @@ connection at once, the client would not know whether the request was done.
 class Receiver(_Receiver):
     """Serves a node on one port: connections for other nodes and clients, and REST.
 
-    node: the node to serve. For an `Endpoint` that is not a `Node`, there is no service for clients
-        and operators: it only receives the messages of other nodes.
+    node: the node to serve. An `Endpoint` that is not a `Node` only receives the messages of other
+        nodes: clients and operators are not served.
     host, port: the address to listen on. Default: the host and port of the node's URL.
     ssl: the `SSLContext` for an `https` URL. If its `verify_mode` is `CERT_REQUIRED`, only nodes
         and clients with a trusted certificate can connect (mutual TLS).
@@ -63,7 +63,7 @@ class Receiver(_Receiver):
         neither a client or operator token, nor mutual TLS; see `Access`.
     insecure: allow network access without tokens or certificates.
 
-    Use it as `async with Receiver(node), node:`. It closes the sender of the node when it stops.
+    Use it as `async with Receiver(node), node:`. Stopping the receiver closes the node's sender.
 
     Raises `InsecureAddress` if the node would listen on a network address without protection. Use
     mutual TLS, or set a peer token together with a client or operator token. Raises
@@ -156,7 +156,7 @@ class Receiver(_Receiver):
             await self._node.sender.close()
 
     async def start(self) -> None:
-        """Start listening. If another process uses the address, wait for up to 35 s until it ends.
+        """Start listening. If another process uses the address, wait up to 35 s until it is free.
 
         Raises `RuntimeError` if the receiver is running already, and `OSError` if the address stays
         in use, or is used by this process.
@@ -165,7 +165,7 @@ class Receiver(_Receiver):
             raise RuntimeError(f'the receiver of {self._node.url} is already running')
         app = web.Application()
         self.install(app)
-        # The middlewares below concern the connection, so a repeated request does not need them.
+        # Repeated requests (see `short_way`) skip the middlewares below, which are per connection.
         short_way = answer_repeated_requests([*app.middlewares])
         self._port.install(app)  # to limit the number of connections
         app.middlewares.insert(0, answer_public_requests)
@@ -252,14 +252,14 @@ class RequestsInFlight:
 
     @web.middleware
     async def _count(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        # Other nodes open their connections by GET, and are served until the node stops. Of the GET
-        # requests, only `/ready` is refused, so that load balancers send no more requests here.
+        # While draining, GET is still served, because other nodes open their connections with it.
+        # Only `GET /ready` is refused, so that load balancers send no more requests here.
         is_reading = request.method in ('GET', 'HEAD')
         if self._is_draining and (not is_reading or request.path.endswith('/ready')):
             from consensual.http.etcd import api as etcd  # noqa: PLC0415 - not before it is needed
 
-            # Clients of etcd use another node only if the error has etcd's code. Patroni would
-            # otherwise stop its database.
+            # Clients of etcd switch to another node only if the error has etcd's code. Otherwise
+            # Patroni, which uses etcd for PostgreSQL failover, would stop its database.
             error = NodeStopped('the node is shutting down: use another node')
             is_etcd = etcd.is_etcd_path(request.path)
             refusal = etcd.error_response(error) if is_etcd else error_response(503, str(error))

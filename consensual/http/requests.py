@@ -33,7 +33,7 @@ NO_BODY = object()
 """Returned by `read_json` for a request without a body. None stands for the JSON value `null`."""
 
 BODY = web.RequestKey('body', bytes)
-"""Where a request keeps what `read_body` returns. `short_way` puts the next body there."""
+"""Key under which a request caches its body. `short_way` sets it when it reuses the request."""
 
 _decode = msgspec.json.Decoder().decode
 
@@ -98,7 +98,6 @@ async def _receive_body(request: web.Request, limit: int) -> bytes:
 
 
 def _too_large(limit: int) -> TooLarge:
-    """Return the error for a body above the limit."""
     return TooLarge(
         f'the body is larger than {limit} bytes: store large values elsewhere, and '
         'replicate only references to them'
@@ -131,7 +130,7 @@ def parse_url(value: Any) -> URL:
 def timeout_of(request: web.Request, default: float, limit: float = TIMEOUT_LIMIT) -> float:
     """Return the timeout of a request, in seconds.
 
-    It is in the query parameter `timeout`, or in the header `Request-Timeout`.
+    The client sets it with the query parameter `timeout`, or with the header `Request-Timeout`.
     default: returned if the request has no timeout.
     limit: the longest timeout allowed.
 

@@ -13,7 +13,7 @@ from consensual.raft.driver.processors import sendable
 from consensual.raft.errors import ConsensualError
 
 if TYPE_CHECKING:
-    from consensual.raft import Node  # clients need this module, too
+    from consensual.raft import Node  # not at run time: clients import this module, too
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
@@ -44,7 +44,7 @@ STATUSES: Mapping[type[ConsensualError], int] = {
 """HTTP status of each error class. Other classes have the status of their nearest base class."""
 
 _NODE_FAILURES = errors.InvariantViolated, errors.StorageError, errors.UnknownAction
-"""Errors that can stop a node. After that, each call raises the same error again.
+"""Errors that can stop a node. Each later call of the stopped node raises the same error again.
 
 `UnknownAction` stops a node if it has to apply a committed command for which it has no processor,
 the function that applies commands of that name.
@@ -128,11 +128,11 @@ def access_denied(
 async def write_part(
     request: web.Request, response: web.StreamResponse, data: bytes | memoryview, timeout: float
 ) -> None:
-    """Send a part of a long response, after its head if this is the first one.
+    """Send a part of a long response. The first call also sends the status line and the headers.
 
     timeout: seconds after which a client that does not read is disconnected.
 
-    Raises `OSError` then, and if the client has disconnected.
+    Raises `OSError` after that timeout, or if the client has disconnected.
     """
     try:
         async with time_limit(timeout):

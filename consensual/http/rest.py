@@ -50,8 +50,8 @@ CALL_TIMEOUT, CHANGE_TIMEOUT = 5.0, 30.0
 """Default timeouts in seconds: for commands and queries, and for all other operations."""
 
 QUERY_GRACE = 1.0
-"""Seconds that a query gets beyond its timeout, so that `Node.query` can say what timed out. After
-that, an async query function that is still running is cancelled."""
+"""Seconds that a query gets beyond its timeout, so that `Node.query` can raise its more specific
+error first. After this time, an async query function that is still running is cancelled."""
 
 
 class Rest:
@@ -106,7 +106,7 @@ class Rest:
             self._prometheus.close()
 
     def routes(self) -> list[web.RouteDef]:
-        """Return the routes. Fixed paths precede `/{name}`, so an action cannot replace them."""
+        """Return the routes. `/{name}` is last, so that an action cannot shadow a fixed path."""
         operator, page = self._access.check_operator, self._dashboard
         return [
             web.get('/health', self._wrap_public(self.health)),
@@ -230,8 +230,8 @@ class Rest:
     def _check_list_or_self(self, request: web.Request, body: Any) -> None:
         """Raise `InvalidParameters` unless the request has either a list of nodes or `?self=true`.
 
-        A node without other members in its cluster needs neither. The check is there because an
-        empty variable in a script could otherwise make a node leave its cluster.
+        A node without other members in its cluster needs neither. Without this check, a script that
+        sends an empty body by mistake would make the node leave its cluster.
         """
         is_self = bool_parameter(request, 'self')
         if body is not NO_BODY:
@@ -272,14 +272,14 @@ class Rest:
         return json_response(await self._node.operations.verify(timeout=timeout))
 
     async def upgrade(self, request: web.Request) -> web.StreamResponse:
-        """Bring into use what the programs of all members have. Return what that is."""
+        """Enable the features that all members support. Return the new `NodeStatus.in_use`."""
         timeout = timeout_of(request, VERIFICATION_TIMEOUT, ATTACH_LIMIT)
         return json_response({'in_use': await self._node.operations.upgrade(timeout=timeout)})
 
     async def call(self, request: web.Request) -> web.StreamResponse:
         """Apply a command, or run a query, by the name in the path. Raises `UnknownAction`.
 
-        If an action and a query have the same name, this applies the command.
+        An action is the name of a command. It takes precedence over a query with the same name.
         """
         name = request.match_info['name']
         timeout = timeout_of(request, CALL_TIMEOUT)
@@ -309,10 +309,10 @@ class Rest:
 def why_not_ready(node: 'raft.Node') -> Optional[str]:
     """Return why the node is not ready to serve requests, or None if it is.
 
-    It is ready if its cluster accepts commands, it is a voter, it leads or has heard from its
-    leader within the election timeout, and it has at most `MAX_LAG` committed entries still to
-    apply. Until it knows its commit index, each entry in its log may be committed, so all of them
-    count. A batch counts as its commands.
+    A ready node is a voter in a cluster that accepts commands. It leads, or has heard from its
+    leader within the election timeout. It has at most `MAX_LAG` committed entries still to apply.
+    Until the node knows the commit index, all entries in its log count, because each may be
+    committed. An entry with several commands counts once for each command.
     """
     status, metrics = node.status, node.metrics()
     if status.failure is not None:

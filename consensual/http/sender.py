@@ -55,11 +55,11 @@ class Sender(_Sender):
     url: the URL of the node that sends. It identifies the node to the others.
     ssl: the `SSLContext` for `https` URLs. It says which certificates to trust, and holds the
         certificate of the node for mutual TLS. If it is set, nothing is sent to `http` URLs.
-    token: the peer token, the same on all nodes. It is never sent: each node proves that it knows
-        it; see `handshake`.
+    token: the peer token, the same on all nodes. It is never sent: each node only proves that it
+        knows the token; see `handshake`.
     random: the source of random delays between reconnects, for reproducible tests.
 
-    The `Receiver` of the node closes it. Without a `Receiver`, call `close`. Raises
+    The `Receiver` of the node closes the sender. Without a `Receiver`, call `close`. Raises
     `InvalidParameters` for an invalid token.
     """
 
@@ -203,10 +203,7 @@ class _Peer:
 
     @property
     def is_stale(self) -> bool:
-        """Whether the connection belongs to another event loop than the running one.
-
-        Then it cannot be used, nor closed.
-        """
+        """Whether the connection belongs to another event loop, and so cannot be used or closed."""
         return not self._home_loop.is_current
 
     def post(self, kind: MessageKind, data: bytes, on_reply: OnReply) -> Callable[[], None]:
@@ -258,7 +255,7 @@ class _Peer:
         return None
 
     def _handle_reply(self, kind: int, number: int, data: bytes) -> None:
-        self._back_off = BACK_OFF  # only now, because a node can accept a connection and then fail
+        self._back_off = BACK_OFF  # not on connect: a node can accept a connection and then fail
         on_reply = self._calls.pop(number, None)
         if on_reply is None:  # the call was cancelled
             return
@@ -276,7 +273,7 @@ class _Peer:
 
     def _handle_loss(self, reason: str) -> None:
         """Fail all calls, and delay the next attempt to connect."""
-        # The random factor prevents that all nodes connect at the same time.
+        # The random factor keeps the nodes from all reconnecting at the same time.
         self._not_before = self._loop.time() + self._back_off * self._random.uniform(0.5, 1.5)
         self._back_off = min(2 * self._back_off, LONGEST_BACK_OFF)
         self._waiting.clear()

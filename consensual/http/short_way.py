@@ -1,14 +1,14 @@
-"""Repeated requests on a connection, which are read and answered without aiohttp.
+"""A fast path: repeated requests on a connection are read and answered without aiohttp's parser.
 
-A client that sends many requests sends the same head each time, except for its `Content-Length`.
-aiohttp parses and routes the first of them. If that succeeds, the connection remembers the head
-and aiohttp's request. A later request with the same head is only a new body: it is passed to the
-same handler, which checks it as any other. So this module parses no header but the length, and
-knows nothing about hosts, tokens, limits or errors.
+A busy client sends the same head (request line and headers) each time, except for `Content-Length`.
+aiohttp parses and routes the first request. If it succeeds, the connection caches the head and
+aiohttp's request object. For a later request with that head, the cached object gets the new body,
+and goes to the same handler, which runs all its checks again. So this module parses no header but
+the length, and knows nothing about hosts, tokens, limits or errors.
 
-This happens in a loop in the outermost middleware. For aiohttp, the loop is one request that takes
-long. So aiohttp cancels it if the connection is lost, waits for it in a shutdown, and makes other
-requests wait for it. The loop ends at anything unusual, and leaves that to aiohttp: another head, a
+"The loop" below is the `while` loop in `ShortWayProtocol.serve`, in the outermost middleware. For
+aiohttp, it is one long request: aiohttp cancels it if the connection is lost, waits for it in a
+shutdown, and queues other requests behind it. The loop ends and lets aiohttp handle a new head, a
 large or slow request, pipelining, an error, a large response, or a client that does not read.
 """
 
@@ -30,12 +30,11 @@ from consensual.http.responses import Handler
 from consensual.http.unread_answers import PIECE
 
 HEAD_LIMIT, HEAD_COUNT = 1 << 13, 8
-"""Bytes of a head that a connection remembers at most, and the number of such heads."""
+"""Largest size of a cached head, in bytes, and largest number of cached heads per connection."""
 
 WAIT_TIME = 0.5
-"""Seconds between two checks of the loop. It ends if no whole request has arrived between them.
-
-The timeouts of aiohttp begin after that."""
+"""Seconds between two checks for progress. The loop ends if no whole request has arrived since the
+previous check. The timeouts of aiohttp begin only when the loop has ended."""
 
 _LENGTH = re.compile(rb'\r\n[Cc]ontent-[Ll]ength: (0|[1-9][0-9]{0,8})\r\n')
 _UNUSUAL = 'Content-Encoding', 'Expect', 'Transfer-Encoding', 'Upgrade'
@@ -61,10 +60,10 @@ class _Sent(web.StreamResponse):
 
 
 def answer_repeated_requests(middlewares: Sequence[Middleware]) -> Middleware:
-    """Return the middleware with the loop. Add it in front of all others.
+    """Return the middleware that runs the loop. Add it in front of all other middlewares.
 
-    middlewares: those for each repeated request. The others are skipped: they must have nothing to
-        do once the same head has succeeded on the connection.
+    middlewares: the middlewares that each repeated request passes through. All others are skipped:
+        they must have nothing to do once the same head has succeeded on the connection.
     """
 
     @web.middleware
@@ -81,10 +80,11 @@ class ShortWayProtocol(HTTPProtocol):
 
     The loop may take data only if aiohttp has no part of a request.
 
-    `_passed`: the number of bytes that aiohttp has got since the end of its previous request. If
-        they are not exactly one request, as after pipelining, it never becomes 0 again.
+    `_passed`: the number of bytes passed to aiohttp since the end of its previous request. If they
+        are not exactly one request, as after pipelining, it stays above 0, which disables the loop.
     `_start`: the beginning of these bytes, up to `HEAD_LIMIT`.
-    `_next`: the loop waits for this future. `_received` has what has arrived meanwhile.
+    `_next`: the future for the next repeated request. The result None ends the loop.
+    `_received`: the bytes of that request that have arrived so far.
     """
 
     __slots__ = '_calls', '_is_closing', '_next', '_passed', '_received', '_start', '_timer'
@@ -137,7 +137,7 @@ class ShortWayProtocol(HTTPProtocol):
         """
         end = self._start.find(END_OF_HEADERS) + len(END_OF_HEADERS)
         head = self._start[:end]
-        # If aiohttp has counted other lines than these, it may have found another end of the head.
+        # If aiohttp's line count differs from that of `head`, its head may have ended elsewhere.
         lines = len(request.raw_headers) + 2  # with the request line and the empty line
         if (
             not request.content.is_eof()
@@ -159,7 +159,7 @@ class ShortWayProtocol(HTTPProtocol):
         return (head[: length.start(1)], head[length.end(1) :]) if length and is_usual else None
 
     def _send(self, response: web.StreamResponse) -> bool:
-        """Send a response, unless anything is unusual. Return whether it was sent."""
+        """Write a small 200 response directly. Return False if aiohttp must send it instead."""
         transport = self.transport
         body = response.body if type(response) is web.Response else None
         if (
@@ -221,7 +221,7 @@ class ShortWayProtocol(HTTPProtocol):
 
     def connection_lost(self, exc: Optional[BaseException]) -> None:
         """Cancel the request in progress."""
-        self._calls.clear()  # they refer to this object, and would wait for the garbage collector
+        self._calls.clear()  # break the reference cycle: the cached requests refer to this object
         super().connection_lost(exc)
 
 

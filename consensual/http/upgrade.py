@@ -32,11 +32,11 @@ from consensual.http.name_lookup import find_addresses
 from consensual.http.responses import access_denied
 
 PROTOCOL = 'consensual/1'
-"""How a connection is framed, as the header `Upgrade` names it. Messages have their own versions.
+"""The version of the framing, as the header `Upgrade` names it. Messages have their own versions.
 
-A later release with another framing offers both, `consensual/2, consensual/1`, and this one takes
-the second. Nodes of `consensual 1` refuse a list: their response has status 426 and the name of
-their framing, and the other program tries again with that.
+A later release with a new framing can offer the list `consensual/2, consensual/1`; this release
+then chooses `consensual/1`. Nodes of the release `consensual 1` refuse a list, with status 426 and
+the name of their framing. The connecting program must then retry with only that name.
 """
 
 UPGRADE = {'Connection': 'Upgrade', 'Upgrade': PROTOCOL}
@@ -68,7 +68,7 @@ async def serve_connection(
     """
     transport, http_protocol = request.transport, request.protocol
     if transport is None or transport.is_closing():
-        # Return now, because the event loop may already have reported the loss to aiohttp. Then
+        # The event loop may already have called `connection_lost` of aiohttp's protocol. Then
         # `connection.ended` would never be done.
         return web.Response(status=101)
     transport.write(_encode_head('HTTP/1.1 101 Switching Protocols', {**UPGRADE, **headers}))
@@ -79,7 +79,7 @@ async def serve_connection(
     finally:  # aiohttp cancels this coroutine when its server is closed
         connection.abort()
         http_protocol.connection_lost(None)  # the event loop no longer reports this to aiohttp
-    return web.Response(status=101)  # for the access log, because it was sent already
+    return web.Response(status=101)  # only for the access log: the 101 was already sent above
 
 
 class Response(NamedTuple):
@@ -94,7 +94,7 @@ class Response(NamedTuple):
 
 
 class HTTPConnection:
-    """Sends HTTP requests for the path of a URL, until the connection is upgraded."""
+    """The connecting side: sends GET requests for one URL, until the connection is upgraded."""
 
     def __init__(self, url: URL, reader: StreamReader, transport: Any) -> None:
         self._url = url
@@ -122,7 +122,7 @@ class HTTPConnection:
         return Response(status, response_headers, _error_in(body))
 
     async def upgrade(self, response: Response, connection: Connection) -> None:
-        """Use the socket for a `Connection`. Raises `ConnectionError` if the response refuses."""
+        """Pass the socket to `connection`. Raises `ConnectionError` unless the status is 101."""
         if response.status != 101:
             text = response.error or 'the response is not from a node: check its URL, and any proxy'
             raise ConnectionError(f'HTTP status {response.status}: {text}')
@@ -152,7 +152,7 @@ async def open_http(url: URL, context: Optional[ssl.SSLContext]) -> HTTPConnecti
         # If an address does not answer, try the next one, too. `create_connection` cannot do that
         # on uvloop, and in asyncio it can leave a socket open when it is cancelled.
         connected = await start_connection(addresses, happy_eyeballs_delay=0.25)
-    except RuntimeError as error:  # no thread to look the name up, or uvloop instead of `OSError`
+    except RuntimeError as error:  # no thread for the lookup, or uvloop's form of an `OSError`
         raise ConnectionError(str(error)) from error
     close_in_children(connected)
     transport, _ = await loop.create_connection(

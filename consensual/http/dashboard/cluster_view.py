@@ -1,7 +1,7 @@
 """What the web page shows of a cluster: its members, problems, events, and recent activity.
 
 While a page is open, this node asks all members for reports about once a second, however many pages
-are open. Its own status is always up to date, so the page shows a new leader at once.
+are open. The node's own status is always up to date, so the page shows a new leader at once.
 """
 
 import time
@@ -32,7 +32,7 @@ IDLE_TIME = 10.0
 """Seconds without an open page after which no reports are collected any more."""
 
 POINTS_KEPT, EVENTS_KEPT = 240, 60
-"""Number of points in the plots, and of events: the last ones."""
+"""How many of the latest plot points, and of the latest events, are kept."""
 
 
 class Event(Struct, frozen=True):
@@ -44,11 +44,11 @@ class Event(Struct, frozen=True):
 
 
 class Point(Struct, frozen=True, array_like=True):
-    """What happened between two collections of reports.
+    """A point in the plots: what happened between two collections of reports.
 
-    time: of the second one, in seconds since 1970.
+    time: the time of the later collection, in seconds since 1970.
     commands: commands per second that this node has applied.
-    latency: mean seconds in which the leader has committed an entry; None without entries.
+    latency: mean seconds that the leader took to commit an entry; None if no commit is known.
     """
 
     time: float
@@ -63,14 +63,14 @@ class ClusterView:
         self._node = node
         self._task: Optional[Task[None]] = None
         self._read_at = 0.0
-        # The last report of each member that was not an error, with the time when it arrived, and
-        # the errors of the last collection.
+        # By member name: its last successful report with the time of arrival, and its error in the
+        # last collection.
         self._reports: dict[str, tuple[float, MemberReport]] = {}
         self._errors: dict[str, str] = {}
-        self._has_asked = False  # the members, since the page was opened
+        self._has_asked = False  # whether reports were collected since the page was opened
         self._events: deque[Event] = deque(maxlen=EVENTS_KEPT)
         self._points: deque[Point] = deque(maxlen=POINTS_KEPT)
-        # The events are derived from the changes of these. At first, nothing is known.
+        # The status and the members at the last update. Events are derived from their changes.
         self._last: tuple[NodeStatus, Mapping[str, Member]]
         self._last = NodeStatus(node.url, '', 'detached'), {}
         self._problems: list[str] = []
@@ -102,10 +102,10 @@ class ClusterView:
         }
 
     def _update(self, status: NodeStatus) -> tuple[Mapping[str, Member], list[str]]:
-        """Return the members. Record events for what has changed since the last call.
+        """Return the members and the problems. Record events for the changes since the last call.
 
-        When a page is opened, the last reports may be old. So there are no events until the members
-        were asked again: one that was silent before may still be dead.
+        When a page is opened, the last reports may be old. So no events are recorded before the
+        next collection: a member that did not reply before may still be down.
         """
         now = get_running_loop().time()
         members = make_members(status, self._node.metrics(), self._reports, self._errors, now)

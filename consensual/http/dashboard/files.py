@@ -21,8 +21,7 @@ SECURITY_HEADERS = {
     'Cross-Origin-Resource-Policy': 'same-origin',
     'Cache-Control': 'no-store',
 }
-"""They forbid scripts inside of the HTML, files of other servers, and other pages that show this
-one in a frame."""
+"""These headers forbid inline scripts, files from other servers, and showing a page in a frame."""
 
 
 class PageFile(NamedTuple):

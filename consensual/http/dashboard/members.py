@@ -14,7 +14,7 @@ SILENCE = 2.5
 """Seconds without a report after which a member is silent. A busy member may miss one report."""
 
 LOW_DISK = 1 << 29
-"""Free bytes on a disk below which the disk is a problem."""
+"""With fewer free bytes than this, the page reports that a disk is almost full."""
 
 
 class Member(Struct):
@@ -60,7 +60,7 @@ def make_members(
 ) -> dict[str, Member]:
     """Return the members by name.
 
-    status, metrics: those of the node that serves the page.
+    status, metrics: the status and the metrics of the node that serves the page.
     reports: the last report of each member by name, with the time when it arrived.
     errors: why members have not replied to the last request, by name.
     """
@@ -91,7 +91,7 @@ def make_members(
             member.role = 'silent'
         elif name == leader:
             member.role = 'leader'
-        elif role != 'leader':  # otherwise, it does not lead any more
+        elif role != 'leader':  # a claim to lead is outdated, so the role stays 'unknown'
             member.role = role
         member.lag = 0 if name == leader else _lag(peer, its_status, status)
         member.snapshot_progress = (peer or its_status).get('snapshot_progress')
@@ -130,7 +130,7 @@ def name_of(url: Optional[URL]) -> str:
 
 
 def find_problems(status: NodeStatus, members: Mapping[str, Member]) -> list[str]:
-    """Return a sentence for each problem. It stays the same as long as the problem does."""
+    """Return a sentence for each problem. Its text is constant, so that it causes one event."""
     problems = _own_problems(status)
     voters = [member for member in members.values() if member.membership == 'voter']
     if 2 * sum(voter.role == 'silent' for voter in voters) >= max(1, len(voters)):
@@ -195,7 +195,7 @@ def describe_changes(
             yield f'{name} replies again.'
         if old.snapshot_progress is None and member.snapshot_progress is not None:
             yield f'{name} receives a snapshot.'
-        if old.version and member.snapshot_index > old.snapshot_index:
+        if old.version and member.snapshot_index > old.snapshot_index:  # no version: no report yet
             yield f'{name} has a new snapshot, up to entry {member.snapshot_index}.'
 
 
@@ -207,7 +207,7 @@ def _membership_changes(old: NodeStatus, new: NodeStatus) -> Iterator[str]:
             yield f'{name_of(url)} is a new learner. It votes once it has caught up.'
     if old.stable and not new.stable and not new.learners:
         yield 'The voters change: commits need a majority of the old and of the new ones.'
-    if not old.voters and new.voters:  # the page was opened
+    if not old.voters and new.voters:  # the first status with voters, as when the page is opened
         yield f'The cluster has {len(new.voters)} voters.'
         return
     for url in new.voters:

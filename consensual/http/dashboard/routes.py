@@ -36,7 +36,7 @@ class Dashboard:
         await self._view.close()
 
     def check(self, request: web.Request) -> None:
-        """Raise unless the node's own web page makes the request, after a login if it needs one.
+        """Check that the node's own web page makes the request, with a login if a token is set.
 
         A session only allows a browser to read what the page shows. Raises `HTTPUnauthorized` or
         `HTTPForbidden`.
@@ -61,7 +61,7 @@ class Dashboard:
         return file.response()
 
     async def log_in(self, request: web.Request) -> web.StreamResponse:
-        """Return a cookie, so that the browser does not have to keep the token."""
+        """Set a session cookie, so that the browser does not have to keep the token."""
         response = _answer(None)
         self._sessions.begin(response, request)
         return response
@@ -73,7 +73,7 @@ class Dashboard:
         return response
 
     async def state(self, _: web.Request) -> web.StreamResponse:
-        """Return what the page shows, apart from keys."""
+        """Return what the page shows, apart from the keys of a key-value store."""
         state = self._view.read()
         state['has_keys'] = self._has_keys()
         state['needs_token'] = self._access.needs_token
@@ -82,7 +82,7 @@ class Dashboard:
     async def keys(self, request: web.Request) -> web.StreamResponse:
         """Return some keys of a key-value store, as this node has them, with their values as text.
 
-        The query parameter `prefix` selects keys, and `after` is the last key of the page before.
+        The query parameter `prefix` selects keys, and `after` is the last key already shown.
         """
         if not self._has_keys():
             raise UnknownQuery('the state machine of this node is not a key-value store')

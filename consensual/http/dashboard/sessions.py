@@ -1,7 +1,7 @@
 """The browsers that have logged in to the web page of a node.
 
-A cookie holds a random name of the session, which only this node knows. So a copy of the cookie is
-of no use after the browser has logged out.
+A cookie holds a random session id, which this node stores, and deletes at logout. So a copy of the
+cookie is of no use after the browser has logged out.
 """
 
 import re

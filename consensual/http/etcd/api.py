@@ -3,7 +3,7 @@
 Each request becomes a command or a query of the state machine; see `machines.transactions` for the
 rules of etcd. Reads are linearizable unless a client asks for a `serializable` one.
 
-`consensual.grpc` calls the same functions.
+`consensual.grpc` serves the same requests, through `EtcdApi.calls` and `EtcdApi.streams`.
 """
 
 from asyncio import get_running_loop
@@ -56,7 +56,7 @@ T = TypeVar('T')
 PREFIXES = '/v3', '/v3beta'
 
 LOGIN, BACKUP = '/auth/authenticate', '/maintenance/snapshot'
-"""The request that needs no token, and the one that needs the operator token."""
+"""Paths with special access rules: `LOGIN` needs no token, `BACKUP` needs the operator token."""
 
 SHORTEST_TTL = 2
 """Shortest time to live of a lease, in seconds. A shorter one is raised to this."""
@@ -65,7 +65,7 @@ MANY_KEYS = 1000
 """A response with more keys is made in a thread, so that it does not delay heartbeats."""
 
 LARGE_RESPONSE = 1 << 20
-"""A response with more characters is made in a thread, too."""
+"""A response whose records have more characters in total is made in a thread, too."""
 
 KEY_SIZE = 150
 """About how many bytes a response has for each key, in addition to the value."""
@@ -93,7 +93,7 @@ class EtcdApi:
 
     calls, streams: the functions for all requests, by path without a prefix. They do not check the
         token. They raise `EtcdError` and `ConsensualError`.
-    open_requests: those that may wait without a time limit. `drain` ends them.
+    open_requests: the requests that may wait without a time limit. `drain` ends them.
     grpc_port: where the node serves gRPC, or None. `GET /version` tells it to other members.
     """
 
@@ -109,8 +109,8 @@ class EtcdApi:
         self._elections = Elections(node, self.header, self._read, self._apply)
         self._backups = BackupFiles(node)
         self._ids: Mapping[str, str] = {}  # of the cluster and this member, once it is in a cluster
-        self._current_in: Optional[str] = None  # the cluster whose state this node has
-        self._current_index = 0  # the applied index of the latest read of this state
+        self._current_in: Optional[str] = None  # the cluster id that `until_current` last confirmed
+        self._current_index = 0  # the applied index at the last call of `until_current`
         # Converts one large result at a time, because more threads would slow down the event loop.
         self._converter = ThreadPoolExecutor(1, 'etcd response')
         self.calls: Mapping[str, Call] = {
@@ -171,7 +171,7 @@ class EtcdApi:
         self._converter.shutdown(wait=False, cancel_futures=True)
 
     async def drain(self, timeout: float) -> None:
-        """End all watches and other requests that wait, so that their clients change the member.
+        """End all watches and other requests that wait, so that their clients switch members.
 
         timeout: seconds to wait until the clients that waited for a lock have left its queue.
         """
@@ -211,7 +211,7 @@ class EtcdApi:
         """Raise `EtcdError` unless a client with that token may make a request.
 
         header: the token, with or without `Bearer`; None if the client has sent none.
-        path: of the request, without a prefix.
+        path: the path of the request, without a prefix such as `/v3`.
         """
         if not self._access.accepts(header):
             if header is None:
@@ -253,8 +253,8 @@ class EtcdApi:
     async def until_current(self) -> None:
         """Wait until this node's own state may be read.
 
-        After a start, the state is empty until the log has been applied again. Patroni would take
-        an empty state for a lost lock, and stop its database.
+        After a start, the state is empty until the log has been applied again. Patroni (failover
+        for PostgreSQL) would take an empty state for a lost lock, and stop its database.
 
         Raises `ConsensualError` if the node cannot serve requests now.
         """
@@ -277,7 +277,7 @@ class EtcdApi:
 
     async def _range(self, value: Any) -> dict[str, Any]:
         request, is_serializable = requests.read_range(value)
-        if request.revision < 0:  # in a transaction, this is an error
+        if request.revision < 0:  # means the latest revision; only a transaction refuses it
             request = msgspec.structs.replace(request, revision=0)
         result = await self._read(Transaction(success=(request,)), is_local=is_serializable)
         response = result['responses'][0]
@@ -315,7 +315,7 @@ class EtcdApi:
             result = await self._read(request)
             with self.unread.reserve(_size_of(result)):
                 fields = await self._convert(responses.transaction_result, request, result)
-        else:  # it was applied, so do not refuse it now; its result is small
+        else:  # no `reserve`: an applied write must not be refused, and its result is small
             result = await self._apply(request)
             fields = await self._convert(responses.transaction_result, request, result)
         return {'header': self.header(result['revision']), **fields}
@@ -390,12 +390,12 @@ class EtcdApi:
 
     async def _status(self, _: Any) -> dict[str, Any]:
         revision = 0
-        with suppress(ConsensualError):  # a node that cannot be read has a status, too
+        with suppress(ConsensualError):  # report the status even if the state cannot be read
             revision = (await self._node.query('changes', {}, consistency='local'))['revision']
         return {'header': self.header(revision), **status_of(self._node)}
 
     async def _alarms(self, value: Any) -> dict[str, Any]:
-        if _alarm_message(value).get('action') == 1:  # a node has no alarms
+        if _alarm_message(value).get('action') == 1:  # ACTIVATE; a node has no alarms
             raise EtcdError(UNIMPLEMENTED, 'etcdserver: activating an alarm is not supported')
         return {'header': self.header((await self._read(Transaction()))['revision'])}
 
@@ -404,7 +404,7 @@ class EtcdApi:
         return _response({'etcdserver': VERSION, 'etcdcluster': VERSION, **port})
 
     async def _authenticate(self, value: Any) -> dict[str, Any]:
-        """Return the client token, if it is the password. The name does not matter."""
+        """Log in: the password must be a valid token, and is returned. The name is ignored."""
         password = _login_message(value).get('password', '')
         if not self._access.needs_token:
             raise EtcdError(FAILED_PRECONDITION, 'etcdserver: authentication is not enabled')

@@ -1,7 +1,7 @@
 """`maintenance/snapshot`: sends a backup file, the same as `consensual backup` writes.
 
-etcd cannot read it. Clients of etcd expect whole pages of a database, followed by their SHA-256.
-The backup is a file of SQLite, which ignores these 32 bytes at its end.
+The backup is an SQLite file, so etcd itself cannot restore it. Clients of etcd expect whole pages
+of a database, followed by their SHA-256. SQLite ignores these 32 extra bytes at the end of a file.
 """
 
 from asyncio import Task, create_task, get_running_loop, shield, sleep
@@ -21,7 +21,7 @@ from consensual.raft.driver.threads import own_threads
 from consensual.raft.errors import Overloaded
 
 CHUNK_SIZE = 1 << 15
-"""Bytes of the file in each message. Such a message is small, so there is always room for it."""
+"""Bytes of the file in each message. `UnreadAnswers` never refuses a message this small."""
 
 
 class BackupFiles:
@@ -33,27 +33,28 @@ class BackupFiles:
         self._making: Optional[Task[tuple[bytes, bytes]]] = None
 
     def close(self) -> None:
-        """Do not finish the backup that is being made."""
+        """Cancel the backup that is being made, if there is one."""
         if self._making is not None:
             self._making.cancel()
 
     async def serve(self, _: AsyncIterator[Any], send: Send) -> None:
         """Send a backup; see `Stream`.
 
-        Raises `Overloaded` if another one is in progress, and the errors of `Operations.back_up`.
+        Raises `Overloaded` during another backup, and the errors of `Operations.back_up`.
         """
         if self._is_sending or self._making is not None:
             raise Overloaded('this node is sending another backup: retry later, or ask another one')
         self._is_sending = True
         try:
-            # The thread goes on if the client disconnects. No other backup may begin meanwhile.
+            # The thread continues if the client disconnects. The task is shielded, so that
+            # `_making` refuses other backups until the thread has ended.
             self._making = create_task(self._make())
             self._making.add_done_callback(self._handle_end)
             data, checksum = await shield(self._making)
             for start in range(0, len(data), CHUNK_SIZE):
                 remaining = max(len(data) - start - CHUNK_SIZE, 0)
                 await send(_fields(data[start : start + CHUNK_SIZE], remaining))
-                await sleep(0)  # the connection may take everything at once
+                await sleep(0)  # let other tasks run: `send` may never have to wait
             await send(_fields(checksum, 0))
         finally:
             self._is_sending = False

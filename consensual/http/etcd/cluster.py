@@ -1,4 +1,4 @@
-"""What etcd's API says about the cluster and its members."""
+"""The ids, the member list and the status of a node, in the format of etcd's API."""
 
 from hashlib import blake2b
 from typing import Any
@@ -8,14 +8,14 @@ from consensual.http.etcd.responses import without_defaults
 from consensual.raft.driver.validation import id_of as node_id_of
 
 VERSION = '3.5.21'
-"""The version of etcd whose API this is.
+"""The version of etcd that a node reports to clients.
 
-Kubernetes sends progress requests only from 3.5.13 on. Without them, its caches fall behind.
+Kubernetes requests the progress of watches only from 3.5.13 on. Otherwise its caches fall behind.
 """
 
 
 def id_of(name: str) -> str:
-    """Return the id for a name: a number of 64 bits as text, as etcd has them."""
+    """Return an id in etcd's format for a node or cluster id: a 64-bit hash, as decimal text."""
     return str(int.from_bytes(blake2b(name.encode(), digest_size=8).digest()))
 
 

@@ -1,7 +1,8 @@
 """Chooses the command of the key-value store by which a request of etcd's API is applied.
 
-All members have `transaction`. The commands with base64 exist while `consensual 2` is in use: they
-are shorter for binary values, have room for etcd's largest request, or take less time.
+Every release has the command `transaction`. `base64_put` is faster. `base64_transaction` is shorter
+for binary values, and can hold etcd's largest request. These two are used only when the cluster has
+been upgraded to the release `consensual 2` or later; see `NodeStatus.in_use`.
 """
 
 from asyncio import get_running_loop
@@ -16,16 +17,16 @@ from consensual.machines.transactions import TOO_LARGE, Put, Transaction, count_
 from consensual.raft.driver.parameters import SIZE_LIMIT
 
 SHORT_COMMAND = 1 << 10
-"""Up to so many bytes, it does not matter which command is the shorter one."""
+"""Up to this size in bytes, a command is used without checking whether another would be shorter."""
 
 CHECK_INTERVAL = 1.0
-"""Seconds for which puts rely on an earlier status of the node, because making one takes long."""
+"""Seconds for which puts reuse the result of `_check_release`, because `Node.status` is slow."""
 
 _encode = json.Encoder().encode
 
 
 class Commands:
-    """Makes the action and the parameters of commands for one node."""
+    """Makes the action (the name) and the encoded parameters of commands for one node."""
 
     def __init__(self, node: 'raft.Node') -> None:
         self._node = node
@@ -44,7 +45,7 @@ class Commands:
         return Raw(_encode(fields))
 
     def for_transaction(self, transaction: Transaction) -> tuple[str, Raw]:
-        """Return the shorter of the two commands. Raises `EtcdError` above etcd's limit."""
+        """Return the shorter command: action, parameters. Raises `EtcdError` above etcd's limit."""
         action, text = 'transaction', _encode(transaction)
         if len(text) > SHORT_COMMAND:
             size = count_bytes(transaction)

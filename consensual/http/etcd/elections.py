@@ -1,10 +1,11 @@
 """The locks and elections of etcd's API. Both are a queue of keys in the store.
 
 A client that wants the lock `NAME` writes the key `NAME/LEASE`, with its lease. The oldest of these
-keys has the lock. Each of the others waits until the one before it is deleted: by its client, or by
-the end of its lease. An election is the same, and the oldest key has the leader's value.
+keys holds the lock. Every other client waits until the key before its own is deleted, by its owner
+or by the end of its lease. An election works the same way: the oldest key has the leader's value.
+"Leader" here means the client that has won such an election, not the Raft leader.
 
-Client libraries of etcd have the same rules, so their locks exclude those of this module.
+etcd's client libraries use the same keys, so their locks and this module's exclude each other.
 """
 
 from asyncio import CancelledError, Future, Task, create_task, get_running_loop, shield, wait
@@ -35,7 +36,7 @@ from consensual.machines.watches import POLL_TIME
 from consensual.raft.errors import ConsensualError
 
 DEFAULT_TTL = 60
-"""Seconds until the lease ends that a client gets if its request has none, as in etcd."""
+"""Time to live, in seconds, of the lease that is granted if a request names none, as in etcd."""
 
 _entry_message = message_reader(name=characters, lease=integer, value=characters)
 _key_message = message_reader(key=characters)
@@ -45,10 +46,10 @@ _leader_message = message_reader(
 
 
 class Elections:
-    """Handles the requests for locks and elections on one node. See `Call` and `Stream`.
+    """Handles the requests for locks and elections. See `api.Call` and `streams.Stream`.
 
     header: returns the header of a response for a revision.
-    read, apply: run a transaction that only reads, and one that writes. They raise `EtcdError`.
+    read, apply: run a read-only transaction, and a writing one. Both raise `EtcdError`.
     """
 
     def __init__(
@@ -66,14 +67,14 @@ class Elections:
         self._waiting: set[Future[None]] = set()  # each is done when its request has ended
 
     async def drain(self, timeout: float) -> None:
-        """Wait up to `timeout` seconds until the keys of ended requests are deleted."""
+        """Wait up to `timeout` seconds until waiting requests end, and their keys are deleted."""
         with suppress(TimeoutError):
             async with time_limit(timeout):
                 while pending := self._waiting | self._withdrawals:
                     await wait(pending)
 
     def close(self) -> None:
-        """Do not delete further keys. Their leases will."""
+        """Cancel the pending deletions of keys. These keys are deleted when their leases end."""
         for task in self._withdrawals:
             task.cancel()
 
@@ -152,13 +153,13 @@ class Elections:
                 await send(self._leader_fields(key, change.after, change.revision))
 
     async def _next_changes(self, keys: Keys, since: int) -> tuple[list[Change], int]:
-        """Wait some time for changes; return them, and the revision to continue from."""
+        """Wait up to `POLL_TIME` for changes; return them, and the revision to continue from."""
         found = await find_changes(self._node, keys, since, POLL_TIME)
         if isinstance(found, int):
             raise EtcdError(UNKNOWN, f'etcdserver: {COMPACTED}')
         if not found[0]:
-            # A node that is cut off would never see a change. The changes of other keys that are
-            # applied meanwhile are few, so the history still has them.
+            # A node that is cut off would never see a change; there this call raises. Few changes
+            # are applied during the call, so the history still reaches back to the revision found.
             await self._node.ensure_linearizable()
         return found
 
@@ -172,7 +173,7 @@ class Elections:
         return result['responses'][0]['records'], result['revision']
 
     async def _change(self, transaction: Transaction) -> Any:
-        """Apply a transaction. Its errors have the code that etcd gives them in these requests."""
+        """Apply a transaction. Errors get the code `UNKNOWN`, as in etcd's locks and elections."""
         try:
             return await self._apply(transaction)
         except EtcdError as error:
@@ -181,12 +182,13 @@ class Elections:
     async def _win(self, name: str, lease: int, value: str) -> tuple[Put, int, int]:
         """Enter a queue, and wait for the first place.
 
-        Returns the entry, the revision in which its key was created, and the present revision.
+        Returns the `Put` of the client's key, the key's create revision, and the current revision.
         """
         if not lease:
             lease = (await self._node.execute('grant', {'ttl': DEFAULT_TTL}))['id']
         entry = Put(f'{name}/{lease:x}', value, lease)
-        # If the key exists, it keeps its place. It is written all the same; see `_withdraw`.
+        # If another request with this lease has written the key, the key keeps its place in the
+        # queue. Write it anyway, so that `_withdraw` of that request does not delete it.
         steps = entry, Range(entry.key, has_values=False)
         entering = create_task(self._change(Transaction(success=steps)))
         ended = get_running_loop().create_future()
@@ -205,7 +207,7 @@ class Elections:
             ended.set_result(None)
 
     async def _wait_for_turn(self, queue: Keys, key: str, created: int) -> int:
-        """Wait until a key is the oldest of its queue; return the revision in which it is.
+        """Wait until a key is the oldest of its queue; return the revision that showed this.
 
         created: the revision in which the key was created.
         """
@@ -234,8 +236,8 @@ class Elections:
 
         Otherwise the client would get the lock later, and would not know it.
 
-        The key stays if another request with the same lease has written it before or since. That
-        request may have reported that it has the lock.
+        The key stays if another request with the same lease has also written it, earlier or later.
+        That request may already have told its client that it holds the lock.
         """
         with suppress(EtcdError, ConsensualError):  # the key is deleted when its lease ends
             revision = (await entering)['revision']
@@ -247,7 +249,7 @@ class Elections:
 
 
 def _queue_of(name: str) -> Keys:
-    """Return the keys of the queue for a lock or an election."""
+    """Return the range of all keys that begin with `NAME/`."""
     return Keys(f'{name}/', end_of(f'{name}/') or '\0')
 
 

@@ -10,7 +10,7 @@ from consensual.raft.errors import ConsensualError
 UNKNOWN, INVALID, NOT_FOUND, EXHAUSTED, FAILED_PRECONDITION = 2, 3, 5, 8, 9
 OUT_OF_RANGE, UNIMPLEMENTED, INTERNAL, UNAVAILABLE = 11, 12, 13, 14
 PERMISSION_DENIED, UNAUTHENTICATED = 7, 16
-"""Codes of gRPC."""
+"""Status codes of gRPC. etcd uses them in its JSON errors, too."""
 
 NO_LEADER, STOPPED = 'etcdserver: no leader', 'etcdserver: server stopped'
 
@@ -48,14 +48,14 @@ class EtcdError(Exception):
 
 
 def invalid(text: str) -> EtcdError:
-    """Return the error for a request that is not valid. The text is without `etcdserver: `."""
+    """Return the error for a request that is not valid. Adds `etcdserver: ` before the text."""
     return EtcdError(INVALID, f'etcdserver: {text}')
 
 
 def error_of(error: ConsensualError) -> EtcdError:
     """Return the error that a client of etcd understands.
 
-    Clients try another member, or try again, if they read `UNAVAILABLE`.
+    After the code `UNAVAILABLE`, clients retry, or switch to another member.
     """
     match error:
         case errors.TooLarge():

@@ -1,7 +1,7 @@
 """Reads the requests of etcd's clients: JSON messages, as grpc-gateway accepts them.
 
-A message is described by a dict from the name of each field to a function that reads its value. A
-field can have its name in camel case, too. Unknown fields are ignored.
+`message_reader` builds the parser of a message from one function per field, such as `integer`. The
+parsers raise `EtcdError`. Field names may be in snake or camel case. Unknown fields are ignored.
 """
 
 import binascii
@@ -58,7 +58,7 @@ def message_reader(**fields: Callable[[Any], Any]) -> Callable[[Any], dict[str, 
 
 
 def characters(value: Any) -> str:
-    """Return the bytes in a base64 text, one character for each."""
+    """Decode base64 to a str with one character per byte (Latin-1), as the store keeps bytes."""
     if not isinstance(value, str):
         raise _wrong_type(value, '[]uint8')
     try:
@@ -69,7 +69,7 @@ def characters(value: Any) -> str:
 
 
 def integer(value: Any) -> int:
-    """Return an integer of 64 bits, which may be a text."""
+    """Return a signed 64-bit integer, given as a JSON number or as a string."""
     if isinstance(value, str) and _INTEGER.fullmatch(value):
         value = int(value)
     if type(value) is not int or not -(1 << 63) <= value < 1 << 63:
@@ -85,10 +85,7 @@ def flag(value: Any) -> bool:
 
 
 def choice(*names: str) -> Callable[[Any], int]:
-    """Return a function that reads an enumeration: one of these names, or its position in them.
-
-    It returns the position.
-    """
+    """Return a function that reads one of `names`, or an index into them, and returns the index."""
 
     def read(value: Any) -> int:
         if value in names:
@@ -101,7 +98,7 @@ def choice(*names: str) -> Callable[[Any], int]:
 
 
 def list_of(read: Callable[[Any], Any]) -> Callable[[Any], list[Any]]:
-    """Return a function that reads a list of such values."""
+    """Return a function that reads a list, calling `read` for each item."""
 
     def read_list(value: Any) -> list[Any]:
         if not isinstance(value, list):
@@ -168,7 +165,7 @@ def read_range(value: Any) -> tuple[Range, bool]:
         limit=max(message.get('limit', 0), 0),
         revision=message.get('revision', 0),
         sort_by=_SORT_FIELDS[message.get('sort_target', 0)],  # type: ignore[arg-type]
-        is_descending=message.get('sort_order') == 2,
+        is_descending=message.get('sort_order') == 2,  # DESCEND
         min_mod_revision=message.get('min_mod_revision', 0),
         max_mod_revision=message.get('max_mod_revision', 0),
         min_create_revision=message.get('min_create_revision', 0),
@@ -261,7 +258,7 @@ def _key_of(message: Message) -> str:
 def _check_length(transaction: Transaction, limit: int) -> None:
     """Raise `EtcdError` if there are too many operations.
 
-    As in etcd, the operations of all transactions around a nested one count for it, too.
+    As in etcd, a nested transaction only gets what its enclosing transactions leave of the limit.
 
     limit: the maximum number for this transaction and those that are nested in it.
     """
@@ -282,7 +279,7 @@ def _check_writes(
     The order of the checks is that of etcd, which allows some cases: for example, a nested
     transaction may write and delete a key.
 
-    Returns the keys that are written, and the limits of the ranges that are deleted.
+    Returns the written keys, and the deleted ranges as pairs of first key and exclusive end.
     """
     written: set[str] = set()
     deleted = [

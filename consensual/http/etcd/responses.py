@@ -10,7 +10,7 @@ from consensual.machines.transactions import Delete, Operation, Put, Range, Tran
 
 
 def base64(characters: str) -> str:
-    """Return bytes, given as one character for each, as base64."""
+    """Return base64 for a str with one character per byte (Latin-1), as the store keeps bytes."""
     return b64encode(characters.encode('latin-1')).decode()
 
 
@@ -20,7 +20,7 @@ def without_defaults(fields: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def key_value(key: str, text: str) -> dict[str, str]:
-    """Return a key and its record, which is given as text."""
+    """Return etcd's `KeyValue` message. `text` is the key's record; see `machines.store`."""
     record = parse_record(text)
     result = {
         'key': base64(key),

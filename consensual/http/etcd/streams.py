@@ -1,4 +1,4 @@
-"""Requests that stay open, such as watches: what they have in common, and their form in HTTP.
+"""Requests of etcd's API that stay open, such as watches: code shared with gRPC, and the HTTP form.
 
 In HTTP, the request's body is a series of JSON objects, and so is the response's body.
 """
@@ -22,18 +22,18 @@ from consensual.http.unread_answers import UnreadAnswers
 from consensual.raft.errors import ConsensualError
 
 MESSAGE_LIMIT = 1 << 16
-"""Maximum size of a request in the body, in bytes."""
+"""Maximum size of one message that a client sends on a stream, in bytes."""
 
 
 Send = Callable[[dict[str, Any]], Awaitable[None]]
 """Sends the fields of a response, and waits while the client reads slowly.
 
-Do not call it again before it has returned, nor after it was cancelled. Raises `Overloaded` if
-there is no room for a large response, and `OSError` if the client is disconnected.
+Do not call it again before it has returned, nor after it was cancelled. Raises `Overloaded` if a
+large response exceeds the limit of `UnreadAnswers`, and `OSError` if the client is disconnected.
 """
 
 Stream = Callable[[AsyncIterator[Any], Send], Awaitable[None]]
-"""Handles a request with many responses: takes the JSON values of the client, and sends fields."""
+"""Handles a streaming request: reads the client's JSON messages, and responds through `Send`."""
 
 _encode = msgspec.json.Encoder().encode
 _decode_first = JSONDecoder().raw_decode
@@ -41,9 +41,9 @@ _NOT_A_SPACE = re.compile(r'\S')
 
 
 class OpenRequests:
-    """Requests that may wait without a time limit, so that they can be ended together.
+    """Tracks requests that may wait without a time limit, so that `close` can end them all.
 
-    text: of the error with which they end. Its code lets clients change to another member.
+    text: the error message for these requests. The code `UNAVAILABLE` makes clients switch members.
     is_closed: whether `close` was called. Set it to False to allow requests again.
     """
 
@@ -81,7 +81,7 @@ class OpenRequests:
 
 
 class JsonStream:
-    """One HTTP request and its response.
+    """Runs a `Stream` over one HTTP request and its response.
 
     unread: counts the messages that clients have not read yet.
     """
@@ -123,13 +123,13 @@ class JsonStream:
     async def _read(self) -> AsyncIterator[Any]:
         """Yield the JSON values in the body as they arrive.
 
-        Raises `EtcdError` at the end of the body, or after `MESSAGE_LIMIT`, if the rest is not
-        valid. If the response has begun, the rest is ignored, as in etcd.
+        Raises `EtcdError` for text that is still not valid JSON at the end of the body, or after
+        `MESSAGE_LIMIT` bytes. If the response has begun, such text is ignored, as in etcd.
         """
         text = ''
         problem: Optional[str] = None
         async for chunk in self._request.content.iter_any():
-            text += chunk.decode('latin-1')  # the bytes outside of ASCII do not matter here
+            text += chunk.decode('latin-1')  # keys and values are base64, so only ASCII matters
             position = 0
             while start := _NOT_A_SPACE.search(text, position):
                 try:

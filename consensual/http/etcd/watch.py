@@ -1,4 +1,4 @@
-"""A stream of changes, with one or more watches of a client.
+"""etcd's watch API: a stream on which a client watches one or more ranges of keys for changes.
 
 Each request on the stream creates or cancels a watch, or asks for its progress. After a failure,
 the client continues at another member, from the last revision that it received. So a revision in a
@@ -31,14 +31,14 @@ PROGRESS_INTERVAL = 5.0
 """Seconds without a change after which a watch with `progress_notify` receives the revision."""
 
 PROGRESS_DELAY = 0.05
-"""Seconds until a progress request is tried again, if no revision is true for all watches."""
+"""Seconds until the first retry of a progress request that `_report_progress` cannot answer yet."""
 
 ALL = -1
 """The watch id in messages that concern the whole stream, as in etcd."""
 
 Found = Union[tuple[list[Change], int], int]
-"""Changes, and the revision up to which they are complete. If some changes are not kept any more,
-only the revision of the compaction."""
+"""A list of changes, and the revision up to which the list is complete. A bare int means that some
+of the changes were dropped by a compaction, and is the revision of that compaction."""
 
 _create_message = message_reader(
     key=characters,
@@ -68,7 +68,7 @@ async def find_changes(node: 'raft.Node', keys: Keys, since: int, seconds: float
 
 
 class WatchStreams:
-    """The open streams of one node.
+    """Serves the watch streams of one node, and counts their watches.
 
     header: returns the header of a message for a revision.
     until_current: waits until the state of the node may be read.
@@ -93,8 +93,6 @@ class WatchStreams:
 
 @dataclass(slots=True, eq=False)
 class _Watch:
-    """One watch of a stream."""
-
     id: int
     keys: Keys
     options: dict[str, Any]
@@ -135,7 +133,7 @@ class WatchStream:
             raise error
 
     def _own(self, task: Task[None]) -> Task[None]:
-        """Return the task. The stream ends with its last task, or with the first that fails."""
+        """Track a task and return it. The stream ends when all tasks have ended, or one fails."""
         self._tasks.add(task)
         task.add_done_callback(self._handle_end)
         return task
@@ -212,7 +210,7 @@ class WatchStream:
         return revision
 
     async def _follow(self, watch: _Watch) -> None:
-        """Send the changes for a watch, until some of them are not kept any more."""
+        """Send the changes for a watch. Cancel the watch if a compaction has dropped some."""
         notifies = watch.options.get('progress_notify', False)
         seconds = PROGRESS_INTERVAL if notifies else POLL_TIME
         while True:
@@ -227,16 +225,17 @@ class WatchStream:
                     await self._send(watch.id, watch.since, events=events)
             if changes:
                 continue
+            # Wait for a change without holding `_sending`. The next iteration sends it.
             later = await find_changes(self._node, watch.keys, watch.since, seconds)
             if isinstance(later, int):
                 continue
             changes, revision = later
-            # Only other keys were changed before. The history may not have these changes any more,
-            # so do not ask for them again.
+            # Skip the revisions that changed only other keys. A compaction may drop them, and
+            # asking for them again would then cancel the watch.
             watch.since = max(watch.since, changes[0].revision - 1 if changes else revision)
             if not changes:
-                # A node that is cut off, or has left the cluster, would never see a change. The
-                # error ends the stream, and the client connects to another member.
+                # A node that is cut off, or has left the cluster, would never see a change. There
+                # this call raises, which ends the stream, and the client uses another member.
                 await self._node.ensure_linearizable()
                 if notifies:
                     await self._notify(watch)
@@ -249,10 +248,10 @@ class WatchStream:
                 await self._send(watch.id, watch.since)
 
     async def _report_progress(self) -> bool:
-        """Send a revision up to which the client has the changes of all its watches, and no more.
+        """Send a revision such that all watches have sent their changes up to it, and none after.
 
         Returns False if there is no such revision: one watch is behind what another one has sent,
-        or this node is behind the beginning of a watch.
+        or this node has not reached the start revision of a watch.
         """
         async with self._sending:
             revision = await self._revision()
@@ -260,9 +259,9 @@ class WatchStream:
             for watch in watches:
                 since = watch.since
                 found = await find_changes(self._node, watch.keys, since)
-                if isinstance(found, int):  # it may have lost changes
+                if isinstance(found, int):  # compacted: the watch may have missed changes
                     revision = min(revision, since)
-                elif found[0]:
+                elif found[0]:  # the watch has unsent changes: stay before the first one
                     revision = min(revision, found[0][0].revision - 1)
                 await sleep(0)  # there may be many watches, and many changes to search
             if any(watch.reported > revision for watch in watches):
@@ -296,6 +295,6 @@ def _events(changes: Sequence[Change], options: dict[str, Any]) -> list[dict[str
     events = []
     for change in changes:
         before = previous.setdefault((change.revision, change.key), change.before)
-        if int(change.after is None) not in filters:
+        if int(change.after is None) not in filters:  # 0 is NOPUT, 1 is NODELETE
             events.append(responses.event(change, before if has_previous else None))
     return events
