@@ -12,7 +12,7 @@ from consensual.cli.text_input import refuse_tokens
 
 
 class _Parser(argparse.ArgumentParser):
-    """Names unknown options without their values, which may be secrets."""
+    """A parser whose errors name unknown options without their values, which may be secrets."""
 
     def parse_known_args(self, *arguments: Any, **keywords: Any) -> Any:
         options, unknown = super().parse_known_args(*arguments, **keywords)
@@ -53,7 +53,7 @@ def main(arguments: Sequence[str]) -> int:
         result: int = options.run(options)
         sys.stdout.flush()
     except BrokenPipeError:  # the reader closed the pipe, like `consensual … | head -1`
-        # Python flushes stdout again at exit, which would fail: let it write to nowhere.
+        # Python flushes stdout again at exit, which would fail: redirect it to the null device.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return 141  # 128 + SIGPIPE, as in shells; not 1, as the command itself may have succeeded
     return result

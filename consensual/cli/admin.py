@@ -1,6 +1,6 @@
 """Commands that change a cluster, or call its state machine, by REST requests to a node.
 
-See `rest_client` for sending requests, and `status` and `kv` for the commands of those names.
+See `rest_client` for how requests are sent. The commands `status` and `kv` have their own modules.
 """
 
 import argparse
@@ -147,7 +147,7 @@ def _add_yes(parser: Any) -> None:
 
 
 def json_argument(text: str) -> Any:
-    """Return the value of JSON text; for '-', that of standard input. A type for argparse."""
+    """Decode JSON text, or standard input if the text is '-'. A type for argparse."""
     source = 'standard input' if text == '-' else repr(text)
     try:
         if text == '-':
@@ -185,7 +185,8 @@ async def _print_transfers(client: RestClient) -> None:
     while True:
         await asyncio.sleep(PROGRESS_INTERVAL)
         with suppress(RequestError):  # the reply to `attach` tells what is wrong
-            # Learners are known to be nodes of the cluster. Other servers must not get the token.
+            # A new node is a learner (a member without a vote) until it has caught up. Ask only
+            # learners: a URL that the user gave may be another server, which must not get a token.
             for url in (await client.ask('GET', '/status'))['learners']:
                 status = await client.ask_one(URL(url), 'GET', '/status')
                 if text := describe_transfer(status.get('snapshot_progress')):
@@ -256,7 +257,10 @@ async def verify(client: RestClient, options: argparse.Namespace) -> int:
 
 
 async def upgrade(client: RestClient, options: argparse.Namespace) -> int:
-    """Bring into use what all members have, and print what that is."""
+    """Enable the release and the changes that all members support, and print them.
+
+    See "Upgrade, node by node" in docs/operations.md.
+    """
     result = await client.ask('POST', '/upgrade', timeout=options.timeout)
     print(printable(f'in use: {result["in_use"]}'))
     return DONE
@@ -279,7 +283,7 @@ async def solo(client: RestClient, options: argparse.Namespace) -> int:
             'it. Do this only if a majority of the members is lost for good, and on only one '
             'survivor.'
         )
-    elif status['awaits_readmission']:  # such a node names no members
+    elif status['awaits_readmission']:  # its data are out of date, and it lists no members
         warning = (
             f'The data of {node} are out of date: acknowledged commands are missing. After solo, '
             'it is in a new cluster without them. Do this only if no other member is left.'
@@ -339,7 +343,7 @@ async def warn_of_unapplied_entries(client: RestClient, options: argparse.Namesp
             'nodes is lost for good, see "Quorum lost" in docs/how-to/repair.md before you run '
             '"consensual solo"'
         )
-    elif unapplied <= MAX_LAG:  # some entries are always on their way
+    elif unapplied <= MAX_LAG:  # under load, a healthy node always lags a little
         return
     if unapplied > 0:
         text = f'{status["url"]} has stored log entries that it has not applied yet ({unapplied})'

@@ -53,7 +53,7 @@ class Measurement(NamedTuple):
     """What concurrent callers achieved with one kind of operation.
 
     latencies: seconds that each successful operation took, sorted.
-    failures: how often each error occurred. Its text begins with the name of the error's class.
+    failures: how often each error occurred, by a text of the form 'ErrorClass: message'.
     seconds: duration of the measurement.
     """
 
@@ -63,7 +63,7 @@ class Measurement(NamedTuple):
 
 
 def add_to(commands: Any) -> None:
-    """Add the command to the others."""
+    """Add the command to a parser."""
     parser = commands.add_parser(
         'bench',
         help='measure throughput and latency of writes and reads',
@@ -143,9 +143,8 @@ async def bench(rest_client: RestClient, options: argparse.Namespace) -> int:
     writes = measurements['writes']
     # A write with an unknown outcome may have been applied, or may be applied later.
     has_unknown_write = any(text.startswith(OutcomeUnknown.__name__) for text in writes.failures)
-    if undeleted_count and (
-        writes.latencies or has_unknown_write
-    ):  # otherwise the keys do not exist
+    # If no write can have been applied, the keys do not exist, so a failed deletion is harmless.
+    if undeleted_count and (writes.latencies or has_unknown_write):
         text = (
             f'{undeleted_count} keys could not be deleted: delete the keys that begin with '
             f'{KEY_PREFIX!r} yourself'

@@ -1,7 +1,7 @@
 """Fetches the status of all members of a cluster, and decides whether the cluster is healthy.
 
 Each member is asked directly, by `GET /status`. So the answer does not depend on a majority, on the
-connections between the members, or on their release.
+connections between the members, or on the version of this library that they run.
 """
 
 import asyncio
@@ -14,7 +14,7 @@ from consensual.cli.rest_client import RequestError, RestClient
 from consensual.http.limits import MAX_LAG
 
 TIMEOUT = 3.0
-"""Seconds to wait for the status of a member; after that, it has an error in place of a status."""
+"""Seconds to wait for the status of a member; after that, the member is reported with an error."""
 
 CHECK_INTERVAL = 0.2
 """Seconds between two checks of `wait_for_cluster`."""
@@ -26,8 +26,8 @@ Status = dict[str, Any]
 async def fetch_cluster(client: RestClient, timeout: float) -> Status:
     """Return the status of the cluster and of each member.
 
-    client: for one or more nodes. The first of them that can be reached names the members; the
-        client then also sends requests to the other members.
+    client: has the URLs of one or more nodes. The first node that can be reached lists the members.
+        The same client then asks each of the other members.
     timeout: seconds to wait for each reply. The status of a member that does not reply has only
         the fields `url` and `error`.
 
@@ -75,7 +75,8 @@ async def wait_for_cluster(
 
     why_not: returns why a status is not as wanted, or '' if it is.
     timeout: seconds. After that time, returns the latest reason.
-    final_status: a `RequestError` with this exit status is raised. Others count as a reason.
+    final_status: a `RequestError` with this exit status is raised at once. After any other
+        `RequestError` the wait continues, with the error's text as the reason.
     """
     reason = 'not all members have replied yet'
     try:
@@ -97,7 +98,7 @@ async def wait_for_cluster(
 def why_not_healthy(cluster: Status, voters: int) -> str:
     """Return why the cluster is not healthy, or '' if it is.
 
-    It is healthy if it has that number of voters, no membership change is in progress, and all
+    It is healthy if it has exactly `voters` voters, no membership change is in progress, and all
     members reply, follow the leader and have caught up.
 
     cluster: as `fetch_cluster` returns it.
@@ -126,7 +127,10 @@ def why_not_healthy(cluster: Status, voters: int) -> str:
 
 
 def count_of(status: Status, position: str) -> int:
-    """Return the count 'last', 'commit' or 'applied'. Earlier releases report only the index."""
+    """Return how far a node's log has got at the position 'last', 'commit' or 'applied'.
+
+    Unlike an index, this counts each command in a batch. Earlier releases report only the index.
+    """
     return int(status.get(f'{position}_count') or status.get(f'{position}_index', 0))
 
 

@@ -38,7 +38,7 @@ T = TypeVar('T')
 TOKEN_VARIABLE, PEER_TOKEN_VARIABLE = 'CONSENSUAL_TOKEN', 'CONSENSUAL_PEER_TOKEN'
 OPERATOR_TOKEN_VARIABLE = 'CONSENSUAL_OPERATOR_TOKEN'  # noqa: S105 - the name of a variable
 UNITS = {'': 1, 's': 1, 'm': 60, 'h': 3600, 'd': 86_400}
-"""Seconds by the letter that can follow the number of a duration."""
+"""Seconds in each unit of a duration, such as the 'm' of '15m'."""
 
 TOKEN_LIMIT = 4096
 """Maximum length of a token, in characters."""
@@ -92,7 +92,7 @@ def _ip_address_of(url: URL) -> Union[IPv4Address, IPv6Address, None]:
 
 
 def duration(value: Union[float, str]) -> float:
-    """Return seconds, from a number of them or a text such as '90s', '15m', '1h' or '1d'.
+    """Return seconds, from a number or from a text such as '90s', '15m', '1h' or '1d'.
 
     Raises `ValueError`, also for 0.
     """
@@ -170,7 +170,7 @@ def setting(
 class Config:
     """The settings of one node.
 
-    Each field is a flag of `serve` and a setting in the TOML file. Their names have `-` for `_`.
+    Each field is a flag of `serve` and a setting in the TOML file. There, `-` replaces `_`.
     """
 
     url: URL = setting(
@@ -336,14 +336,14 @@ class Config:
         """
         others = {*self.peers, *self.join} - {self.url}
         if not others and (self.solo or self.restore is not None):
-            return
+            return  # the node stays alone
         addresses = {url: _ip_address_of(url) for url in (self.url, *others)}
         if others and all(
             url.host == 'localhost'
             or (address is not None and (address.is_loopback or address.is_unspecified))
             for url, address in addresses.items()
         ):
-            return
+            return  # all nodes are on this host
         for url in (self.url, *self.peers):
             address = addresses[url]
             if address is not None and address.is_unspecified:
@@ -363,7 +363,7 @@ class Config:
 
 
 def _host_and_port(name: str, text: str, example: str) -> tuple[str, int]:
-    """Return the address in the setting with that name. Raises `ConfigError`."""
+    """Return the host and port in `text`, the value of the setting `name`. Raises `ConfigError`."""
     # The host may be empty, for all addresses; an IPv6 address must be in brackets.
     match = re.fullmatch(r'(\[[^\]]+\]|[^\[\]:]*):(\d{1,5})', text)
     if match is None or int(match[2]) > 65535:
@@ -464,7 +464,7 @@ def read_file(path: Path) -> dict[str, Any]:
 
 
 def _describe(error: tomllib.TOMLDecodeError, text: str) -> str:
-    """Return the error, with advice if its line has a character that often causes one."""
+    """Return the error's text, with advice if its line has a backslash or look-alike character."""
     place = re.search(r'at line (\d+)', str(error))
     line = text.split('\n')[int(place[1]) - 1] if place is not None else text
     if '\\' in line:

@@ -84,7 +84,7 @@ async def discard(client: RestClient, options: argparse.Namespace) -> int:
         )
     _read_hard_state(path)  # again: raises if a service manager has started the node meanwhile
     print(printable(_move_aside(path)))
-    if url := check.url:  # the old node is still a voter; the leader will replace it
+    if url := check.url:  # the node is still a voter: the leader adds it again when it starts empty
         print(printable(f'Start the node again with the same URL, {url}, and the same folder:'))
         print('the cluster adds it again automatically.')
     else:
@@ -125,8 +125,8 @@ def _files_of(path: Path) -> list[Path]:
 def _read_hard_state(path: Path) -> 'Optional[HardState]':
     """Return the hard state in the file, which names the node and its cluster.
 
-    None if it cannot be read, or if nothing was written to the file. Raises `RequestError` if the
-    file is in use, belongs to another program, or has a newer format, and for a folder.
+    Returns None if the file cannot be read, or if nothing was written to it. Raises `RequestError`
+    if the path is a folder, or if the file is in use, of another program, or in a newer format.
     """
     if path.is_dir():
         raise RequestError(f'{path} is a folder: pass {path / "node.db"}', MISUSED)
@@ -144,8 +144,9 @@ def _read_hard_state(path: Path) -> 'Optional[HardState]':
             FAILED,
         ) from error
     except StorageFailed as error:
-        # Without a cause, the file was read, and is not one that this command may move. A missing
-        # or empty database may have left a write-ahead log, which can be moved.
+        # An error without a cause from SQLite means a file of another program or in a newer format,
+        # which must stay. It can also mean a missing or empty database: that may have left a
+        # write-ahead log, which can be moved.
         if error.__cause__ is None and path.is_file() and path.stat().st_size:
             raise RequestError(str(error), MISUSED) from error
         return None
@@ -185,8 +186,9 @@ class _DiscardCheck:
     these commands. The node itself is down, so no later acknowledgement depends on it.
 
     node_id: the node whose data are to be discarded.
-    cluster_id: the cluster that its file is from; '' if unknown.
-    url: URL of the node in the cluster's configuration; '' if it is not a voter, as after a detach.
+    cluster_id: the cluster that the node's file is from; '' if unknown.
+    url: set by `update` to the node's URL in the cluster's configuration; '' if the node is not a
+        voter, as after a detach.
     """
 
     def __init__(self, node_id: str, cluster_id: str) -> None:
@@ -230,8 +232,8 @@ class _DiscardCheck:
     ) -> str:
         """Return which voters lack data, or '' if a majority of them has all data.
 
-        A voter may have left for another cluster by `solo`. Its terms and indexes mean nothing
-        here.
+        statuses: of the members that have replied. A voter that has left for another cluster by
+            `solo` does not count: its terms and indexes belong to that cluster.
         """
         voters = leader['voters']
         ids = {id_of(URL(url)) for url in voters}

@@ -3,8 +3,8 @@
 from contextlib import suppress
 
 MACOS_LIMIT = 10_240
-"""The highest soft limit that macOS accepts if there is no hard limit: `OPEN_MAX`, see setrlimit(2)
-there."""
+"""The highest soft limit that macOS accepts if there is no hard limit. See `OPEN_MAX` in its manual
+page setrlimit(2)."""
 
 
 def raise_file_limit() -> None:
@@ -22,7 +22,7 @@ def raise_file_limit() -> None:
         return
     try:
         resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-    except (ValueError, OSError):
+    except (ValueError, OSError):  # macOS refuses an unlimited soft limit
         if soft < MACOS_LIMIT:
             with suppress(ValueError, OSError):  # the node also runs with the present limit
                 resource.setrlimit(resource.RLIMIT_NOFILE, (MACOS_LIMIT, hard))

@@ -2,7 +2,7 @@
 
 With these settings, the node does what an operator would do: it asks the other nodes by REST, with
 the operator token. So it can join a cluster whose members have never heard of it. With `peers`
-alone, nothing here is needed: the nodes found their cluster themselves; see `raft.core.founding`.
+alone, nothing here is needed: the nodes form their cluster themselves; see `raft.core.founding`.
 """
 
 import asyncio
@@ -26,10 +26,10 @@ JOIN_TIMEOUT, JOIN_PAUSE = 30.0, 0.5
 """Seconds to wait for the reply to an attach request, and before the next request."""
 
 READMISSION_HEARTBEATS = 30
-"""Number of heartbeats in which a running cluster adds a member again that has lost its data.
+"""Heartbeats that an empty node without `join` or `peers` waits before it restores a backup.
 
-If the member was the leader, an election comes first. It takes up to 10 heartbeats, and more if the
-votes are split.
+The node may be a member that has lost its data. A running cluster adds it again within this time,
+even if it was the leader: an election takes up to 10 heartbeats, and more if the votes are split.
 """
 
 logger = logging.getLogger('consensual')
@@ -70,13 +70,13 @@ async def join_or_create_cluster(
     context: Optional[SSLContext],
     backup: Optional[Stored],
 ) -> None:
-    """Create or join a cluster if the node has no data; then log reminders until it is cancelled.
+    """Create or join a cluster if the node has no data; then log `reminders` until cancelled.
 
     The settings `solo`, `join` and `restore` have no effect on a node with data: it continues in
     its cluster.
 
     context: for connections to other nodes, if they use TLS.
-    backup: the new cluster begins with it; None for an empty cluster.
+    backup: the data with which a new cluster begins; None for an empty cluster.
     """
     others = config.join
     if config.restore is not None and config.peers:  # otherwise the node itself uses `peers`
@@ -114,7 +114,7 @@ def _begins_cluster(config: Config) -> bool:
 
 def _peers_by_id(config: Config) -> list[URL]:
     """Return the peers, sorted by id. Raises `InvalidParameters` if this node is not among them."""
-    peers_of(config.peers, address_of(config.url))  # the node itself gets no peers, so check here
+    peers_of(config.peers, address_of(config.url))  # with `restore`, `Node` does not check them
     return sorted(config.peers, key=id_of)
 
 
@@ -130,7 +130,7 @@ async def _create_cluster(node: Node, backup: Optional[Stored]) -> None:
 
 
 async def _is_added_again(node: Node, seconds: float) -> bool:
-    """Wait for that time, or until a running cluster has added this node; return whether it has.
+    """Wait for `seconds`, or until a running cluster has added this node; return whether it has.
 
     If a member loses its data and starts again with the same backup, it must not create a second
     cluster with old data.
@@ -155,8 +155,8 @@ async def _ask_whether_cluster_exists(node: Node, client: RestClient) -> bool:
         try:
             for url in client.urls:
                 status = await client.ask_one(url, 'GET', '/status')
-                # A node that awaits readmission to its cluster is detached, but the cluster exists.
-                # That may also be true for a node that has failed: its status shows no cluster.
+                # A member with out-of-date data is detached until its cluster adds it again.
+                # A node that has failed may be a member, too, though its status shows no cluster.
                 if (
                     status['role'] != 'detached'
                     or status['awaits_readmission']
@@ -194,8 +194,8 @@ async def join(node: Node, client: RestClient) -> None:
 async def _request_attachment(node: Node, client: RestClient) -> None:
     """Ask the first node that is a member to attach this one. Raises `RequestError`.
 
-    A node that is not a member may wait to join the same cluster, so ask the next one. If two new
-    nodes asked only each other, neither would ever join. A member that is cut off does not reply.
+    If a node is not a member, ask the next one: two new nodes that asked only each other would
+    never join. Also ask the next one after a timeout: a member that is cut off does not reply.
     """
     errors = []
     for url in client.urls:

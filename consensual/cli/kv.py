@@ -28,7 +28,7 @@ from consensual.cli.text_input import number_argument
 from consensual.machines import watch
 
 PAGE_LIMIT = 1000
-"""Maximum number of keys in one request of `range`. Without --limit, the store chooses it."""
+"""Maximum number of keys per request of `range`. Without --limit, the store's default is used."""
 
 
 def add_to(commands: Any) -> None:

@@ -14,8 +14,8 @@ BURST, PERIOD = 5, 30.0
 """A message is logged at most `BURST` times in `PERIOD` seconds; further ones are only counted."""
 
 SIMILAR_LIMIT = 100
-"""Maximum number of different messages from one line of the code of this package in `PERIOD`
-seconds, such as those about refused commands. Further ones are only counted."""
+"""Maximum number of different messages that one logging call in this package writes in `PERIOD`
+seconds, such as those about refused commands. Further messages share one counter."""
 
 COUNTER_LIMIT = 1000
 """Maximum number of different messages that are counted at a time, to limit the use of memory."""
@@ -37,7 +37,8 @@ def set_up_logging(*, is_json: bool) -> None:
 class _Counter:
     """Counts the occurrences of a message."""
 
-    # For the record with the number. A record itself could keep large objects, by its traceback.
+    # Logger and level, for the line that reports the count. The log record itself is not kept,
+    # because its traceback could keep large objects alive.
     fields: dict[str, object]
     text: str
     place: tuple[str, int]  # the line of code that has logged the message
@@ -49,7 +50,7 @@ class CountingHandler(logging.StreamHandler[TextIO]):
     """Writes the first few occurrences of a repeated message, and later their number.
 
     Otherwise a client could fill the disk by sending many invalid requests, each of which is
-    logged. The number is written before the first message of any kind after `PERIOD` is over.
+    logged. There is no timer: the number is written when any message arrives after `PERIOD`.
     """
 
     def __init__(self, stream: TextIO) -> None:
@@ -62,7 +63,7 @@ class CountingHandler(logging.StreamHandler[TextIO]):
         """Write a record, or count it."""
         try:
             text = record.getMessage()
-        except Exception:  # noqa: BLE001 - otherwise, a bad log call would end its caller
+        except Exception:  # noqa: BLE001 - otherwise, a bad log call would raise in its caller
             return self.handleError(record)
         now = monotonic()
         while self._counters:

@@ -35,8 +35,8 @@ class Ports:
 
     receiver: the server for HTTP.
 
-    Raises `ConfigError` if `grpc` is set, and the settings do not protect that address or the state
-    machine does not have etcd's API.
+    If `grpc` is set, raises `ConfigError` if the state machine is not the key-value store, or if
+    other hosts could use that address without a token or mutual TLS (unless `insecure` is set).
     """
 
     def __init__(self, node: Node, receiver: 'Receiver', config: Config, secrets: Secrets) -> None:
@@ -96,7 +96,7 @@ class Ports:
 
 
 def describe_insecure(host: str, settings: str) -> str:
-    """Return the message for an address that is not protected, with the settings that help."""
+    """Return the error message for an unprotected address. It advises to set `settings`."""
     return (
         f'refusing to listen on {host or "all addresses"} without tokens or mutual TLS: set '
         f'{settings}, or use mutual TLS (tls-ca). Set insecure only if the network is protected in '
@@ -107,7 +107,10 @@ def describe_insecure(host: str, settings: str) -> str:
 async def _listen(
     starting: Awaitable[None], setting: str, address: tuple[str, int], advice_if_used: str
 ) -> None:
-    """Wait until a server listens. Raises `ConfigError`, with advice on the setting."""
+    """Await the start of a server. Raises `ConfigError` with advice if it cannot listen.
+
+    setting: the name of the setting for `address`. advice_if_used: for a port that is in use.
+    """
     try:
         await starting
     except OSError as error:

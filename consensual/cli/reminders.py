@@ -57,7 +57,7 @@ async def remind_while_unavailable(node: Node) -> None:
 
 
 def _url_with_other_scheme(status: NodeStatus) -> Optional[URL]:
-    """Return the URL by which the cluster knows the node, if it has another scheme than its own.
+    """Return the URL by which the cluster knows the node, if its scheme differs from the node's.
 
     Then the node does not recognise itself among the members, and neither side can connect.
     """

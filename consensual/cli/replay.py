@@ -1,7 +1,7 @@
 """`replay`: replay a recorded trace and print each record with the state of its node.
 
-A trace has the inputs of the cores of one or more nodes, and digests of their outputs. A core has
-the rules of Raft without any I/O. A replay sends the inputs to new cores, and compares the outputs.
+The core of a node is its Raft logic, without any I/O. A trace has the inputs of one or more cores,
+and digests of their outputs. A replay sends the inputs to new cores, and compares the outputs.
 Each start of a node begins a new life of that node, with a new core.
 
 See `consensual.testing.traces.replay` for the replay itself.
@@ -55,7 +55,7 @@ KEYS = 'Enter: next record; s: state of all nodes; q: quit'
 """Help for --step."""
 
 TEXT_LIMIT = 200
-"""Characters of a field of a message that are printed."""
+"""Maximum number of characters that are printed for one field of a message."""
 
 
 class BadInputError(Exception):
@@ -152,8 +152,8 @@ def read_answer() -> str:
 class ReplayPrinter:
     """Prints a replay, one line per record.
 
-    summaries: the latest state of each life, by the node's name and the number of the life. Also
-        has the states of lines that are not printed.
+    summaries: the latest state of each life, by the node's name and the number of the life. Lines
+        that are not printed update it, too.
     violations: the texts of the lines at which a core raised an error that shows a bug.
     width: of the column with the names of the nodes.
     """
@@ -200,7 +200,7 @@ class ReplayPrinter:
             print(f'\nVIOLATION: {text}')
 
     def show(self, replayed: ReplayedRecord) -> None:
-        """Print a record with the state if that has changed, unless the options exclude it."""
+        """Print a record unless the options exclude it. Add its node's state if that changed."""
         text, record = describe(replayed), replayed.record
         if replayed.state is not None and not isinstance(record, Note):
             life = record.node, record.life
@@ -414,7 +414,7 @@ def describe_effects(effects: Effects) -> str:
 
 
 def describe_configuration(configuration: Configuration) -> str:
-    """Return the members' names: `old > new` while joint, then `+` and those without a vote."""
+    """Return the voters' names, as `old > new` during joint consensus, then `+ learners`."""
     text = _names(configuration.voters)
     if configuration.is_joint:
         text = f'{_names(configuration.outgoing)} > {text}'
@@ -435,7 +435,7 @@ def _name_in(record: Record) -> str:
 
 
 def _is_violation(error: Optional[Exception]) -> bool:
-    """Return whether an error shows a bug, as every error that is not a `ConsensualError` does."""
+    """Return whether an error shows a bug: `InvariantViolated`, or not a `ConsensualError`."""
     return isinstance(error, InvariantViolated) or not isinstance(error, ConsensualError | None)
 
 

@@ -82,7 +82,7 @@ class Disconnected(RequestError):
 
 
 class RestClient:
-    """Sends REST requests to nodes: `ask` to the first one that can be reached, `ask_one` to one.
+    """Sends REST requests: `ask` to the first reachable node, `ask_one` to a given node.
 
     urls: URLs of the nodes, in the order in which `ask` tries them.
     token: sent with each request; None to send none.
@@ -101,7 +101,7 @@ class RestClient:
         self.urls = tuple(urls)
         self.token = token
         self.context = context
-        self._accepting: set[URL] = set()  # nodes with `https` URLs that have replied
+        self._accepting: set[URL] = set()  # `https` nodes that have passed `_check_acceptance`
         self._session: Any = None  # an `aiohttp.ClientSession`, from `__aenter__` on
 
     async def __aenter__(self) -> Self:
@@ -198,10 +198,11 @@ class RestClient:
     async def _check_acceptance(self, url: URL, timeout: float) -> None:
         """Raise `RequestError` if a node refuses the certificate of this client, or needs one.
 
-        With mutual TLS, it then closes the connection without a response, but only after the first
-        request. If that was a change, its outcome would be unknown.
+        Such a node closes the connection without a response, but only after the first request. If
+        that request were a change, its outcome would be unknown. So send a harmless one first.
         """
-        for is_last in (False, True):  # a node that ends now does not accept a second connection
+        # Try twice. A node that shuts down also closes the connection, but is unreachable then.
+        for is_last in (False, True):
             try:
                 await self._send(url, 'GET', '/health', timeout=timeout, read=_ignore)
                 break
@@ -260,7 +261,7 @@ class RestClient:
             hint = '; does the URL of the node begin with https://?' if is_plain else ''
             text = f'connection to {url} lost: {reason(error)}{hint}'
             raise _error_without_reply(method, text, Disconnected) from error
-        # From `receive`. This comes last, because some errors of aiohttp are `ValueError`s, too.
+        # From `receive` of `ask`. Last, because some errors of aiohttp are `ValueError`s, too.
         except ValueError as error:
             raise RequestError(f'the reply from {url} is {error}', FAILED) from error
 
@@ -273,7 +274,7 @@ def _result(url: URL, method: str, status: int, body: bytes) -> Any:
         reply = json.loads(body)
         error, result = reply['error'], reply['result']
     except (ValueError, LookupError, TypeError):
-        # A reply with status 200 in another format may also follow a change.
+        # A success status with an unreadable body: the change may have been made, too.
         is_unknown |= status < 300 and method != 'GET'
         text = (
             f'the reply from {url} (HTTP status {status}) is not from a node: check host and port; '

@@ -1,4 +1,4 @@
-"""`serve`: run one node of a cluster as a process, and shut it down in order.
+"""`serve`: run one node of a cluster as a process, and shut it down gracefully.
 
 See `config` for the settings, `joining` for how a node without data gets into a cluster, and
 `consensual.http` for the network.
@@ -44,11 +44,11 @@ DATABASE_NAME = 'node.db'
 """Name of the database file in the data folder."""
 
 DRAIN_TIMEOUT, MIN_DRAIN_TIMEOUT = 2.0, 1.0
-"""Seconds in which requests in progress must end at shutdown. This includes the time to transfer
-leadership, but they get the second number of seconds at least."""
+"""At shutdown, the transfer of leadership and then the requests in progress share `DRAIN_TIMEOUT`
+seconds. After a slow transfer, the requests still get `MIN_DRAIN_TIMEOUT` seconds."""
 
 CLOSE_TIMEOUT = 1.5
-"""Seconds to close connections after that. So a process ends within 5 s of the signal, also if
+"""Seconds to close connections after the drain. So a process ends within 5 s of the signal, even if
 clients and other nodes do not answer any more."""
 
 logger = logging.getLogger('consensual')
@@ -77,9 +77,10 @@ def add_to(commands: Any) -> None:
 
 
 def find_database(config: Config) -> Path:
-    """Return the file of the node.
+    """Return the path of the node's database file.
 
-    If there is only that of a `Cluster` with this URL and folder, `serve` continues with its data.
+    A program that ran a `Cluster` with this URL and folder has named its file after the URL. If
+    only that file exists, `serve` continues with it.
     """
     file, file_of_program = config.data_dir / DATABASE_NAME, config.data_dir / file_name(config.url)
     return file_of_program if file_of_program.exists() and not file.exists() else file
@@ -199,7 +200,7 @@ async def serve(config: Config, secrets: Secrets, machine: Any) -> int:
 def _set_on_signals(shutdown: asyncio.Event, is_started: asyncio.Event) -> None:
     """Set `shutdown` on the first SIGTERM or SIGINT. A second signal ends the process at once.
 
-    Until `is_started` is set, cancel the current task instead: it may wait for another process.
+    Until `is_started` is set, also cancel the current task: it may wait for another process.
     """
     loop, task = asyncio.get_running_loop(), asyncio.current_task()
 

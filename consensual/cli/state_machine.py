@@ -10,7 +10,8 @@ from consensual.cli.config import ConfigError
 def load_state_machine(name: str) -> Any:
     """Return a new state machine from the factory `MODULE:FACTORY`. Raises `ConfigError`.
 
-    If the factory returns an object with commands, as for `Cluster`, this is its `ObjectMachine`.
+    A state machine has `processors`. If the factory returns an object without them, that object
+    must have `@command` methods, as for `Cluster`, and is wrapped in an `ObjectMachine`.
 
     Does not catch exceptions of the factory itself.
     """

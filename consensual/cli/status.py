@@ -125,7 +125,8 @@ def _summary(cluster: Status) -> str:
         return 'no cluster'
     change = '' if cluster['stable'] else ', membership change in progress'
     leader = 'no leader' if cluster['leader'] is None else f'led by {_name(cluster["leader"])}'
-    # After an upgrade of all nodes, an operator has to bring the new release into use.
+    # `consensual 1` is the oldest format of messages and data. Show that the cluster still uses it:
+    # after all nodes were upgraded, the operator has to run `consensual upgrade`.
     is_old = any(each.get('in_use') == 'consensual 1' for each in cluster['members'])
     release = ', consensual 1 in use' if is_old else ''
     differ = ', states differ: run `consensual verify`' * any(
@@ -140,7 +141,7 @@ def _row(status: Status, cluster: Status) -> tuple[str, ...]:
     indexes = (str(status[field]) for field in INDEX_FIELDS)
     notes = [_note(status, cluster), describe_obstacles(status)]
     if len({each.get('version') for each in cluster['members'] if 'error' not in each}) > 1:
-        notes.append(f'version {status.get("version", "before 0.5")}')  # those do not report it
+        notes.append(f'version {status.get("version", "before 0.5")}')  # it is reported since 0.5
     return (
         _name(status['url']),
         status['role'],
@@ -171,7 +172,7 @@ def _note(status: Status, cluster: Status) -> str:
 
 
 def describe_transfer(progress: Optional[float]) -> str:
-    """Return how much of a snapshot a node has received; '' if it receives none."""
+    """Return a text for the received share of a snapshot, from 0 to 1; '' for None."""
     return '' if progress is None else f'receives a snapshot: {int(100 * progress)} %'
 
 

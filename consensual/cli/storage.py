@@ -207,6 +207,7 @@ def export(options: argparse.Namespace) -> None:
 
 
 def _split(entry: Entry) -> list[Entry]:
+    """Return one entry for each command in a batch; any other entry unchanged."""
     if type(entry.payload) is not Command:
         return [entry]
     return [Entry(entry.term, entry.time, command) for command in unpack(entry.payload)]
@@ -215,9 +216,9 @@ def _split(entry: Entry) -> list[Entry]:
 def readdress(options: argparse.Namespace) -> None:
     """Assign the file to a node, with a new incarnation; print what to do next.
 
-    The node may also be the one that wrote the file, when a backup of it is restored. The
-    incarnation is a random id of a node's data, which changes when data are lost. So the cluster
-    does not rely on votes and acknowledgements that the node gave with other data.
+    An incarnation is a random id of a node's data. It changes when data are lost, so that the
+    cluster does not rely on votes and acknowledgements that the node gave with other data. The file
+    may also be assigned to the node that wrote it, when a backup of that node is restored.
     """
     with reading(options.path) as reader:
         lacks_wal = reader.lacks_wal()
@@ -278,6 +279,7 @@ def _describe_log(reader: 'Reader', first_index: int) -> list[tuple[str, str]]:
     last, term, commands = first_index - 1, 0, 0
     for entry in reader.entries(first_index):
         last, term = last + 1, entry.term
+        # Commands in session 0 are markers of the nodes themselves, not commands of clients.
         if type(entry.payload) is Command and entry.payload.session:
             commands += payload_count(entry.payload)
     if last < first_index:

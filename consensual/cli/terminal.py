@@ -27,9 +27,8 @@ def printable(text: str) -> str:
 def printable_json(text: str, encoding: str) -> str:
     r"""Return JSON text in which `\u` escapes replace what a terminal cannot or must not show.
 
-    Text without line breaks has such characters only within strings, where JSON allows the escapes.
-
-    encoding: that of the output. If it lacks a character, the result is ASCII.
+    text: JSON in one line. It has such characters only within strings, where escapes are allowed.
+    encoding: of the output. If it cannot encode the text, all non-ASCII characters are escaped.
     """
     try:
         text.encode(encoding)

@@ -1,4 +1,4 @@
-"""Text that people typed, in options and in files.
+"""Reads and checks text that people wrote, in options and in files.
 
 Editors, web pages and word processors change text: they add a byte order mark, save it as UTF-16,
 and replace quotes and spaces by others that look the same.
@@ -35,7 +35,7 @@ TYPED = str.maketrans(
 """What to type instead of characters that word processors insert."""
 
 BACKSLASH_ADVICE = r"in a TOML file, write a path with / or in single quotes, as in 'C:\data'"
-"""For a path in double quotes, where TOML reads a line break in `.\\new`."""
+"""Advice for a Windows path in double quotes: in `.\\new`, TOML reads `\\n` as a line break."""
 
 
 def read_text(path: Path) -> str:
@@ -72,7 +72,7 @@ def advice_on(character: str) -> str:
 
 
 def typed(text: str) -> str:
-    """Return the text. Raises `ValueError` if it has a character that `find_untyped` finds."""
+    """Return the text unchanged. Raises `ValueError` for a look-alike or invisible character."""
     character = find_untyped(text)
     if character is not None:
         raise ValueError(f'{text!r} contains {advice_on(character)}')
@@ -85,7 +85,8 @@ def path_of(text: Union[str, Path], folder: Path = Path()) -> Path:
     folder: relative paths are relative to it.
 
     A path that exists is not changed: with earlier releases, a node could have its data in a folder
-    with the name `~`. Raises `ValueError` for another path with an invisible or control character.
+    with the name `~`. Any other path raises `ValueError` if it has an invisible or control
+    character.
     """
     path = folder / text
     if _exists(path):
@@ -101,8 +102,9 @@ def path_of(text: Union[str, Path], folder: Path = Path()) -> Path:
 def refuse_tokens(arguments: Sequence[str]) -> None:
     """Raise `ValueError` if a command line contains a token. The message does not show it.
 
-    `--token` is not an option, but argparse takes it for `--token-file`, and prints what follows in
-    its errors. Scripts may use the abbreviation, so a name of an existing file is accepted.
+    `--token` is not an option, but argparse takes it as an abbreviation of `--token-file`, and an
+    error would then print the token. Scripts may rely on the abbreviation, so it is accepted if its
+    value names an existing file.
     """
     for word, next_word in pairwise([*arguments, '']):
         if word == '--':
@@ -119,7 +121,7 @@ def refuse_tokens(arguments: Sequence[str]) -> None:
 
 
 def as_argument(convert: Callable[[str], T]) -> Callable[[str], T]:
-    """Return a type for argparse, which shows the text of a `ValueError` to the user."""
+    """Wrap `convert` as a type for argparse, so that the user sees the text of its `ValueError`."""
 
     def argument(text: str) -> T:
         try:
@@ -146,7 +148,7 @@ def _is_invisible(character: str) -> bool:
 def number_argument(
     noun: str, *, lowest: int = 1, highest: Optional[int] = None
 ) -> Callable[[str], int]:
-    """Return a type for argparse: a whole number. noun: what it is, such as 'a port'."""
+    """Return a type for argparse: a whole number. Errors call it `noun`, such as 'a port'."""
 
     def number(text: str) -> int:
         value = int(text) if text.isascii() and text.isdecimal() else -1

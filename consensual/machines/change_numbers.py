@@ -1,4 +1,4 @@
-"""The changes of each key in a history, so that those of a few keys are found among many others."""
+"""An index of a key-value store's `history` by key, to find the changes of a few keys quickly."""
 
 from bisect import bisect_left
 from itertools import islice
@@ -13,10 +13,10 @@ class ChangeNumbers:
     The history is a list with the key of each change, from which the oldest are dropped. The number
     of a change is its position in the list plus the number of changes that were dropped before.
 
-    `find` first adds the changes since its last call. So a write costs nothing here, and a node
-    without watchers that are behind needs no memory.
+    The index is built lazily: `find` first adds the changes since its last call. So a write costs
+    nothing here, and the index needs no memory unless a watcher is behind.
 
-    `_first`: the number of the first change in the list. `_end`: later changes are not added yet.
+    `_first`: the number of the first change in the list. `_end`: of the first one not yet indexed.
     """
 
     __slots__ = '_end', '_first', '_keys', '_numbers'
@@ -34,7 +34,7 @@ class ChangeNumbers:
         first: the position from which on the changes are wanted.
         low, high: the keys, as for `SortedKeys.between`.
 
-        Returns None if looking at each change from `first` on is not more work.
+        Returns None if the range has so many keys that a scan of the history is at least as quick.
         """
         for key in history[self._end - self._first :]:  # the changes since the last call
             if key in self._numbers:
@@ -55,7 +55,7 @@ class ChangeNumbers:
         return sorted(positions)
 
     def drop(self, keys: list[str]) -> None:
-        """Remove the first changes of the history, which have these keys."""
+        """Forget the oldest changes. `keys` has the key of each change that the history drops."""
         for key in keys[: self._end - self._first]:
             numbers = self._numbers[key]
             del numbers[0]

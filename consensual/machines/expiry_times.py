@@ -34,7 +34,7 @@ class ExpiryTimes:
 
     @classmethod
     def build(cls, instants: dict[str, float]) -> Generator[None, None, 'ExpiryTimes']:
-        """Order many keys in short steps, so that no command has to."""
+        """Return the `ExpiryTimes` for many keys. Yields between short steps of the sorting."""
         result = cls()
         result.instants = instants
         for number, (key, instant) in enumerate(instants.items(), 1):

@@ -57,9 +57,9 @@ class Lock:
         acquire {name, owner, ttl}: {acquired, owner, token, remaining}. The last three describe
             the present holder; `remaining` is in seconds.
         join_queue {name, owner, ttl}: the same, but an owner that does not get the lock gets a
-            place in the queue. It repeats the command when it is its turn: see `lease`. If the lock
-            is free, but kept for an earlier owner, then `owner` is that one, the token is 0, and
-            `remaining` is the time until the caller can get the lock.
+            place in the queue. It must repeat the command when its turn comes: see `lease`. If the
+            lock is free, but kept for an owner earlier in the queue, then `owner` is that owner,
+            the token is 0, and `remaining` is the time until the caller can get the lock.
         leave_queue {name, owner}: {left}. The owner gives up its place in the queue, or the lock.
         renew {name, token, ttl}: {renewed}.
         release {name, token}: {released}.
@@ -67,25 +67,26 @@ class Lock:
     Queries:
         holder {name}: {owner, token}, or None.
         lease {name, owner?}: {end, time}, or None if that owner should ask for the lock now. `end`
-            is when it can get the lock if nothing else happens, and `time` that of the latest
-            command, both in seconds of the cluster's clock. Without `owner`: for `acquire`.
+            is when the owner can get the lock if nothing else happens. `time` is the time of the
+            latest command. Both are in seconds of the cluster's clock. Without `owner`, the result
+            is for callers of `acquire`.
 
     A lock is held for `ttl` seconds of the cluster's clock (see `Context.time`), unless it is
     renewed or released before. A token is `Context.index` of the command that acquired the lock, so
     each holder has a higher token than all earlier holders. A new cluster that begins with old data
-    may use indexes again, so it adds a large number; see `raft.core.epochs`. The protected resource
+    may use indexes again, so it adds a large offset; see `raft.core.epochs`. The protected resource
     must reject requests with a lower token than it has already seen: a paused holder may not notice
     that its lease has expired.
 
     Names and owners are str of 1 to 1024 bytes of UTF-8. Invalid parameters raise
     `InvalidParameters` and change nothing. Queries use the time of the latest command.
 
-    There are queues and large numbers only while `consensual 2` is in use.
+    Queues and the offset need release 2 (`consensual 2`) in use; see `raft.core.program`.
 
     processors, queries: the functions of the actions and the queries by name. The node calls them.
     """
 
-    shape = ''  # built in, so `consensual N` covers its changes
+    shape = ''  # empty for a built-in machine: it changes only with releases of this library
 
     def __init__(self) -> None:
         self.processors: Mapping[str, Processor] = {
@@ -164,9 +165,9 @@ class Lock:
     _join_queue.release = 2  # type: ignore[attr-defined] # see `Processor`
 
     def _handle_request(self, request: _Acquire, place: str, context: Context) -> Any:
-        """Grant the lock if it is the turn of that place in the queue.
+        """Grant or renew the lock if the caller may have it now; otherwise queue the caller.
 
-        place: the owner, or `ANYONE`.
+        place: the caller's name in the queue: the owner for `join_queue`, `ANYONE` for `acquire`.
         """
         self._begin(context)
         name, owner = request.name, request.owner

@@ -76,8 +76,8 @@ def check_key(key: str, field: str = 'key') -> None:
 
 
 def first_number(context: Context) -> int:
-    """Return the number with which the present epoch begins; see `raft.core.epochs`.
+    """Return the offset of tokens and revisions, so that they never go back after a loss of data.
 
-    Before `consensual 2`, there are no epochs.
+    See `raft.core.epochs`. The offset is 0 until the cluster uses release 2 (`consensual 2`).
     """
     return epochs.first_number(context.term) if 'consensual 2' in context.changes else 0

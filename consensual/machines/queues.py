@@ -1,11 +1,10 @@
 """The queues of locks: which of the waiting callers gets a free lock.
 
 A queue has a place for each caller that waits, in the order in which they asked. When the lock is
-free, it is kept for the first one for two seconds. So callers that wait have to do nothing: one
-that has vanished loses its place when it does not use its turn. After two seconds, the second
-caller can take the lock, too, after four the third and the fourth, after six the next four, and so
-on. So the lock is not kept for long, even if many callers have vanished together. The caller that
-takes the lock removes its own place and all earlier ones.
+free, it is kept for the first caller for two seconds. After two seconds, the second caller can take
+the lock, too, after four the third and the fourth, after six the next four, and so on. The caller
+that takes the lock removes its own place and all earlier ones. So waiting callers need not renew
+their places, and the lock is not kept for long, even if many of them have vanished together.
 
 Callers that do not join the queue have one place together, `ANYONE`. It is added when one of them
 is refused. Without it, they would never get a lock for which others always wait.
@@ -20,7 +19,7 @@ from consensual.raft.errors import InvalidParameters
 TURN = 2.0
 """Seconds for which a free lock is kept for the first caller, and then for each further group.
 
-A client far away needs a part of them to notice that the lock is free, and to send its command.
+A distant client needs some of this time to notice that the lock is free, and to send its command.
 """
 
 WAITING_LIMIT = 10_000
@@ -33,10 +32,11 @@ ANYONE = ''
 class Queues:
     """The queues of all locks by name. A queue without places does not exist.
 
-    `_places`: for each queue its places, in order. Each has a greater number than the one before,
-    so the difference to the number of the first one shows how many are before it, or were.
+    A place is named after its caller. All three attributes are by the name of the lock:
+    `_places`: the places in order, each with a serial number. A number minus the first number is
+    how many places are ahead, including those that were removed from the middle.
     `_free_at`: when the lock becomes free, or became free.
-    `_ends`: when all places had their turn, so that the queue can be removed.
+    `_ends`: when all places will have had their turn, so that the queue can be removed.
     """
 
     def __init__(self) -> None:
@@ -55,7 +55,7 @@ class Queues:
     def turn(self, name: str, place: str) -> Optional[float]:
         """Return when a place can have the lock if nothing else happens; None without a queue.
 
-        place: a new one comes after all others.
+        place: if it is not in the queue, it counts as coming after all others.
         """
         places = self._places.get(name)
         if places is None:
@@ -99,7 +99,7 @@ class Queues:
             self._update(name)
 
     def remove_ended(self, time: float) -> None:
-        """Remove the queues whose places all had their turn at that time."""
+        """Remove the queues whose places have all had their turn by that time."""
         if self._places:
             for name in self._ends.pop_expired(time):
                 del self._places[name], self._free_at[name]
@@ -129,7 +129,7 @@ class Queues:
 def _delay(places: dict[str, int], number: Optional[int]) -> float:
     """Return for how many seconds a free lock is kept for earlier places.
 
-    number: that of the place; None for one after all others.
+    number: the serial number of the place; None for a place after all others.
     """
     first = next(iter(places.values()))
     last = next(reversed(places.values()))

@@ -32,9 +32,9 @@ class SortedKeys(Generic[Key]):
 
     @staticmethod
     def build(keys: Collection[str]) -> Generator[None, None, 'SortedKeys[str]']:
-        """Sort many keys in short steps.
+        """Return the `SortedKeys` for many keys. Yields between short steps of the sorting.
 
-        Some of the keys divide the others into groups, which are sorted one after another.
+        A sample of the keys divides all keys into groups, which are sorted one after another.
         """
         bounds = sorted(islice(keys, 0, None, SPLIT))
         groups: list[list[str]] = [[] for _ in range(len(bounds) + 1)]

@@ -16,7 +16,7 @@ MAX_EXPIRED_PER_COMMAND = 64
 """Maximum number of expired records that one command removes."""
 
 Entry = tuple[int, Any]
-"""The index of a command, and a value. It is the version of the value, or the token of a lock."""
+"""The index of a command, and a value. For a `Lock`, these are the token and the owner."""
 
 _encode = msgspec.json.Encoder().encode
 _decoder: msgspec.json.Decoder[Entry] = msgspec.json.Decoder(Entry)

@@ -64,7 +64,7 @@ class Keys(_Request, frozen=True):
 
     @property
     def limits(self) -> tuple[str, Optional[str]]:
-        """The lower limit, and the upper one or None, as `Store.keys` takes them."""
+        """The range as `(low, high)` for `Store.keys`; `high` is None for no end."""
         if not self.end:
             return self.key, self.key + '\0'
         return self.key, None if self.end == '\0' else self.end
@@ -106,7 +106,7 @@ class Range(Keys, frozen=True, tag_field='op', tag='range'):
 
     limit: the maximum number of keys to return; 0 for all.
     revision: 0 for the present.
-    sort_by: the field to sort by.
+    sort_by: the field of the records to sort by; see `store` for the fields.
     min_…, max_…: return only records whose revision is within these limits; 0 for no limit.
     has_values: return the values, too.
     is_count: return only the number of keys.
@@ -182,7 +182,7 @@ class Range(Keys, frozen=True, tag_field='op', tag='range'):
 
 
 def without_value(text: str) -> str:
-    """Return the text of a record with an empty value."""
+    """Return the text of a record with its four numbers, but with an empty value."""
     return ' '.join([*text.split(' ', 4)[:4], ''])
 
 
@@ -301,7 +301,7 @@ class Transaction(_Request, frozen=True, tag_field='op', tag='transaction'):
     def choose(self, store: Store, writes: list[Operation], reads: list[Operation]) -> '_Plan':
         """Decide which operations will be applied, also in nested transactions.
 
-        writes, reads: these operations are added to the lists, in order.
+        writes, reads: lists to which the chosen operations are appended, in order.
         """
         succeeded = not self.compare or all(each.is_true(store) for each in self.compare)
         steps: list[Union[Operation, _Plan]] = []
@@ -342,7 +342,7 @@ def _convert_bytes(request: Request, function: Callable[[str], str]) -> Request:
 
 
 def to_base64(transaction: Transaction) -> Transaction:
-    """Return the parameters of `base64_transaction`: a copy with all keys and values as base64."""
+    """Return a copy with all keys and values as base64, for the action `base64_transaction`."""
     return _convert_bytes(transaction, lambda text: to_builtins(text.encode('latin-1')))
 
 

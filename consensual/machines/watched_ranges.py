@@ -1,4 +1,4 @@
-"""The ranges of keys that are watched, so that a change finds its watchers without asking all."""
+"""An index of watchers by their ranges of keys, to find the watchers of a changed key quickly."""
 
 from bisect import bisect_left
 from collections import Counter
@@ -11,9 +11,9 @@ Watcher = TypeVar('Watcher', bound=Hashable)
 class WatchedRanges(Generic[Watcher]):
     """Watchers, each with a range of keys: from `low` up to, but not including, `high`.
 
-    All keys in a range begin with the same text, which is its stem. So a key can only be in ranges
-    whose stem is a beginning of that key. The stem of a single key is the key itself, and that of
-    all keys with a prefix is the prefix.
+    The stem of a range is a prefix that all its keys have in common. So a key can only be in ranges
+    whose stem is a prefix of that key. The stem of a range with a single key is that key, and the
+    stem of "all keys that begin with 'a/'" is 'a/'.
 
     `ranges`, `_stems`: the range of each watcher, and its stem.
     `_groups`: the watchers of each stem.
@@ -78,8 +78,8 @@ def stem_of(low: str, high: Optional[str]) -> str:
     """
     if not high:
         return ''
-    # Each key below `high` is at most this one, or begins with it: 'ac' is the end for 'ab' and
-    # 'abx', and 'ab\0' is the end for 'ab'.
+    # Each key below `high` is at most `last`, or begins with it. `last` is 'ab' if `high` is 'ac'
+    # or 'ab\0'. The stem is the common prefix of `low` and `last`, found by binary search.
     last = high[:-1] + (chr(ord(high[-1]) - 1) if high[-1] != '\0' else '')
     lengths = range(1, min(len(low), len(last)) + 1)
     return low[: bisect_left(lengths, True, key=lambda length: low[:length] != last[:length])]

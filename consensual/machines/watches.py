@@ -1,7 +1,7 @@
-"""Watches of keys. A watcher misses no change, and sees none twice.
+"""Watches of keys in the key-value store. A watcher misses no change, and sees none twice.
 
-A watcher asks for the changes after a revision, and then for those after the last one that it got.
-So it can go on at another node after a failure.
+A watcher asks for the changes after a revision (see `store`), then for those after the last one it
+got. So it can go on at another node after a failure. `watch` is the client, `Watches` the server.
 """
 
 from asyncio import Future, get_running_loop, sleep
@@ -29,18 +29,19 @@ This finds out whether its node is cut off from the others.
 
 
 PART_SIZE = 1 << 20
-"""Characters after which a part of the changes is returned, and the rest by the next call."""
+"""Characters of changes after which a result ends. The next call returns the rest."""
 
 TURN = 100
-"""Number of calls of `Watches.find` that go on in one turn of the event loop."""
+"""Maximum number of calls of `Watches.find` that resume in one turn of the event loop."""
 
 FAR = 1000
-"""Calls that are so many revisions behind share a turn only until they find as many changes."""
+"""A call is far behind if the store is more than this many revisions ahead of it. Once such calls
+have found more than this many changes in one turn of the event loop, the remaining calls wait."""
 
 STALE = 4000
-"""A watcher whose keys do not change learns the present revision after so many others.
+"""Revisions after which a watcher is told the present revision, even if its keys did not change.
 
-With a revision that the history does not have any more, it could not go on after a failover."""
+Otherwise its revision would drop out of the history, and it could not go on after a failover."""
 
 RETRY_DELAY = 0.5
 """Seconds until a watcher tries again after an error of the cluster."""
@@ -105,6 +106,7 @@ async def watch(
 class _Call:
     """A call of `Watches.find`.
 
+    low, high, since: as passed to `find`.
     revision: none of its keys was changed after `since` and up to this revision.
     stale_at: from this revision on, the call returns although none of its keys was changed.
     """
@@ -126,10 +128,9 @@ class Watches:
     """The calls that wait for changes of a store.
 
     `_waiting`: the calls that wait for a change of their keys.
-    `_due`: the calls that may look at the changes, as soon as their `future` is done. Only some of
-    them do so in each turn of the event loop, because all may have seen the same change, or may
-    have lost the same node.
-    `_seen_revision`: the calls that wait for a change up to this revision have been found.
+    `_due`: the calls that wait for their turn to look at the changes. Only some resume in each turn
+    of the event loop: one change, or the failure of another node, can make all calls due at once.
+    `_seen_revision`: `wake` has handled the changes up to this revision.
     """
 
     def __init__(self, store: Store) -> None:
@@ -167,10 +168,10 @@ class Watches:
         return None
 
     async def _wait(self, call: _Call, seconds: float) -> None:
-        """Wait until one of the keys changes, or until that time has passed.
+        """Wait until one of the call's keys changes, or for `seconds`.
 
-        Sets the call's revision. So the call does not look at older changes again: they may not be
-        in the history any more.
+        Advances `call.revision` past the changes of other keys. So the call does not look at them
+        again: they may not be in the history any more.
         """
         if len(self._waiting) + len(self._due) >= WATCH_LIMIT:
             raise Overloaded(f'{WATCH_LIMIT} watches are open on this node: use another one')
@@ -188,7 +189,7 @@ class Watches:
                 call.revision = max(call.since, self._seen_revision)
 
     def _handle_change(self) -> None:
-        """Look for calls soon. So the changes of a command cause one search for such calls."""
+        """Schedule `wake`, unless it is scheduled already: many changes then share one search."""
         if self._waiting.ranges and not self._is_waking:
             self._is_waking = True
             get_running_loop().call_soon(self.wake)
@@ -201,7 +202,7 @@ class Watches:
             found = self._waiting.find(
                 sorted({change.key for change in self._store.changes_after(seen)})
             )
-            if seen // FAR != (now := self._store.revision) // FAR:  # not for each change
+            if seen // FAR != (now := self._store.revision) // FAR:  # once in `FAR` revisions
                 stale = (call for call in self._waiting if now >= call.stale_at)
                 found = [*dict.fromkeys([*found, *stale])]
         else:  # the store was replaced, or there were too many changes: all calls must look again
@@ -238,7 +239,7 @@ class Watches:
 def _first_part(changes: list[Change], revision: int) -> tuple[list[Change], int]:
     """Return the first changes, up to `PART_SIZE`, and the revision up to which they are complete.
 
-    revision: that of all changes. A part has all changes of a revision, or none.
+    revision: up to which `changes` is complete. The changes of one revision are never split.
     """
     size = 0
     for number, change in enumerate(changes):

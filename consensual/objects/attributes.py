@@ -1,4 +1,4 @@
-"""The state of one replicated object: its attributes, or what its own `snapshot` returns."""
+"""Reads and replaces the state of one replicated object, for snapshots and upgrades."""
 
 from asyncio import sleep
 from collections import deque
@@ -31,7 +31,10 @@ NOT_ATTRIBUTES = type(KW_ONLY), InitVar
 
 
 class Attributes:
-    """The state of one object: all its attributes, or what its own `snapshot` returns."""
+    """The state of one object: all its attributes, or what its own `snapshot` returns.
+
+    Raises `TypeError` if the attributes cannot be replicated.
+    """
 
     def __init__(self, instance: object) -> None:
         self._instance = instance
@@ -48,7 +51,7 @@ class Attributes:
             for name, value in vars(type_).items():
                 is_data = isinstance(value, CONTAINERS) or type(value) in SCALARS
                 if is_data and name not in hints and not name.isupper() and name[:2] != '__':
-                    raise self._missing_annotation(name, value)  # it may be no constant
+                    raise self._missing_annotation(name, value)  # constants have capital names
                 if isinstance(value, cached_property):
                     raise TypeError(
                         f'{self._class}.{name} is a cached_property, which keeps its value when a '
@@ -93,7 +96,7 @@ class Attributes:
 
     @property
     def described(self) -> Optional[list[Attribute]]:
-        """The attributes for a shape; None if the object writes its own snapshots."""
+        """The attributes for `description.describe`; None if the object has its own snapshots."""
         if isinstance(self._instance, SupportsSnapshot):
             return None
         return [
@@ -105,12 +108,12 @@ class Attributes:
         return {name: getattr(self._instance, name) for name in self._copiers}
 
     def view(self, comparison: Comparison, *, is_complete: bool = False) -> Any:
-        """Return the state; see `batches`.
+        """Return the state as JSON types. Large values are read lazily; see `raft.driver.batches`.
 
         is_complete: see `Copier.view`.
 
-        Raises `TypeError` or `ValueError`, at the latest when it is read, if a copy could behave
-        differently.
+        Raises `TypeError` or `ValueError` if a copy could behave differently from the state. For a
+        large value, the error may come only when that value is read.
         """
         if isinstance(self._instance, SupportsSnapshot):
             value = self._instance.snapshot()
@@ -131,7 +134,7 @@ class Attributes:
             return {}  # a command has stored what JSON cannot represent; see `view`
 
     def undo(self, before: dict[str, bytes]) -> str:
-        """Set the attributes that have changed to their values in `encode`. Return their names."""
+        """Reset attributes that differ from `before`, a result of `encode`. Return their names."""
         after = self.encode()
         changed = [name for name, text in before.items() if after.get(name) != text]
         for name in changed:
@@ -139,9 +142,9 @@ class Attributes:
         return ', '.join(f'{self._class}.{name}' for name in changed)
 
     def decode(self, state: Any, *, is_complete: bool = False) -> Generator[None, None, Any]:
-        """Return the values for `write`, in steps. Changes nothing.
+        """Return the values for `write`, yielding between short steps. Changes nothing.
 
-        state: like that of `view`; None if the object is new in this program.
+        state: a stored result of `view`; None if an upgrade has added the object since then.
         is_complete: as for `view`.
         """
         if isinstance(self._instance, SupportsSnapshot):
@@ -168,17 +171,19 @@ class Attributes:
         return values
 
     def complete(self, state: Any) -> Any:
-        """Return JSON types of all attributes, but with all fields; see `Copier.complete`."""
+        """Return a state of JSON types with all defaults filled in; see `Copier.complete`."""
         return {
             name: msgspec.json.decode(copier.complete(msgspec.json.encode(state[name]).decode()))
             for name, copier in self._copiers.items()
-        } or state
+        } or state  # an object with its own snapshots has no copiers
 
     async def convert(self, name: str, narrow: Optional[Narrow]) -> Any:
-        """Return the value of an attribute for a later shape; see `UsedShape.find_changes`.
+        """Return the value that an attribute must have after an upgrade: new fields get defaults.
 
-        All that is new gets its default. Heartbeats go on while a large value is converted. A value
-        that JSON cannot represent stays as it is; it is in no snapshot either.
+        narrow: removes the new fields; None if the attribute is new. See `UsedShape.find_changes`.
+
+        A large value is converted in slices, so that heartbeats go on. A value that JSON cannot
+        represent is returned unchanged; it is in no snapshot either.
         """
         copier, value = self._copiers[name], getattr(self._instance, name)
         if narrow is None:
@@ -219,6 +224,7 @@ def _default_of(type_: type, name: str, copier: Copier[Any]) -> bytes:
     itself is not used, because each program can pass another one to `__init__`.
     """
     default = default_of_attribute(type_, name)
+    # Make the default twice: one such as `uuid4` gives two different texts.
     texts = set() if default is None else {copier.encode(default.make()) for _ in range(2)}
     if len(texts) != 1:
         raise ValueError(

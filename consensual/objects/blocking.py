@@ -121,8 +121,8 @@ class BlockingCluster(BlockingLocks, Generic[S]):
         self.stop()
 
     def run(self, call: Coroutine[Any, Any, T]) -> T:
-        """Run a call of the object or the node: `cluster.run(cluster.state.take('apple'))`.
+        """Run a coroutine of the object or the node: `cluster.run(cluster.state.take('apple'))`.
 
-        Raises its errors, and `NodeStopped` if the node is stopped.
+        Returns its result. Raises its errors, and `NodeStopped` if the node is stopped.
         """
         return self._thread.run(call)

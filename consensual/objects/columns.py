@@ -1,7 +1,7 @@
-"""Looks at many values at once, column by column.
+"""Measures and compares many values at once, column by column: the fast path of `copying`.
 
-A thousand records of one class are taken apart into one list for each field. Built-in functions
-work through each list, which is several times as fast as a loop over the records in Python.
+A thousand records of one class are taken apart into one list for each field: a column. Built-in
+functions work through each list, which is several times as fast as a Python loop over the records.
 """
 
 from collections.abc import Callable, Iterator
@@ -19,7 +19,7 @@ from consensual.objects.normal_form import CONSTANTS
 from consensual.raft.driver.batches import Batches
 
 FEW = 4000
-"""Values that can be copied at once, which takes a few milliseconds."""
+"""Number of values that can be copied at once, which takes a few milliseconds."""
 
 TEXT_PER_VALUE = 256
 """Characters or bytes that take about as long to copy as one more value."""
@@ -35,11 +35,11 @@ def _most_references(values: list[Any]) -> int:
 
 _sample: list[Any] = [[]]
 _ONE_REFERENCE = _most_references([*_sample])
-"""What is counted for an object that is only in its container and in one column."""
+"""The reference count of an object that is only in its container and in one column."""
 
 
 def is_small(value: Any) -> bool:
-    """Return whether there are at most `FEW` values in a value. The time for that is limited."""
+    """Return whether a value has at most `FEW` nested values. Quick even for a huge value."""
     columns, count = [[value]], 0
     while columns:
         column = columns.pop()
@@ -67,12 +67,14 @@ def is_small(value: Any) -> bool:
 def are_exact_copies(
     values: list[Any], copies: list[Any], other_references: Optional[int], *, can_share: bool
 ) -> bool:
-    """Return True if `Comparison` would accept all values. False means that it has to look at them.
+    """Return True if `copying.Comparison` would accept all copies; False if it must check each one.
+
+    A mutable object must not be in two places of a state. Its reference count shows if it can be.
 
     values, copies: lists of the same length.
-    other_references: how many temporary containers have the values, beside this list. None if
-        their container may be in two places.
-    can_share: an object that cannot be changed may be in two places.
+    other_references: how many temporary containers refer to each value, besides `values`. None if
+        the container of the values may itself be in two places.
+    can_share: whether a frozen record may be in two places. A tuple or frozenset always may.
     """
     alone = 0 if other_references is None else _ONE_REFERENCE + other_references
     try:
@@ -82,7 +84,10 @@ def are_exact_copies(
 
 
 def _are_exact(values: list[Any], copies: list[Any], alone: int, *, can_share: bool) -> bool:
-    """`alone`: the references to an object that is in one place; 0 if none can be so."""
+    """Compare one column with its copy; see `are_exact_copies`.
+
+    alone: the reference count of a value that is in only one place; 0 if all count as shared.
+    """
     types = [*map(type, values)]
     if types != [*map(type, copies)]:
         return False
@@ -94,7 +99,7 @@ def _are_exact(values: list[Any], copies: list[Any], alone: int, *, can_share: b
             _are_exact(
                 _select(values, types, kind),
                 _select(copies, types, kind),
-                alone and alone + 1,
+                alone and alone + 1,  # the list from `_select` adds a reference
                 can_share=can_share,
             )
             for kind in kinds
@@ -125,7 +130,7 @@ def _are_exact(values: list[Any], copies: list[Any], alone: int, *, can_share: b
 
 
 def _readers_of(sample: Any) -> list[Callable[[list[Any]], Iterator[Any]]]:
-    """Return a function for each column of values that are like the sample."""
+    """Return functions that each extract one column from a list of values like the sample."""
     if isinstance(sample, dict):
         return [_flatten, lambda values: _flatten(map(dict.values, values))]
     if isinstance(sample, list | tuple):
@@ -153,7 +158,7 @@ def _select(values: list[Any], types: list[type], kind: type) -> list[Any]:
 
 @cache
 def is_constant(kind: Any) -> bool:
-    """Return whether containers or records of a type cannot be changed, though their parts may."""
+    """Return whether a type of container or record is immutable. Its contents may be mutable."""
     if kind.__eq__ is object.__eq__:
         return False  # its objects are not equal to their copies
     if issubclass(kind, msgspec.Struct):

@@ -3,6 +3,9 @@
 State, arguments and results are sent between nodes as JSON. If a value changed on the way, the
 nodes would differ. So only types are allowed whose values JSON can represent exactly, and each
 value is compared with its copy.
+
+A record is an object with fields, such as a dataclass. "JSON types" are what decoding JSON without
+a type gives: dicts, lists, strings, numbers, booleans and None.
 """
 
 from collections.abc import Callable, Generator, Iterator, Mapping
@@ -50,19 +53,21 @@ LEVELS = 8
 _encode = msgspec.json.Encoder().encode
 
 type_of: Callable[[object], Any] = type
-"""The types of values are not known here. mypy does not accept them as arguments of `cache`."""
+"""`type`, but typed to return `Any`: mypy rejects `type(value)` as an argument of `is_constant`."""
 
 
 class Copier(Generic[T]):
     """Copies values of one type.
 
-    type_, type: the type; raises `TypeError` if its values can change on their way through JSON.
+    type_, type: the annotation. Raises `TypeError` if JSON cannot represent its values exactly.
     name: what the values are, for error messages.
-    level: how many values contain these ones, if they are parts of a large value.
-    decode: returns the value of a JSON text. Raises `ValueError` if the text does not fit to the
-        type, or has a field that a class does not have.
-    restore: returns the value of a text with all fields, also if `__post_init__` would change it.
-        Raises `ValueError` if the text does not fit to the type.
+    level: the depth of nesting, if the values are parts of a large value; see `LEVELS`.
+
+    decode(text): returns the value of a JSON text. Raises `ValueError` if the text does not fit to
+        the type, or has a field that its class does not have.
+    restore(text): returns the value of a text that has all fields, and undoes what `__post_init__`
+        changes in them. Raises `ValueError` if the text does not fit to the type.
+    is_plain: the encoder's own text is that of `describe`: it has all fields, and no sets.
     """
 
     def __init__(self, type_: Any, name: str, level: int = 0) -> None:
@@ -75,7 +80,7 @@ class Copier(Generic[T]):
             self._decode: Callable[[str | bytes], T] = msgspec.json.Decoder(type_).decode
         except (TypeError, NameError) as error:
             raise TypeError(f'{name} cannot be replicated: {error}') from error
-        # Programs of earlier releases can have `Any` in a type with a title or description.
+        # Earlier releases accepted `Any` in a type with a title or description, so skip such types.
         checked = walk(info, set(), skips_metadata=True)
         if problem := next(filter(None, map(find_problem, checked)), ''):
             raise TypeError(f'{name} cannot be replicated: {problem}')
@@ -92,7 +97,7 @@ class Copier(Generic[T]):
     def encode(self, value: T, *, is_complete: bool = False) -> bytes:
         """Return a value as JSON text. Raises `ValueError` if its copy is not equal to it.
 
-        is_complete: the text is the same for equal values in all processes; see `describe`.
+        is_complete: return the text of `describe`, the same for equal values in all processes.
         """
         text, copy = self._copy(value, self.restore if is_complete else self._decode)
         if copy != value or (type(copy) is not type(value) and type(value) not in SCALARS):
@@ -135,18 +140,20 @@ class Copier(Generic[T]):
         return text
 
     def _restore(self, text: str | bytes) -> T:
-        with suppress(ValueError):
+        with suppress(ValueError):  # fast path: `__post_init__` raises and changes nothing
             value = self._decode(text)
             if _encode(value) == (text.encode() if isinstance(text, str) else text):
                 return value
         return restore(self.type, text)  # type: ignore[no-any-return]
 
     def view(self, value: T, comparison: 'Comparison', *, is_complete: bool = False) -> Any:
-        """Return a value, the same for equal values in all processes. See `batches`.
+        """Return a value as JSON types, the same for equal values in all processes.
 
-        is_complete: see `describe_state`. Otherwise, nodes of earlier releases have to read it.
+        A large value is returned as one of the lazy classes of `raft.driver.batches`.
 
-        Raises `ValueError`, at the latest when it is read, if a copy could behave differently.
+        is_complete: see `describe_state`. False while nodes of earlier releases may read the view.
+
+        Raises `ValueError` if a copy could behave differently; for a large value, when it is read.
         """
         is_large = not is_small(value)
         if type(value) in (dict, list) and (is_large or len(value) > SIZE):  # type: ignore[arg-type]
@@ -193,7 +200,7 @@ class Copier(Generic[T]):
                 yield state if isinstance(state, bytes) else _encode(state)
                 continue
             key = b''
-            if isinstance(part, dict):
+            if isinstance(part, dict):  # cut `"key":` out of the text `{"key":null}`
                 keys = self._inner['keys'].view(dict.fromkeys(part), Comparison())
                 key = _encode(keys).removeprefix(b'{').removesuffix(b'null}')
             (item,) = part.values() if isinstance(part, dict) else part
@@ -319,7 +326,7 @@ def _paths(value: Any, path: tuple[str, ...] = ()) -> Iterator[tuple[str, ...]]:
 
 
 MANY = 16
-"""More values than these are compared all at once; see `columns`."""
+"""If a container has more values than this, they are compared all at once; see `columns`."""
 
 
 def _pair(parts: list[Any], copies: list[Any]) -> Iterator[tuple[Any, Any, int]]:
@@ -333,16 +340,16 @@ _ONE_REFERENCE = next(_pair([*_sample], [None]))[2]
 
 
 class Comparison:
-    """Compares a state with its copy. A command must do the same with both.
+    """Checks that every command would behave the same on a state and on its copy.
 
     Equality is not enough. 0 is equal to 0.0 but printed differently, and a defaultdict is equal to
     a dict. And if an object is in two places, a copy has two objects: a change of one would not
     change the other.
 
-    owners: the names of the values that have an object already, by its id.
-    variables: the names of the variables outside of the state that have an object, by its id.
-    identity: the method that compares objects by `is`, if there is one. Then an object that cannot
-        be changed must not be in two places either.
+    owners: for the id of each object that was found already, the name of its place in the state.
+    variables: for the id of each object in a variable outside of the state, the variable's name.
+    identity: the name of a method that compares objects by `is`, or ''. With such a method, a
+        frozen record must not be in two places either.
     """
 
     def __init__(
@@ -368,7 +375,7 @@ class Comparison:
             raise ValueError(f'{name} is nested too deeply') from error
 
     def check_part(self, name: str, part: Any, copy: Any) -> None:
-        """Do the same for some items of a large value. `part` is a new dict or list with them."""
+        """Like `check`, for some items of a large value. `part` is a new dict or list of them."""
         self._name = name
         try:
             self._compare_contents(part, copy, other_references=1)
@@ -376,7 +383,7 @@ class Comparison:
             raise ValueError(f'{name} is nested too deeply') from error
 
     def check_owner(self, name: str, value: Any) -> None:
-        """Raise `ValueError` if the object is also elsewhere, and must not be."""
+        """Record where an object is. Raises `ValueError` if it must not be in two places but is."""
         self._name = name
         if not self._can_share(type_of(value)):
             self._check_owner(value)
@@ -398,7 +405,8 @@ class Comparison:
         elif is_alone:
             self._compare_contents(value, copy)
         elif self._can_share(kind):
-            # It may be in two places. Then a list in it is, too, though with only one reference.
+            # An immutable value may be in two places. A list in it is then shared, too, although
+            # the list has only one reference.
             self._compare_contents(value, copy, is_shared=True)
         else:
             self._check_owner(value)
@@ -409,7 +417,7 @@ class Comparison:
     ) -> None:
         """Compare what two values contain.
 
-        other_references: 1 if `value` is a new container, so that its items have another one.
+        other_references: 1 if `value` is a temporary container, which also refers to the items.
         is_shared: `value` may be in two places.
         """
         parts, copies = _parts_of(value, copy)
@@ -420,6 +428,7 @@ class Comparison:
             parts, copies, others, can_share=not self._identity
         ):
             return
+        # The reference count of a part that is only in `value`. 0 matches no part.
         alone = 0 if is_shared else _ONE_REFERENCE + other_references
         for part, other, references in _pair(parts, copies):
             if type(part) not in SCALARS:

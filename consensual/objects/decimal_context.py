@@ -1,7 +1,7 @@
-"""The `decimal` context of commands and queries.
+"""Runs commands and queries in Python's default `decimal` context, here called the usual one.
 
-A program can change that of its process, for example with `getcontext().prec = 4`. On the other
-nodes, the same command would then return another result.
+A program can change the context of its process, for example with `getcontext().prec = 4`. On the
+other nodes, the same command would then return another result.
 """
 
 import decimal
@@ -30,7 +30,7 @@ USUAL = decimal.Context(
 _probe = Context()
 _probe.run(decimal.getcontext)
 _VARIABLES = frozenset(_probe)
-"""Where Python keeps the context."""
+"""The context variables in which `decimal` keeps its context. They are private, hence the probe."""
 
 
 def is_usual(context: decimal.Context) -> bool:
@@ -58,8 +58,8 @@ def run_as_usual(run: Callable[[Any], Any], argument: Any) -> Any:
 def isolate(run: Callable[[Any], Any]) -> Callable[[Any], Any]:
     """Return a function that does the same as `run_as_usual`, but quickly. For commands only.
 
-    Each call has its own copy of the variables of the process, without a `decimal` context. Python
-    makes one at its first use, from the `DefaultContext`.
+    Each call runs with its own copy of the `contextvars` variables, without those of `decimal`. If
+    the command uses `decimal`, Python makes a new context for it from the `DefaultContext`.
     """
     caller: Optional[ProcessorCall] = None
     variables = Context()

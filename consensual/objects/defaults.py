@@ -1,8 +1,8 @@
-"""The defaults of fields, attributes and parameters.
+"""Finds the defaults of fields, attributes and parameters, and decides whether they are constant.
 
-A new field of an old record needs a default that is the same on all nodes, and for ever: each node
-adds it to old data by itself. Any other default, such as `default_factory=uuid4`, is filled in
-once, by the node that sends a command.
+If an upgrade adds a field to a class, each node adds its default to the old data by itself. So that
+default must be constant: the same on all nodes, and for ever. Any other default, such as
+`default_factory=uuid4`, is filled in once, by the node that sends a command.
 """
 
 import builtins
@@ -32,8 +32,8 @@ _CLOCKS = {'now', 'today', 'utcnow', 'fromtimestamp', 'astimezone'}
 class Default(NamedTuple):
     """The default of a field.
 
-    make: returns it; if it can be changed, a new one each time.
-    is_constant: it is the same for each call, and on each node.
+    make: returns the default value; a new object each time if the value is mutable.
+    is_constant: the value is the same for each call, and on each node.
     """
 
     make: Callable[[], Any]
@@ -43,7 +43,8 @@ class Default(NamedTuple):
 def default_of(field: Any) -> Optional[Default]:
     """Return the default of a field of `dataclasses`, `msgspec.structs` or `msgspec.inspect`."""
     factory, value = field.default_factory, field.default
-    if isinstance(factory, partial) and factory.func is deepcopy:  # of a parameter; see `Method`
+    # `methods.Method` wraps the default of a parameter in this way.
+    if isinstance(factory, partial) and factory.func is deepcopy:
         return Default(factory, is_constant=True)
     if factory not in (MISSING, msgspec.NODEFAULT):
         return Default(factory, _is_constant(factory, set()))
@@ -72,7 +73,7 @@ def _is_constant(value: Any, seen: set[int]) -> bool:
     False if that is not certain. It is certain for literals, containers, records, and functions
     that use nothing else.
 
-    seen: the ids of the functions and classes that are being looked at.
+    seen: the ids of the functions and classes that were visited, to end recursion.
     """
     if any(value is each for each in (*_SCALARS, *_CONTAINERS, *_FUNCTIONS)):
         return True
@@ -97,7 +98,7 @@ def _is_constant(value: Any, seen: set[int]) -> bool:
         used += [*(value.__defaults__ or ()), *(value.__kwdefaults__ or {}).values()]
         return not names & _CLOCKS and _is_constant(used, seen)
     if not isinstance(value, type) or issubclass(value, Enum):
-        return isinstance(value, type)
+        return isinstance(value, type)  # True for an enum class, False for any other object
     if is_dataclass(value):
         fields: Any = dataclass_fields(value)
     elif issubclass(value, msgspec.Struct):

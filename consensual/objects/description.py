@@ -1,5 +1,8 @@
 """Describes the commands and the state of a Python object as a shape; see `raft.core.shapes`.
 
+A shape is a JSON text with the types of the commands and of the state. Nodes compare their shapes
+during an upgrade.
+
 An unchanged program must always get the same text, in all releases and on all versions of Python.
 So nothing here depends on names of classes, on the order of definitions, or on the `repr` of types.
 """
@@ -68,7 +71,8 @@ def describe(
     """Return the shape of a replicated object.
 
     commands: by name.
-    state: the attributes of each part by its prefix; None if the part writes its own snapshots.
+    state: the attributes of each part by its prefix; None if the part writes its own snapshots. A
+        part is the object itself (prefix ''), or an attribute with marked methods (prefix 'name.').
     """
     description = Description()
     described = {
@@ -85,9 +89,9 @@ def describe(
 
 
 class Description:
-    """Describes types. It has the records and enums in them, each once.
+    """Describes types, and collects the records and enums that occur in them, each once.
 
-    types: their descriptions. A record or enum is referred to by its position.
+    types: the descriptions of these records and enums. Other types refer to them by position.
     """
 
     def __init__(self) -> None:
@@ -188,7 +192,7 @@ def _unwrap(info: Any) -> Any:
 
 
 def _order(info: Any) -> str:
-    """Return a text that differs between the members of a union, but not between programs."""
+    """Return a sort key that differs between the members of a union, but not between programs."""
     if isinstance(info, inspect.EnumType):
         return type(next(iter(info.cls)).value).__name__
     return _NAMES.get(type(info)) or f'record {getattr(info, "tag", None)!r}'
@@ -203,7 +207,7 @@ def _describe_enum(type_: Any) -> Enum:
 
 
 def _text_of(default: Optional[Default], annotation: Any, otherwise: str = REQUIRED) -> str:
-    """Return how a shape describes a default."""
+    """Return a default as JSON text; `ANY` if it may vary, and `otherwise` if there is none."""
     if default is None:
         return otherwise
     if not default.is_constant:
@@ -213,5 +217,5 @@ def _text_of(default: Optional[Default], annotation: Any, otherwise: str = REQUI
         fill_in_defaults(value)
         state = msgspec.json.decode(msgspec.json.encode(value))
         return encode_sorted(describe_state(value, state)).decode()
-    except Exception:  # noqa: BLE001 - of the user's function, or JSON cannot represent the value
+    except Exception:  # noqa: BLE001 - the user's factory failed, or JSON cannot hold the value
         return ANY

@@ -1,7 +1,7 @@
 """How a large value is taken apart, so that it can be copied and restored in short steps.
 
-A dict or list is divided into parts with a few items each, and a record into its fields. An item or
-a field that is large itself is divided in the same way.
+A dict or list is divided into parts with a few items each, and a record (a dataclass or `Struct`)
+into its fields. An item or a field that is large itself is divided in the same way.
 """
 
 from collections.abc import Iterator, Mapping
@@ -32,8 +32,8 @@ class Layout:
     """The parts of the values of one type.
 
     kind: the class of the values; None if they cannot be taken apart.
-    types: those of the parts. For a record, by the keys of its fields in JSON. A collection has
-        'item', and a dict also 'keys': the type of a dict with the same keys and no values.
+    types: the types of the parts. For a record, by the keys of its fields in JSON. A collection has
+        'item', the type of its items. A dict also has 'keys', which is `dict[KEY, None]`.
     names: the names of the fields of a record, by their keys in JSON.
     info: what `msgspec` knows about a record.
     """
@@ -44,7 +44,7 @@ class Layout:
     info: Any = None
 
     def read_fields(self, value: Any, *, is_complete: bool) -> dict[str, Any]:
-        """Return the fields of a record by their keys; none unless it has exactly these attributes.
+        """Return a record's fields by their keys in JSON; {} if it does not match this layout.
 
         is_complete: first give the record the defaults that it lacks; see `fill_in_defaults`.
         """
@@ -59,7 +59,7 @@ class Layout:
         return {} if any(item is UNSET for item in fields.values()) else fields
 
     def has_keys(self, state: Any) -> bool:
-        """Return whether a stored state is such a record, with all required fields and no other."""
+        """Return whether a stored state is a record with all required and no unknown fields."""
         return (
             self.info is not None
             and isinstance(state, dict)
@@ -68,7 +68,7 @@ class Layout:
         )
 
     def has_items(self, state: Any) -> bool:
-        """Return whether a stored state is such a collection."""
+        """Return whether a stored state is a collection that fits to `kind`."""
         if self.kind not in _COLLECTIONS.values():
             return False
         if isinstance(state, Batches):
@@ -128,11 +128,11 @@ def _is_plain_record(info: Any) -> bool:
 
 
 def divide(value: Any) -> Iterator[tuple[Any, bool]]:
-    """Yield the items of a dict or list in small parts, each with False.
+    """Yield pairs `(part, is_large)`. Each part is a new dict or list with a few of the items.
 
-    An item that is too large for that is alone in its part, which is yielded with True.
+    `is_large` is True for a part with a single item that is too large to be copied at once.
 
-    Only the part refers to its items, beside the value itself: `Comparison` counts the references.
+    Only the value and the part may refer to an item: `copying.Comparison` counts the references.
     """
     keys, waiting = iter(value), list[Any]()
     start, size = 0, SIZE

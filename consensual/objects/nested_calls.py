@@ -9,7 +9,7 @@ from typing import Any
 
 
 def nested_calls(function: Callable[..., Any], type_: type) -> Iterator[tuple[str, object]]:
-    """Yield what a method calls on its own object: the text, and the attribute of the class.
+    """Yield the calls that `function` makes on its own object, as pairs like ('self.add', add).
 
     It finds `self.add(…)`, `super().add(…)`, `super(Child, self).add(…)` and `Base.add(self, …)`,
     but no other forms, no calls in further methods, and nothing without source code.
@@ -46,6 +46,6 @@ def _walk(node: ast.AST) -> Iterator[ast.AST]:
 
 
 def names_in(code: CodeType) -> set[str]:
-    """Return the names of all attributes that the code uses, also in comprehensions."""
+    """Return the names of all attributes and globals that the code uses, also in nested code."""
     inner = (names_in(each) for each in code.co_consts if isinstance(each, CodeType))
     return set(code.co_names).union(*inner)

@@ -33,8 +33,8 @@ _encode = msgspec.json.Encoder().encode
 def fill_in_defaults(value: Any) -> None:
     """Give all dataclass objects in a value their own attributes, so that the encoder writes them.
 
-    The decoder leaves out those that have the defaults. They are attributes of the class then. In
-    a later program, the class can have another default.
+    The decoder does not set a field that the text lacks if the class has a default for it. The
+    value is then read from the class, and a later version of the program can change it there.
     """
     kind: Any = type(value)
     if kind is dict:
@@ -50,7 +50,7 @@ def fill_in_defaults(value: Any) -> None:
 
 
 def fill_in_own_defaults(record: Any) -> None:
-    """Do the same for one object, but not for the objects in it."""
+    """Like `fill_in_defaults`, for one object, but not for the objects in it."""
     kind: Any = type(record)
     if defaults := _defaults_of(kind):
         own = record.__dict__
@@ -91,7 +91,7 @@ def copy_default(value: T, type_: Any) -> T:
     """Return a default as other nodes would decode it: with `price: float = 0`, this is 0.0."""
     try:
         return msgspec.json.decode(_encode(value), type=type_)  # type: ignore[no-any-return]
-    except (TypeError, ValueError):  # such as a name that is None, though it is a str
+    except (TypeError, ValueError):  # the default does not fit, as in `name: str = None`
         return value
 
 
@@ -103,8 +103,8 @@ def describe_state(value: Any, state: Any, *, is_complete: bool = True) -> Any:
     commands can depend on it.
 
     state: the value as JSON types, in which each set has the order in which Python iterates it.
-    is_complete: also add fields that were left out because of `omit_defaults`, and do not let the
-        order of fields in a class determine that of a set. Programs may differ in both.
+    is_complete: also add fields that were left out because of `omit_defaults`, and sort sets of
+        records regardless of the order of their fields. Versions of a program may differ in both.
     """
     kind = type(value)
     if kind in CONSTANTS:

@@ -4,8 +4,8 @@ They are not in a snapshot. So after a restart, a command can do something else 
 nodes. Example: `self.settings = DEFAULTS` puts the same dict into the state and into a variable of
 the module. A later command changes both of them, but after a restart only the one in the state.
 
-Such an object gets no snapshots. Then a node that starts applies all commands again, from the
-beginning, and its variables get the same values as those of the other nodes.
+In that case, the replicated object gets no snapshots. A node that starts then applies all commands
+again, from the beginning, so its variables get the same values as those of the other nodes.
 """
 
 import ast
@@ -31,7 +31,8 @@ from consensual.remote_object import MARK
 class OuterVariables:
     """The variables that the methods of a class use.
 
-    iterator: one that a command uses, such as `itertools.count()`; '' without one.
+    iterator: a text such as 'Shop.add() uses the iterator ids' if a command uses an outer iterator,
+        like `itertools.count()`; otherwise ''.
     identity: the name of a method that compares objects by `is`; '' without one.
     """
 
@@ -44,7 +45,7 @@ class OuterVariables:
         )
 
     def find_objects(self) -> dict[int, str]:
-        """Return the names of the variables that have an object now, by the object's id."""
+        """Return, for the id of each container or record in a variable, the variable's name."""
         found: dict[int, str] = {}
         for function, _ in self._functions:
             for name, value in _variables_of(function, self._type):
@@ -73,8 +74,8 @@ def find_outer(type_: Any) -> OuterVariables:
 def _is_iterator(value: Any) -> bool:
     """Return whether this is an iterator of Python itself, such as `count()` or a generator.
 
-    Only the type is asked: web frameworks have proxies that can do everything, but fail outside of
-    a request.
+    Looks only at the type: web frameworks have proxy objects that seem to have every attribute, but
+    raise an error outside of a request.
     """
     kind = type(value)
     return kind.__module__ in ('itertools', 'builtins') and hasattr(kind, '__next__')
@@ -119,14 +120,14 @@ def _fields_of(type_: type) -> tuple[Any, ...]:
 
 
 def _add_objects(value: Any, name: str, found: dict[int, str]) -> None:
-    """Add a container or record, and those in it."""
-    kind = type(value)  # not `isinstance`, because of proxies
+    """Add the id of a container or record to `found`, and the ids of those nested in it."""
+    kind = type(value)  # not `isinstance`, because of proxies; see `_is_iterator`
     if issubclass(kind, dict):
         parts = [*value.values()]
     elif issubclass(kind, list | tuple | set | frozenset):
         parts = [*value]
-    elif not (fields := _fields_of(kind)) or has_methods(value):  # a replicated object
-        return
+    elif not (fields := _fields_of(kind)) or has_methods(value):
+        return  # not a record, or a replicated object itself
     else:
         parts = [getattr(value, field.name, None) for field in fields]
     if id(value) not in found:

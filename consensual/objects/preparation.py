@@ -1,4 +1,8 @@
-"""Prepares a node for the commands and queries of a replicated object."""
+"""Prepares a node for the commands and queries of a replicated object.
+
+During an upgrade, the nodes run different versions of the user's program. "The program in use" is
+what all members understand, as recorded in the log; see `raft.core.program`.
+"""
 
 import logging
 from asyncio import Task, get_running_loop, sleep, wait
@@ -44,8 +48,8 @@ class Preparation:
     """Sets the initial state of the object, and announces the commands of this program.
 
     Until both are done, the node refuses the commands of the object. After that, it refuses those
-    that a voter does not have, because they would stop that voter; see `Programs`. As soon as a
-    program is in use, the log says what all members have, and only the initial state is needed.
+    that a voter does not have, because they would stop that voter; see `Programs`. Once there is a
+    program in use (`machine.has_program`), the log has that information, and nothing is announced.
 
     timeout: seconds for one attempt.
     """
@@ -56,7 +60,7 @@ class Preparation:
         self._machine = machine
         self._timeout = timeout
         self._task: Optional[Task[None]] = None
-        self._is_current = False  # the node has had the latest state since its start
+        self._is_current = False  # an `attempt` has succeeded since the node started
         machine.check_command = self._check_command
 
     @property
@@ -71,15 +75,15 @@ class Preparation:
         )
 
     def allows(self, action: str) -> bool:
-        """Return whether a call needs no further `attempt`."""
+        """Return whether this command or query can be called without a further `attempt`."""
         if self._is_current and self._machine.has_program:  # the usual case
             return self._machine.has_initial_state
         return self.is_complete and not self.voters_without(action)
 
     def begin(self) -> Task[None]:
-        """Start the attempts unless they are running. Return their task, which raises `NotMember`.
+        """Repeat `attempt` in a task until it succeeds. Return that task, which may run already.
 
-        It ends with `NodeStopped` when the node stops.
+        The task raises `NotMember` if the node is not in a cluster, and `NodeStopped` if it stops.
         """
         if self._task is None or self._task.done():
             self._task = get_running_loop().create_task(self._run())
@@ -100,7 +104,7 @@ class Preparation:
         self._is_current = False
 
     async def _run(self) -> None:
-        """Try until it succeeds."""
+        """Repeat `attempt` until it succeeds."""
         reported = ''
         while True:
             try:
@@ -108,8 +112,8 @@ class Preparation:
             except ClusterError as error:
                 text, status = str(error), self._node.status
                 is_detached = isinstance(error, NotMember) and not status.awaits_readmission
-                # An empty node that looks for its cluster has `obstacles`, and can still join. But
-                # if this error is one of them, that cluster has refused the node.
+                # `obstacles` are what an empty node waits for while it looks for its cluster: it
+                # can still join. But if this error is one of them, the cluster has refused it.
                 if is_detached and (not status.obstacles or text in status.obstacles):
                     raise
                 # The node itself logs what it waits for while the cluster forms.
@@ -135,7 +139,7 @@ class Preparation:
             if not self._has_announced:
                 announcement = {'node': self._node_id, 'commands': self._machine.commands}
                 await self._node.execute('@programs.announce', announcement, timeout=self._timeout)
-        except OutcomeUnknown as error:  # both can be repeated
+        except OutcomeUnknown as error:  # both commands are safe to repeat
             raise NoLeader(
                 f'the initial state and the commands of {self._node_id} were not stored within '
                 f'{self._timeout:g} s'

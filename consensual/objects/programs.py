@@ -54,6 +54,7 @@ class Programs:
         self._compare()
 
     def _compare(self) -> None:
+        """Compute `nodes_without` from the announcements."""
         known = {name for names in self._commands.values() for name in names}
         self.nodes_without = {
             name: nodes

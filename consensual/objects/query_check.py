@@ -1,4 +1,4 @@
-"""Undoes what queries change in the object: they would do so on one node only."""
+"""Undoes changes that a query makes to a replicated object: only one node would have them."""
 
 import logging
 from collections.abc import Callable, Collection
@@ -10,13 +10,13 @@ from consensual.objects.attributes import Attributes
 logger = logging.getLogger('consensual')
 
 SHARE = 0.01
-"""The part of the time that the comparisons may take. So large objects are compared rarely."""
+"""The share of all time that checks may take. So most queries of a large object are not checked."""
 
 
 class QueryCheck:
     """Compares an object before and after its queries.
 
-    attributes: those of its parts.
+    attributes: the state of the object, or of each of its parts if it consists of several objects.
     """
 
     def __init__(self, attributes: Collection[Attributes]) -> None:
@@ -27,12 +27,13 @@ class QueryCheck:
     def run(self, query: Callable[[Any], Any], name: str, arguments: Any) -> Any:
         """Return the result of a query. If it has changed the object, undo that, and warn once.
 
-        No error, because the result is right, and a program of an earlier release may depend on it.
+        A change is not an error: the result is right, and earlier releases allowed such queries.
         """
         begin = perf_counter()
         if begin < self._next_time:
             return query(arguments)
         before = [(each, each.encode()) for each in self._attributes]
+        # Twice the time so far, because `undo` encodes the object again.
         self._next_time = begin + 2 * (perf_counter() - begin) / SHARE
         try:
             return query(arguments)

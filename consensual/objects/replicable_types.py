@@ -1,4 +1,7 @@
-"""Which types JSON can represent exactly, and what their encoders and decoders leave out."""
+"""Which types JSON can represent exactly, and what their encoders and decoders leave out.
+
+Each function takes `info`, the description of one type from `msgspec.inspect`.
+"""
 
 from collections import Counter, OrderedDict, defaultdict, deque
 from pathlib import PurePath

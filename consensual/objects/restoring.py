@@ -1,6 +1,6 @@
-"""Builds records exactly as they were, although `__post_init__` runs again.
+"""Restores dataclasses and other records from JSON exactly, although `__post_init__` runs again.
 
-A class can use it to check its fields, or to compute some of them. Example::
+A class can use `__post_init__` to check its fields, or to compute some of them. Example::
 
     @dataclass
     class Order:
@@ -33,9 +33,10 @@ _info_of = cache(inspect.type_info)
 
 
 def walk(info: Any, seen: set[Any], *, skips_metadata: bool = False) -> Iterator[Any]:
-    """Yield a type and all types that it contains.
+    """Yield a type and all types that it contains, as `msgspec.inspect` describes them.
 
-    skips_metadata: without those that have a title or a description, in `Annotated`.
+    seen: the classes that were visited; pass an empty set.
+    skips_metadata: do not look into types that have a title or a description in `Annotated`.
     """
     yield info
     if skips_metadata and isinstance(info, inspect.Metadata):
@@ -99,7 +100,7 @@ def _build(type_: Any, value: Any) -> Any:
     match info := _info_of(type_):
         case inspect.UnionType():
             fitting = [each for each in arguments if runs_code(each) and _fits(each, value)]
-            # Any other member has no such class.
+            # Otherwise the value is of a member without `__post_init__`: the decoder is enough.
             return _build(fitting[0], value) if fitting else _decoder(type_)(_encode(value))
         case inspect.DictType():
             keys = _decoder(GenericAlias(dict, (arguments[0], None)))(_encode(dict.fromkeys(value)))
@@ -122,7 +123,7 @@ _COLLECTIONS: dict[type, Callable[[Iterable[Any]], Any]] = {
 
 
 def _fits(type_: Any, value: Any) -> bool:
-    """Return whether a member of a union has this value."""
+    """Return whether a JSON value belongs to this member of a union."""
     info: Any = _info_of(type_)
     is_array = isinstance(info, (inspect.NamedTupleType, inspect.TupleType, *_COLLECTIONS))
     if not isinstance(value, list if is_array or getattr(info, 'array_like', False) else dict):
@@ -160,7 +161,7 @@ def _build_record(info: Any, cls: Any, value: Any) -> Any:
 
 
 def _make_dataclass(info: Any, fields: dict[str, Any]) -> Any:
-    """Make an object as `__init__` does. Ignore errors, because the fields were valid once."""
+    """Make an object as `__init__` does. Ignore errors of `__post_init__`: it passed once."""
     record = object.__new__(info.cls)
     for field in info.fields:
         if field.name in fields:

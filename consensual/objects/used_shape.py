@@ -1,4 +1,9 @@
-"""What of a program is in use in its cluster; see `raft.core.shapes` and docs/design.md."""
+"""Limits the commands, results and state of a replicated object to what all members understand.
+
+A shape describes the types of the commands and of the state; see `raft.core.shapes`. During an
+upgrade, a node's own shape can have more commands and fields than the shape that is in use in its
+cluster. To narrow a value is to leave out what is not in use yet. See "Upgrades" in docs/design.md.
+"""
 
 from collections.abc import Callable, Iterator
 from functools import cached_property, lru_cache, partial
@@ -14,9 +19,9 @@ Narrow = Callable[[Any], Any]
 
 
 class UsedShape:
-    """The shape that is in use, on a node whose program can have more.
+    """Narrows values from this node's own shape to the shape in use.
 
-    own, used: the shapes. The first one contains the second one.
+    own, used: the two shapes, passed as JSON text. `own` has everything that `used` has.
     """
 
     def __init__(self, own: str, used: str) -> None:
@@ -36,10 +41,10 @@ class UsedShape:
     def narrow_command(self, action: str, text: bytes) -> str:
         """Return the parameters of a command without what is not in use yet.
 
-        text: with the items of sets in order; see `Copier.describe`.
+        text: the parameters as JSON, with the items of sets in order; see `Copier.describe`.
 
-        Raises `NotInUse` if the command would mean something else then. The text is what is not in
-        use, such as "the parameter 'order.count'".
+        Raises `NotInUse` if the command would mean something else then. The message names what is
+        not in use, such as "the parameter 'order.count'".
         """
         if action not in self.used.commands:
             raise NotInUse(f'the command {action!r}')
@@ -80,22 +85,25 @@ class UsedShape:
         )
 
     def narrow_state(self, state: dict[str, Any]) -> dict[str, Any]:
-        """Return the state, by the prefixes of its parts, without what is not in use yet."""
-        if not self.used.state:  # nothing is known about it
+        """Return the state without what is not in use yet.
+
+        state: for each part (an object with marked methods), its state by its prefix.
+        """
+        if not self.used.state:  # the shape in use does not describe the state
             return state
         return {prefix: self.narrow_part(prefix, state[prefix]) for prefix in self.used.state}
 
     def narrow_part(self, prefix: str, state: Any) -> Any:
-        """Do the same for the state of one part."""
+        """Like `narrow_state`, for the state of one part."""
         record = self.used.state[prefix]
         if record is None:
             return state
         return self._lenient.narrow(state, self.own.state[prefix], record)
 
     def find_changes(self, later: 'UsedShape') -> Iterator[tuple[str, str, Optional[Narrow]]]:
-        """Yield the attributes that can have more in a later shape: prefix of the part, and name.
+        """Yield `(prefix, name, narrow)` for each attribute that a later shape adds or extends.
 
-        The function changes a value, as JSON types, to this shape. It is None for a new attribute.
+        `narrow` narrows a value of JSON types to the shape in use now; None for a new attribute.
         """
         narrower = Narrower(later.used, self.used, is_strict=False)
         for prefix, record in later.used.state.items() if self.used.state else ():

@@ -1,4 +1,4 @@
-"""The toy cluster of both demos: real nodes in this process, on a simulated network."""
+"""The toy cluster of `demo` and `demo --web`: real nodes in one process, on a simulated network."""
 
 import asyncio
 from random import Random
@@ -42,7 +42,7 @@ class ToyCluster:
         await asyncio.gather(*(replica.close() for replica in self.replicas.values()))
 
     def leader(self) -> Optional[Replica]:
-        """Return the leader with the highest term. One that is cut off may have an older term."""
+        """Return the leader with the highest term. A cut-off leader may have an older term."""
         running = [(r.status, r) for r in self.replicas.values() if r.status is not None]
         leaders = {status.term: replica for status, replica in running if status.role == 'leader'}
         return leaders[max(leaders)] if leaders else None

@@ -10,7 +10,7 @@ DEFAULT_INPUT = Path(__file__).with_name('harbour-log.txt')
 """The file that is replicated without --input."""
 
 REPETITIONS = 18
-"""How often `DEFAULT_INPUT` is repeated. A throughput can be measured with some thousand lines."""
+"""How often `DEFAULT_INPUT` is repeated. Measuring throughput needs a few thousand lines."""
 
 
 class BadInputError(Exception):

@@ -1,7 +1,7 @@
 """The network of the toy cluster: a transport with latency, message loss and partitions.
 
-Records each message, so that the page can draw it. The name of a node, such as 'S1', is the host of
-its URL in capitals.
+Records each message, so that the page of `demo --web` can draw it. The name of a node, such as
+'S1', is the host of its URL in capitals.
 """
 
 import asyncio
@@ -33,7 +33,7 @@ Fate = Literal['delivered', 'lost', 'cut']
 
 
 class MessageInFlight(Struct, frozen=True, array_like=True, gc=False):
-    """A message that is being carried, for the page.
+    """A message on its way, as the page draws it.
 
     number: 1 for the first message in the network, 2 for the second one, and so on.
     kind: the kind of request, such as 'RequestVote'; a reply has the kind of its request.

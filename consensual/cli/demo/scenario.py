@@ -52,7 +52,7 @@ class Demo:
     write_targets: the nodes that writers send lines to.
     acknowledged: numbers of the lines whose command succeeded.
     failed: errors by the number of the line.
-    failovers: what happened, and how many seconds passed until a new leader worked.
+    failovers: pairs of a cause, and the seconds that passed until a new leader worked.
     under_way: for each node, the number of lines that were sent to it and have no result yet.
     pace: average seconds between two lines; None for full speed.
     """
@@ -190,7 +190,7 @@ class Demo:
     async def write(self, end: int) -> None:
         """Replicate the next lines, up to the one before `end`, through all nodes in turn.
 
-        Several tasks run this method at the same time, and each takes the next line of all.
+        Several tasks run this method at the same time, and share the counter `next_line`.
         """
         while self.next_line < end:
             number = self.next_line

@@ -1,6 +1,7 @@
 """Carries out the orders of the page in a toy cluster, and reports what happens as events.
 
-See `orders` for the orders, and `server` for the connection to the page.
+An order is a user's request such as "cut off S1". See `orders` for all of them, and `server` for
+the connection to the page.
 """
 
 import asyncio

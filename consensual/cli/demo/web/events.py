@@ -1,4 +1,4 @@
-"""The events for the list on the page."""
+"""The list of events on the page of `demo --web`, such as "S1 is the leader of term 2"."""
 
 import asyncio
 from collections import deque

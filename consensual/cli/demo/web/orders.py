@@ -1,4 +1,4 @@
-"""The orders that the page can send: their fields and limits. See `Controls` for their effects.
+"""The orders that the page of `demo --web` can send. See `Controls` for their effects.
 
 An order is a JSON object such as `{"do": "cut", "node": "S1"}`. Its field `do` selects the class.
 """

@@ -1,4 +1,4 @@
-"""The picture of the cluster that the page draws, without messages and events."""
+"""The state of the nodes and the network, as the page of `demo --web` draws it."""
 
 from typing import Any, Optional
 
@@ -47,7 +47,7 @@ def picture(controls: Controls) -> dict[str, Any]:
 
 
 def _node_picture(replica: Replica, latest: Optional[NodeStatus]) -> dict[str, Any]:
-    """latest: the status that has the latest membership."""
+    """Return the picture of one node. `latest` is the status with the latest membership."""
     status, stored = replica.status, replica.disk.copy_after_crash().load()
     is_learner = latest is not None and replica.url in latest.learners
     is_voter = latest is not None and replica.url in latest.voters
@@ -73,7 +73,7 @@ def _last_entries(stored: Stored) -> list[ShownEntry]:
 
 def _shown_entry(index: int, entry: Entry) -> ShownEntry:
     match entry.payload:
-        case Command(session=0):  # no client has this session, so the entry is of the nodes
+        case Command(session=0):  # no client has this session: a node has added the entry
             return ShownEntry(index, entry.term, 'check', '')
         case Command() as command:
             return ShownEntry(index, entry.term, 'command', ' '.join(split(command)[1]))
