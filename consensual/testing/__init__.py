@@ -1,7 +1,7 @@
 """Testing kit for replicated state machines: simulated clusters, faults and checks.
 
-Importing this package needs neither Hypothesis nor pytest. Three parts of it need them, and must be
-imported separately: `strategies` (Hypothesis), `plugin` and `conformance` (pytest).
+Importing this package needs neither Hypothesis nor pytest. Three submodules must be imported
+separately: `strategies` needs Hypothesis, and `plugin` and `conformance` need pytest.
 """
 
 from typing import TYPE_CHECKING
@@ -96,7 +96,7 @@ else:
     )
 
 __all__ = [
-    # equal copies
+    # checks that commands do the same on every copy of an object
     'check_commands',
     'CopiesDiffer',
     # simulated clusters

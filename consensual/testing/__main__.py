@@ -17,8 +17,8 @@ PROGRESS_INTERVAL = 5.0
 def main(arguments: Optional[Sequence[str]] = None) -> int:
     """Run a command and return its exit status.
 
-    0: no violation. 1: a violation. 130: interrupted. With invalid arguments, argparse exits with
-    2. If a simulation raises an exception, so does this function.
+    The status is 0 if all checks passed, 1 if a check found a violation, and 130 after Ctrl-C. With
+    invalid arguments, argparse exits with 2. An exception of a simulation is raised again.
     """
     parser = argparse.ArgumentParser(
         prog='python -m consensual.testing',
@@ -73,7 +73,7 @@ def _positive(kind: Callable[[str], float]) -> Callable[[str], float]:
 
 
 def _run_soak(first: int, count: int, seconds: float, trace_folder: Path) -> int:
-    """Run the simulations, report what they found, and return the exit status."""
+    """Run `count` simulations from the seed `first` on, print the results, return the status."""
     total, start = Report(), time.monotonic()
     last_progress, seed = start, first
     try:
@@ -118,7 +118,7 @@ def _soak_command(seed: int, seeds: int, seconds: float) -> str:
 
 
 if __name__ == '__main__':
-    # A simulation creates many objects, and few of them are garbage in cycles. With fewer garbage
-    # collections, it takes 0.83 times as long.
+    # A simulation creates many objects, but few reference cycles for the garbage collector to free.
+    # With fewer collections, a simulation takes 0.83 times as long.
     gc.set_threshold(200_000, 50, 1_000)
     sys.exit(main())

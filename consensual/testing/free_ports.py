@@ -11,8 +11,8 @@ FIRST_PORT, LAST_PORT = 20_000, 32_767
 Otherwise such a connection could take the port of a server while the server is restarted."""
 
 # Processes with similar ids, such as the workers of a test run, begin at distant ports. Otherwise
-# one process could return a port that another one has returned, but not opened yet. The factor is
-# the size of the range divided by the golden ratio, which spreads consecutive ids best.
+# two processes could choose the same port before either has opened it. The factor is about the size
+# of the range divided by the golden ratio, which spreads consecutive ids best.
 _numbers = count(os.getpid() * 7891)
 
 

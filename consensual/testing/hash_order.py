@@ -1,10 +1,11 @@
-"""Applies the commands of simulations once more, in other processes; see `copies`.
+"""Finds commands whose effect depends on the process, for example on the order of a set.
 
-A simulation has all its nodes in one process. So equal sets have the same order on all of them, for
-example, because Python hashes strings with a random seed for each process.
+Python hashes strings with a random seed for each process, so real nodes iterate over equal sets in
+different orders. A simulation cannot show that, because all its nodes are in one process. So this
+module applies the commands again in two other processes, and compares the effects; see `copies`.
 
-The pytest plugin does this after a test, but only if the test has applied new actions or many more
-commands than the tests before it.
+The pytest plugin runs this check after a test, but only if the test has applied new actions or many
+more commands than the tests before it. An *action* is the name of a command.
 """
 
 from collections.abc import Callable, Mapping
@@ -19,13 +20,13 @@ MOST_COMMANDS = 1000
 """At most this number of commands of a simulation are applied again."""
 
 _waiting: dict[bytes, list[CommandKey]] = {}
-"""The commands to check next, by the function that creates the state machine."""
+"""The commands to check next. The key is the pickled function that creates the state machine."""
 
 _checked: dict[bytes, list[CommandKey]] = {}
 """The commands that were checked, in the same form."""
 
 _initial_states: dict[bytes, Any] = {}
-"""For functions that create replicated objects: `Environment.initial_state`."""
+"""The `Environment.initial_state` of the latest simulation, with the same keys."""
 
 
 def remember(
@@ -44,9 +45,10 @@ def remember(
     commands = [applied[index].key for index in sorted(applied)][:MOST_COMMANDS]
     checked, waiting = _checked.get(factory, []), _waiting.get(factory, [])
     actions, waiting_actions, checked_actions = map(_actions_of, (commands, waiting, checked))
-    if actions - waiting_actions - checked_actions:
+    if actions - waiting_actions - checked_actions:  # there is a new action
         _waiting[factory] = waiting + commands  # any sequence of commands is valid
     elif len(commands) > max(len(waiting), 2 * len(checked)):
+        # The longer list replaces the waiting one, unless an action would then go unchecked.
         _waiting[factory] = commands if waiting_actions <= actions else waiting + commands
 
 
@@ -58,7 +60,7 @@ def find_difference() -> Optional[str]:
     """Apply the commands of `remember` in other processes; return the first difference, or None."""
     while _waiting:
         factory, commands = _waiting.popitem()
-        calls = [
+        calls = [  # with an invented context: term 1, and one command every 0.1 s
             Call(*command, Context(index, 1, index / 10))
             for index, command in enumerate(commands, 1)
         ]

@@ -1,6 +1,7 @@
-"""Models for `check`: the correct behaviour of an object whose operations do not overlap.
+"""Models for `consensual.testing.check`, which tests whether a history is linearizable.
 
-Each model is a sequential specification, with which a concurrent history is compared. Write the
+A *history* records concurrent operations, each with its request and its output. A model is a
+sequential specification: it defines the correct outputs when operations do not overlap. Write the
 requests of a history in these forms:
 
 ==========  ==========================================  ===================================
@@ -40,7 +41,7 @@ class Model(ABC, Generic[State]):
 
     @abstractmethod
     def init(self) -> State:
-        """Return the state before the first operation; for all partitions the same one."""
+        """Return the state before the first operation. Each `partition` begins with this state."""
 
     @abstractmethod
     def step(self, state: State, request: Any) -> tuple[State, Any]:
@@ -51,7 +52,7 @@ class Model(ABC, Generic[State]):
         """
 
     def allows(self, request: Any, expected: Any, output: Any) -> bool:  # noqa: ARG002
-        """Return whether `output` is a correct result if `step` returned `expected`.
+        """Return whether the recorded `output` is correct, given the `expected` one from `step`.
 
         By default they must be equal. Override this method to be less strict, for example if the
         text of an error does not matter, or if clients did not record the output.

@@ -14,9 +14,9 @@ from consensual.testing.simulation.simulated_node import Made
 from consensual.testing.simulation.simulation import InvariantsBroken, Simulation
 
 _SIMULATIONS = pytest.StashKey[dict[Simulation, int]]()
-"""The key under which a test's simulations are kept, for the hook that saves their traces.
+"""The key of a test's simulations in its stash, where the hooks below find them.
 
-The values are the numbers of violations that the hook has reported.
+The dict maps each simulation to the number of its violations that were already reported.
 """
 
 
@@ -78,7 +78,10 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> Generator[None, Any, Any]
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_teardown() -> Generator[None, Any, Any]:
-    """Check simulations that a fixture has closed. Otherwise the next test would fail instead."""
+    """Run the check of `hash_order` for simulations that a fixture has closed after the test.
+
+    Otherwise a difference in them would be found later, and fail the next test.
+    """
     result = yield
     _check_order_of_sets()
     return result
@@ -94,6 +97,7 @@ def _check_invariants(item: pytest.Function) -> None:
 
 
 def _check_order_of_sets() -> None:
+    """Raise `InvariantsBroken` if a command's effect depends on the process; see `hash_order`."""
     difference = find_difference()
     if difference is not None:
         raise InvariantsBroken(

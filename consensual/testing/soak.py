@@ -24,7 +24,7 @@ KEYS = ('a', 'b', 'c')
 """The keys that clients use. They are few, so that operations conflict."""
 
 SEARCH_STEPS = 200_000
-"""The maximum number of steps for the check of a history. If it needs more, there is no result."""
+"""The most steps that the linearizability check may take. After that, the history is undecided."""
 
 
 class Store:
@@ -84,8 +84,8 @@ class Store:
 
 def draw_request(random: Random) -> ClientRequest:
     """Draw the next request of a client to the `Store`."""
-    # Only ten values, so that a compare-and-set succeeds now and then. `randrange(10)` would do the
-    # same, but it would change the runs of all seeds.
+    # Only ten values, so that a compare-and-set succeeds now and then. Do not shorten this to
+    # `randrange(10)`: that draws other numbers, so no seed would repeat its earlier run.
     key, value = random.choice(KEYS), random.randrange(1000) % 10
     match random.choices(('get', 'put', 'cas', 'delete', 'slow'), (8, 6, 4, 1, 1))[0]:
         case 'get':
@@ -112,9 +112,11 @@ def schedule_bursts(simulation: Simulation, random: Random, seconds: float) -> N
 
 
 def _submit_burst(simulation: Simulation, count: int) -> None:
-    """Submit an even number of commands in turns of their own, and an odd number as a batch.
+    """Submit `count` commands to the leader.
 
-    A batch of five waits for an asynchronous processor in its middle.
+    If `count` is odd, they are submitted at once, so that they can share a log entry (a batch). If
+    it is even, they are a microsecond apart. In a batch of five, the third one is the asynchronous
+    command 'slow', so that a node has to wait in the middle of an entry.
     """
     for number in range(count):
         put = partial(_put, simulation, f'flood at {simulation.now} {number}', 'flood', number)
@@ -151,9 +153,11 @@ class Report(Struct):
     seeds: how many runs.
     seconds: how much virtual time has passed.
     node_seconds: for each run, `seconds` times the number of nodes.
-    steps: see `VirtualClock`.
-    faults, messages, changes: scheduled faults, requests that arrived, and membership changes.
-    acknowledged, read: commands and queries that succeeded.
+    steps: how many callbacks the `VirtualClock` has run.
+    faults: how many faults were scheduled.
+    changes: how many configurations were committed after the first one of each cluster.
+    messages: how many requests of one node arrived at another.
+    acknowledged, read: how many commands, and how many queries, succeeded.
     taken, installed: snapshots that nodes took, and that followers received and installed.
     undecided: histories whose check was not finished after `SEARCH_STEPS`.
     broken: the violations of invariants.
@@ -192,7 +196,7 @@ class Plan(Struct, frozen=True):
     """Parameters of one run, all of which follow from the seed and the duration.
 
     seconds: how long clients and faults are active, in virtual time.
-    names, spare_nodes: the members at the beginning, and nodes that may be attached later.
+    names, spare_nodes: the members at the beginning, and nodes that may be added later.
     write_time, snapshot_every: see `Simulation`.
     clients, pause: the number of clients, and their average pause between requests in seconds.
     max_value_size: see `schedule_large_values`.
@@ -219,7 +223,8 @@ class Plan(Struct, frozen=True):
             write_time=self.write_time,
             is_traced=is_traced,
         )
-        simulation.may_lose_majority = True  # a lost cluster must acknowledge nothing
+        # Test also that a cluster acknowledges nothing after a majority has lost its data.
+        simulation.may_lose_majority = True
         return simulation
 
 
@@ -259,7 +264,7 @@ def run_plan(plan: Plan, *, simulation: Optional[Simulation] = None) -> Report:
         simulation.start_cluster(plan.names)
         begun = simulation.now  # not 0, because forming the cluster takes time
         clients = Clients(simulation, draw_request, count=plan.clients, pause=plan.pause)
-        # The names 'floods' and 'ballast' select random numbers: other names would change all runs.
+        # 'floods' and 'ballast' are parts of the generators' seeds: renaming them changes all runs.
         schedule_bursts(simulation, simulation.world.random('floods'), plan.seconds)
         schedule_large_values(simulation, simulation.world.random('ballast'), plan.max_value_size)
         schedule_faults(simulation, plan.schedule)

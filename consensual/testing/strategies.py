@@ -65,7 +65,7 @@ def clusters(sizes: Sequence[int] = (3, 1, 2, 5)) -> SearchStrategy[Setup]:
 def commands(
     actions: Mapping[str, Optional[SearchStrategy[Any]]],
 ) -> SearchStrategy[tuple[str, Any]]:
-    """Return a strategy for commands: pairs of an action and its parameters.
+    """Return a strategy for commands: pairs of an action (the command's name) and its parameters.
 
     actions: for each action, the strategy for its parameters; None for an action without any.
     """
@@ -86,7 +86,7 @@ def any_faults(
     Hypothesis shrinks towards a crash of the leader.
 
     names: the names of the cluster's members.
-    spare_nodes: names of further nodes, which may be attached.
+    spare_nodes: names of further nodes, which may be added to the cluster.
     """
     name = st.sampled_from((LEADER, *names))
     any_name = st.sampled_from((*names, *spare_nodes))

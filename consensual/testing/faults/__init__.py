@@ -156,8 +156,8 @@ class SetClockRate(Fault, frozen=True):
 class Crash(Fault, frozen=True):
     """Kill a process, and start it again after `seconds`.
 
-    with_disk: False to start it with an empty disk, as on a new machine. It keeps its disk if a
-        majority of the voters would not have its data otherwise.
+    with_disk: False to start the node with an empty disk, as on a new machine. The node still keeps
+        its disk if the cluster could not continue without it; see `disk_faults.keeps_majority`.
     """
 
     name: str
@@ -309,7 +309,7 @@ class TakeSnapshot(Fault, frozen=True):
 
 
 class Attach(Fault, frozen=True):
-    """Attach a new or removed node to the cluster.
+    """Add a new or removed node to the cluster; see `Node.attach_nodes`.
 
     by: the member that receives the request.
     name: the node to attach. If the simulation does not have it, it is created.
@@ -327,8 +327,8 @@ class Attach(Fault, frozen=True):
             simulation.add(self.name)
         newcomer = find_running(simulation, self.name)  # None if it was just created
         if newcomer is not None and newcomer.status.role == 'detached':
-            # A removed node still has its data. This erases them, because only an empty node can be
-            # attached (docs/design.md, §4).
+            # A removed node still has its data, but only an empty node can be attached
+            # (docs/design.md, §4). On a node that is already detached, `detach` erases the data.
             newcomer.detach()
 
         def attach() -> None:

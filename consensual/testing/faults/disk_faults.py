@@ -2,7 +2,7 @@
 
 See the package `consensual.testing.faults` for the other faults.
 
-A disk is lost only if a majority of the voters still has its data; see `keeps_majority`.
+A fault erases a disk only if a majority of the voters keep their own data; see `keeps_majority`.
 
 An *incarnation* is the random id of a node's data. A node that loses its data gets a new one. The
 leader then adds the node again, first as a *learner*, which receives the log and does not vote yet.
@@ -27,13 +27,14 @@ LEARNER_TIMEOUT = 3.0
 
 
 def keeps_majority(simulation: Simulation, replaced: Mapping[str, Incarnation]) -> bool:
-    """Return whether a majority of the voters still has its data if these disks are replaced.
+    """Return whether a majority of the voters still have their data after some disks are replaced.
 
     Otherwise the cluster could never continue, and a correct program would fail its test. In a
-    cluster of three, for example, only one node at a time can lose its disk.
+    cluster of three, for example, only one node at a time can lose its disk. Always returns True if
+    the test has set `Simulation.may_lose_majority`.
 
-    replaced: for the name of each node, the incarnation of the data on its next disk; '' if that is
-        empty.
+    replaced: maps the name of each node that gets another disk to the incarnation on that disk; ''
+        for an empty disk.
     """
     if simulation.may_lose_majority:
         return True
@@ -48,12 +49,12 @@ def keeps_majority(simulation: Simulation, replaced: Mapping[str, Incarnation]) 
 
 
 def restart_without_disk(simulation: Simulation, node: SimulatedNode) -> None:
-    """Restart a node with an empty disk; with its old one if the cluster could not continue."""
+    """Restart a node with an empty disk, or with its old disk if the majority needs those data."""
     node.restart(with_disk=not keeps_majority(simulation, {node.name: ''}))
 
 
 class StallDisk(Fault, frozen=True):
-    """Stall a disk: writes that begin in the next `seconds` complete only when these are over."""
+    """Stall a disk for `seconds`: writes that begin in this time complete only after its end."""
 
     name: str
     seconds: float
@@ -111,7 +112,7 @@ class LoseDisksInTurn(Fault, frozen=True):
     Only one disk is missing at any time, so the other nodes are a majority with all data. If
     `Simulation.heal` is called before step 3, the first node keeps the new disk.
 
-    name, other: the first node, and the other one. Each may be `LEADER`.
+    name, other: the names of the first node and of the other node. Each may be `LEADER`.
     seconds: from each crash of the first node to its next start.
     """
 
@@ -139,7 +140,7 @@ class LoseDisksInTurn(Fault, frozen=True):
                 node.crash()
                 call_later(simulation, self.seconds, swap_losses)
 
-        def swap_losses() -> None:
+        def swap_losses() -> None:  # step 3
             if node.disk is old_disk or simulation.heals != heals:
                 return
             other, replaced = (
@@ -168,11 +169,12 @@ def _is_learner(simulation: Simulation, name: str) -> bool:
 class LoseEntries(Fault, frozen=True):
     """Restart a node without the last entries of its log, although it had acknowledged them.
 
-    The node can detect this only while a leader remembers the acknowledgements. So the entries are
-    removed only if there is such a leader. Until the node has detected the loss and begun a new
-    incarnation, it is connected to that leader alone. If the leader fails before that, the entries
-    are put back. It is a violation if the node receives the entries again without detecting that it
-    had lost them.
+    The node must detect the loss and begin a new incarnation. If it receives the entries again
+    without doing so, it violates the invariant `lost_entries_are_detected`.
+
+    The node can detect the loss only while a leader remembers the acknowledgements. So the entries
+    are removed only if there is such a leader, and the node is connected to that leader alone until
+    it has detected the loss. If the leader fails before that, the entries are put back.
 
     count: how many entries are lost; fewer if a snapshot covers some of them. The first entry of
         the log is always kept.
@@ -198,7 +200,7 @@ class LoseEntries(Fault, frozen=True):
         contents = disk.contents.copy()
         # The last entry to keep. Lose only entries that no snapshot covers, and keep at least one.
         kept = max(contents.last_index - self.count, contents.first_index, disk.snapshot_index)
-        # The last entry on the disk that the leader has counted.
+        # The last entry on the disk for which the leader has the node's acknowledgement.
         counted = min(contents.last_index, _match_index(leader, disk.incarnation))
         # Lose nothing if no leader would notice it, or if the cluster could not continue.
         if leader is None or counted <= kept or not keeps_majority(simulation, {node.name: ''}):
@@ -208,7 +210,7 @@ class LoseEntries(Fault, frozen=True):
         others = [name for name in simulation.names if name not in (node.name, leader.name)]
         links = [link for name in others for link in ((name, node.name), (node.name, name))]
         simulation.network.cut(links)
-        # These messages could bring the lost entries again, and the node would not detect the loss.
+        # Messages in flight could bring the lost entries again, before the node detects the loss.
         simulation.network.lose_in_flight((leader.name, node.name))
         checker = simulation.world.checker
         checker.world_history.record_lost_disk(incarnation, contents)
@@ -220,7 +222,7 @@ class LoseEntries(Fault, frozen=True):
                 leader.is_running and leader.status.role == 'leader' and leader.status.term == term
             )
             is_cut_off = all(map(simulation.network.is_cut, links))  # `Simulation.heal` ends this
-            if disk.incarnation == incarnation:
+            if disk.incarnation == incarnation:  # the node has not detected the loss
                 if disk.holds(counted, counted_term):
                     checker.report(
                         'lost_entries_are_detected',
@@ -236,8 +238,8 @@ class LoseEntries(Fault, frozen=True):
             return None
 
         def put_back() -> None:
-            # Another leader does not know of the acknowledgements. With this node's vote, a
-            # candidate that lacks committed entries could even win.
+            # The loss may now stay undetected: a new leader does not know of the acknowledgements.
+            # With this node's vote, a candidate that lacks committed entries could even win.
             node.crash()
             # The crash may complete a write, with which the node begins a new incarnation.
             if disk.incarnation == incarnation:

@@ -15,8 +15,8 @@ from consensual.testing.simulation.simulation import Simulation
 LEADER = 'leader'
 """Stands for the node that is the leader when the fault begins.
 
-Use it instead of a node's name, as `name`, `by` or `other` of a fault. The only exception is
-`Attach.name`, which must be the name of a node.
+Use it instead of a node's name in the fields `name`, `by` and `other` of a fault. The only
+exception is `Attach.name`, which must be the name of a node.
 """
 
 

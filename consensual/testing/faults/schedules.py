@@ -33,7 +33,7 @@ Schedule = Sequence[ScheduledFault]
 def schedule_faults(simulation: Simulation, schedule: Schedule) -> None:
     """Inject the faults of a schedule at their times, while the simulation runs.
 
-    `settle` ends the schedule: later faults do not begin.
+    After a call of `consensual.testing.settle`, no further fault of the schedule begins.
 
     schedule: see `draw_schedule`; its times count from now.
     """
@@ -59,7 +59,7 @@ def draw_schedule(
     random: makes all choices. The same seed gives the same schedule.
     names: the names of the cluster's members, at least two.
     seconds: the length of the schedule. Faults begin within it, and may end later.
-    spare_nodes: names of further nodes, which may be attached and then suffer faults, too.
+    spare_nodes: names of further nodes, which may be added to the cluster and get faults, too.
     """
     generator = _FaultGenerator(random, names, spare_nodes)
     mean_pause = random.choice((0.3, 0.7, 1.5))
@@ -91,8 +91,8 @@ class _FaultGenerator:
         name, duration, outage = self._draw_name, self._draw_duration, self._draw_outage
         member = partial(random.choice, self._member_names)
         any_node = partial(random.choice, self._all_names)
-        # For each kind: how often it is drawn in comparison with the others, and how. Another order
-        # of the kinds, or of the random choices for one kind, changes the schedules of all seeds.
+        # For each kind of fault: its weight, and the function that draws one. Reordering the kinds,
+        # or the random choices within one function, changes the schedules of all seeds.
         kinds: list[tuple[int, Callable[[], AnyFault]]] = [
             (4, self._partition),
             (3, self._isolate),
@@ -127,10 +127,11 @@ class _FaultGenerator:
     def draw_burst(self) -> list[tuple[float, AnyFault]]:
         """Draw scenarios that follow each other quickly; return their faults.
 
-        Each fault comes with the seconds between the fault before and this one.
+        Each item is a pair: the seconds since the previous fault, and the fault.
 
-        The leader often changes before its entries are on a majority. So each leader's entries are
-        on few nodes, and some of these nodes become leader again (Figures 7 and 8).
+        In a burst, the leader often changes before its entries are on a majority. So each leader's
+        entries are on few nodes, and some of these nodes become leader again. This produces logs
+        like those in Figures 7 and 8 of the Raft paper.
         """
         scenarios: list[tuple[int, Callable[[], list[AnyFault]]]] = [
             (5, self._leader_crashes),
@@ -151,7 +152,7 @@ class _FaultGenerator:
             pause = self._random.expovariate(1 / mean_pause)
             for fault in draw():
                 burst.append((pause, fault))
-                pause = 0.01 * self._random.random()
+                pause = 0.01 * self._random.random()  # between the faults of one scenario
         return burst
 
     def _draw_outage(self) -> float:
@@ -189,7 +190,7 @@ class _FaultGenerator:
         ]
 
     def _new_node_is_down(self) -> list[AnyFault]:
-        """A node crashes just before it is attached, so the leader gets no reply from it."""
+        """A node crashes just before it is added to the cluster, so the leader gets no reply."""
         newcomer = self._random.choice(self._all_names)
         return [
             faults.Crash(newcomer, 0.5 * self._random.random()),

@@ -1,1 +1,1 @@
-"""Invariants of Raft, and the checker that tests them after every turn of every node."""
+"""Invariants of Raft, and the checker that tests them each time a node has processed events."""

@@ -4,9 +4,10 @@ A `NodeChecker` observes one life of one node: from a start of its process to th
 `InvariantChecker` of the simulation has the history of all clusters. See `raft_invariants` and
 `command_invariants` for the invariants.
 
-In a *turn*, a node's core processes events and returns their effects. An *incarnation* is the
-random id of a node's data. A node that loses or erases its data gets a new one. A *fingerprint* is
-a text that is equal for equal values. A `CommandKey` is the action and parameters of a command.
+A node's *core* is its Raft logic, without I/O. In a *turn*, the core processes events and returns
+their effects. An *incarnation* is the random id of a node's data. A node that loses its data, or
+erases them in a *reset*, gets a new one. A *fingerprint* is a text that is equal for equal values.
+A `CommandKey` is the action (the name) and the parameters of a command.
 """
 
 import json
@@ -70,7 +71,8 @@ class InvariantChecker:
     now: returns the virtual time in seconds.
     note: called with a text for the trace at each violation.
     broken: the violations, in the order in which they were detected.
-    hints: for the error of a failed test: what is allowed, but often a mistake. By action.
+    hints: notes for the error of a failed test, about behaviour that is allowed but often a
+        mistake. The key is the action or the lock that a note is about.
     knows_all_submissions: False after `SimulatedNode.spawn`, whose code may submit commands that
         are not counted here. Two invariants are not checked then: see `_check_count`.
     """
@@ -98,7 +100,7 @@ class InvariantChecker:
             self._note(f'BROKEN {invariant}: {text}')
 
     def watch_disk(self, disk: Disk) -> None:
-        """Record the old data whenever data of another incarnation replace them on this disk."""
+        """Keep a copy of this disk's data whenever a new incarnation overwrites them."""
         disk.on_replaced = self.world_history.record_lost_disk
 
     # calls
@@ -144,11 +146,11 @@ class InvariantChecker:
             self.report('calls_end_as_documented', f'{call.what}: {call.error!r}')
 
     def check_first_application(self, key: CommandKey) -> None:
-        """Check a command that a node was the first to apply at its index."""
+        """Check that a command was not applied too often. Call it once for each new index."""
         self._check_count(key, 'by an earlier call')
 
     def check_refusal(self, key: CommandKey, error: BaseException) -> None:
-        """Check a command that was reported to its caller as not done."""
+        """Record that a command was reported as not done, and check that it was not applied."""
         self.world_history.refused[key] += 1
         self._check_count(key, f'{type(error).__name__}: {error}')
 
@@ -157,9 +159,10 @@ class InvariantChecker:
 
         Each submission may be applied once, or never if it was reported as not done.
 
-        reason: the end of the message: why, or by which call, it was reported as not done.
+        reason: the end of the violation's text: why, or by which call, the command was refused.
         """
-        if not self.knows_all_submissions or key[0] == EXPIRE:  # leaders send that by themselves
+        # A leader submits the command `EXPIRE` by itself, so its submissions are not counted.
+        if not self.knows_all_submissions or key[0] == EXPIRE:
             return
         past = self.world_history
         allowed = past.submitted[key] - past.refused[key]
@@ -187,9 +190,9 @@ class NodeChecker:
     before each event, and `take` after each turn.
 
     logger: the logger of the node. Each error that the node logs is a violation.
-    applied: how often a command was applied on this node.
-    acknowledged: how often this node reported a command to its caller as applied.
-    applied_in: the id of the cluster in which a command was last applied.
+    applied: for each command, how often it was applied on this node.
+    acknowledged: for each command, how often this node reported it to a caller as applied.
+    applied_in: for each command, the id of the cluster in which this node last applied it.
     is_watching: False to check nothing.
     state: the state of the node's core; None before its start.
     """
@@ -208,7 +211,7 @@ class NodeChecker:
         self._previous = PreviousTurn()
         self._requests: dict[int, Request] = {}  # see `Turn.requests`
         self._last_replies: dict[Incarnation, float] = {}  # see `Turn.last_replies`
-        self._last_applied_at: tuple[int, float] = (0, 0.0)  # index, time
+        self._last_applied_at: tuple[int, float] = (0, 0.0)  # of the last command: index, time
         # The command that is being applied, and the snapshot from which the state machine has to be
         # restored next.
         self._applying: Optional[tuple[Context, CommandKey]] = None
@@ -288,7 +291,7 @@ class NodeChecker:
         previous, configurations = self._previous, self._previous.configurations
         changed_from = first_change(previous.base_index, previous.log, state.log)
         if effects.restore_snapshot is not None:
-            # The snapshot replaced the whole log, or was recovered with it. Check all entries.
+            # A snapshot has replaced the log, or both were read from the disk. Check all entries.
             self._restoring = restore = effects.restore_snapshot
             changed_from = state.log.first_index
             kept = [index for index in configurations if index < restore.configuration_index]
@@ -364,7 +367,7 @@ class NodeChecker:
             return  # a reset has erased the entry
         if index > core.log.base_index:
             payload = core.log.entry_at(index).payload
-        else:  # after the entry was handed out, the log was compacted or replaced by a snapshot
+        else:  # while the entry waited to be applied, a snapshot has replaced it in the log
             payload = history.committed[index][0].payload if index in history.committed else NoOp()
         command = command_at(payload, position)
         self._applying = context, (action, '' if command is None else command.parameters)
@@ -376,7 +379,7 @@ class NodeChecker:
 
         outcome: the fingerprint of the command's result.
         state: the fingerprint of the state after the command.
-        inputs: see `Application`.
+        inputs: the `OutsideInputs` of the command, such as clocks that it has read.
         has_raised: whether the result is an exception.
         """
         if self._applying is None or self.state is None or not self.is_watching:
@@ -454,7 +457,7 @@ class NodeChecker:
 
     @property
     def last_applied(self) -> int:
-        """The index of the last command that was applied here, or of a later restored snapshot."""
+        """The index of the last command that this node has applied, or restored from a snapshot."""
         return self._last_applied_at[0]
 
 

@@ -2,6 +2,9 @@
 
 Each function returns None, or a text that describes the violation. The checker puts the node's name
 before it. The results and states in these texts are fingerprints: see `fingerprint`.
+
+One log entry can hold several commands, so a command's index can differ from its entry's index.
+`ClusterHistory.locate` converts the first to the second.
 """
 
 from collections.abc import Callable
@@ -69,7 +72,7 @@ def applied_is_the_same_everywhere(application: Application) -> Optional[str]:
     if (first.term, first.time, first.key) != (applied.term, applied.time, applied.key):
         return f'applied {applied} at index {index}, but {first} was applied there first'
     if application.cluster_history.is_restored_wrongly:
-        return None
+        return None  # differences follow from that error, which was already reported
     if first.outcome != applied.outcome:
         text = (
             f'is not deterministic: {_command_text(application)} at index {index} returned '

@@ -7,11 +7,11 @@ from hashlib import sha256
 from typing import Any
 
 LENGTH_LIMIT = 2000
-"""How many characters a fingerprint keeps of a text. The SHA-256 of a longer text is appended."""
+"""A longer text is cut after this many characters, and its length and SHA-256 are appended."""
 
 
 def fingerprint(value: Any) -> object:
-    """Return a text that is equal for equal values. Later changes of the value do not affect it.
+    """Return a text that is equal for equal values, and keeps what the value is at this moment.
 
     Objects that are not of JSON types are represented by the name of their type only, so different
     ones may have the same fingerprint. Never raises.
@@ -30,7 +30,8 @@ def fingerprint(value: Any) -> object:
 def difference(before: Any, after: Any) -> str:
     """Return the first place where two values differ, with the values there.
 
-    before: of JSON types. If `after` is not, the place may be less exact.
+    The place is a path such as `['users'][2]`. `before` must consist of JSON types. If `after` does
+    not, the path may end above the part that differs.
     """
     with suppress(TypeError, ValueError, RecursionError):  # as for `fingerprint`
         after = json.loads(json.dumps(after, default=_type_name))
@@ -47,7 +48,7 @@ def difference(before: Any, after: Any) -> str:
 
 
 def _parts(value: Any) -> dict[Any, Any]:
-    """Return the items of a dict or a list by key or index; none for other values."""
+    """Return the items of a dict or a list by key or index; an empty dict for other values."""
     if isinstance(value, dict):
         return value
     return dict(enumerate(value)) if isinstance(value, list) else {}
@@ -61,7 +62,8 @@ def _shortened(value: Any) -> Any:
     return _abridged(value) if isinstance(value, str) and len(value) > LENGTH_LIMIT else value
 
 
-@lru_cache(maxsize=16)  # the same texts are in the state after every command: 1.2 times as fast
+# The same long texts are in the state after every command. The cache gives a speed-up of 1.2.
+@lru_cache(maxsize=16)
 def _abridged(text: str) -> str:
     digest = sha256(text.encode(errors='backslashreplace')).hexdigest()
     return f'{text[:LENGTH_LIMIT]}… {len(text)} characters, {digest}'

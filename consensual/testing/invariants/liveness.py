@@ -16,8 +16,8 @@ from consensual.testing.simulation.simulated_node import SimulatedNode
 from consensual.testing.simulation.simulation import Simulation
 
 CALL_TIMEOUT = 70.0
-"""Seconds within which all calls must end. A membership change may take 30 s, and another
-30 s if a *learner*, a new node that does not vote yet, does not catch up with the log."""
+"""Seconds within which all calls must end. A membership change may take 30 s, and another 30 s if
+the new node does not catch up with the log."""
 
 REST_TIMEOUT = 60.0
 """Seconds within which a cluster must come to rest: it has one leader, no membership change is in
@@ -29,7 +29,7 @@ def settle(simulation: Simulation) -> None:
 
     Schedules of faults end, too. Failures are recorded as invariant violations, which
     `Simulation.check` and the end of the `with` block raise. A cluster that has lost the data of a
-    majority need not make progress. If the test fails afterwards, its error says so.
+    majority need not make progress. If the test fails afterwards, its error mentions the loss.
 
     Raises `ValueError` if the simulation has is_watched=False, and so records no violations.
     """
@@ -65,7 +65,7 @@ def _open_calls(simulation: Simulation) -> list[str]:
 
 
 def _describe_loss(simulation: Simulation) -> str:
-    """Return a remark for the error of a test that goes on after its cluster was lost."""
+    """Return a note for the error of a failed test: which voters have lost their data."""
     clusters = simulation.world.checker.world_history.clusters
     latest = max(clusters.values(), key=lambda cluster: len(cluster.committed))
     voters = {voter for each in latest.possible_configurations() for voter in each.all_voters}
@@ -79,10 +79,10 @@ def _describe_loss(simulation: Simulation) -> str:
 
 
 def _check_founding(simulation: Simulation, checker: InvariantChecker) -> None:
-    """Wait until clusters that form from a list of peers are open, and check that one has formed.
+    """Wait until nodes that were started with a list of peers have a cluster that accepts commands.
 
-    It must form if all listed nodes run, are empty and have the same list. `_check_progress` checks
-    the clusters that exist already.
+    A timeout is a violation only if all listed nodes run, are empty and have the same list.
+    `_check_progress` checks the clusters that exist already.
     """
     if simulation.run_until(lambda: not _obstacles(simulation), REST_TIMEOUT):
         return
@@ -98,12 +98,12 @@ def _check_founding(simulation: Simulation, checker: InvariantChecker) -> None:
 
 
 def _obstacles(simulation: Simulation) -> list[str]:
-    """Return what the nodes wait for until their cluster is open, without duplicates."""
+    """Return what keeps the nodes' new cluster from accepting commands, without duplicates."""
     return sorted({text for node in simulation.running for text in node.status.obstacles})
 
 
 def _check_progress(simulation: Simulation, checker: InvariantChecker, cluster_id: str) -> None:
-    """Check that a cluster comes to rest, serves reads, and has not lost commands."""
+    """Check that a cluster comes to rest (see `REST_TIMEOUT`), serves reads, and lost nothing."""
 
     def is_at_rest() -> bool:
         return _why_not_at_rest(simulation, cluster_id) is None
@@ -192,29 +192,29 @@ def _attached_nodes(simulation: Simulation, cluster_id: str) -> list[SimulatedNo
 def _possible_configurations(state: State) -> list[Configuration]:
     """Return the configurations that may be in force: the last committed one and all later ones.
 
-    Index 0 stands for a node that has no configuration yet.
+    The configuration at index 0 is left out: it is the placeholder of a node that has none yet.
     """
     first = max(state.committed_configuration.index, 1)
     return [entry.configuration for entry in state.configurations if entry.index >= first]
 
 
 def _log_position(node: SimulatedNode) -> tuple[int, int]:
-    """Return the last term and the last index of a node's log. Voters compare them (§5.4.1).
+    """Return the last term and the last index of a node's log.
 
-    The node with the greatest ones has the most complete log.
+    The node with the greatest pair has the *most complete* log, as in an election (§5.4.1).
     """
     log = state_of(node).log
     return log.last_term, log.last_index
 
 
 def _can_progress(simulation: Simulation, cluster_id: str) -> bool:
-    """Return whether a majority of each configuration that may be in force runs with its data.
+    """Return whether enough voters are running, with their data, for the cluster to make progress.
 
-    Nodes may know different configurations. This checks those of the node with the most complete
-    log, and those of all nodes that are voters in one of them.
+    That takes a majority in each configuration that may be in force. Nodes may know different
+    configurations. So this asks the node with the most complete log, and each voter that it knows.
     """
     attached = _attached_nodes(simulation, cluster_id)
-    # A member includes the random id of its data. So a node that has lost its data does not count.
+    # `me` includes the random id of the node's data, so a voter that lost its data is not `alive`.
     alive = {state_of(node).me for node in attached}
     if not attached:
         return False
@@ -228,7 +228,7 @@ def _can_progress(simulation: Simulation, cluster_id: str) -> bool:
         2 * sum(member in alive for member in group) > len(group)
         for node in deciding
         for configuration in _possible_configurations(state_of(node))
-        for group in configuration.voter_groups  # a joint change has two groups
+        for group in configuration.voter_groups  # two groups during joint consensus (§6)
     )
 
 

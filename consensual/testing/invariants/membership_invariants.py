@@ -2,8 +2,11 @@
 
 See `raft_invariants`, which includes them, and explains turns and the texts that are returned.
 
-A learner receives the log and does not vote yet. An incarnation is the random id of a node's data.
-A node that loses or erases its data gets a new one.
+A *configuration* lists the members. A change of voters goes from C_old to C_new through the *joint*
+configuration C_old,new, in which the old (*outgoing*) and the new voters each need a majority.
+
+A *learner* receives the log and does not vote yet. An *incarnation* is the random id of a node's
+data. A node that loses its data, or erases them in a *reset*, gets a new one.
 """
 
 from collections.abc import Callable
@@ -32,9 +35,9 @@ def configuration_is_from_the_log(turn: Turn) -> Optional[str]:
 
 
 def electorate_is_from_the_configuration(turn: Turn) -> Optional[str]:
-    """Only voters count, and both majorities while a change is joint (§6, thesis §4.2.1).
+    """A node counts only the voters of its configuration towards a majority (§6, thesis §4.2.1).
 
-    The outgoing voters are those of the old configuration, during a joint change.
+    In a joint configuration, it counts the outgoing voters and the new voters separately.
     """
     if not turn.configurations:
         return None
@@ -82,7 +85,8 @@ def voters_change_by_joint_consensus(turn: Turn) -> Optional[str]:
     for before, index in pairwise(turn.configurations):
         change, old = _change_at(turn, index), _change_at(turn, before).configuration
         new = change.configuration
-        is_solo = not change.request and len(new.members) == 1  # made by `Node.solo`
+        # The configuration of `Node.solo` has one member, and no request has asked for it.
+        is_solo = not change.request and len(new.members) == 1
         if index < turn.changed_from or is_solo:
             continue
         # In each allowed step, one group of the new configuration is equal to the old voters:
@@ -115,8 +119,9 @@ def only_empty_nodes_join(turn: Turn) -> Optional[str]:
 def learners_that_answer_stay(turn: Turn) -> Optional[str]:
     """A leader removes an unresponsive learner only after `attach_timeout` without a reply.
 
-    This checks only half of that time. The leader ignores replies to requests of earlier terms, so
-    the last reply that it counts may be older than the last one recorded here.
+    Only a reply in the last half of that time makes the removal a violation. The leader ignores
+    replies to requests of earlier terms, so the last reply that it counts may be older than the
+    last one recorded here.
     """
     state = turn.state
     if turn.changed_from is None or not turn.is_leader:

@@ -1,6 +1,7 @@
-"""`OutsideInputs`: what a command has used beside its object and its arguments.
+"""`OutsideInputs`: records which clocks, random numbers and global variables a command uses.
 
-If a command is not deterministic, this is the reason. So the message can name it.
+Such inputs differ between nodes, so they are the usual reason why a command is not deterministic.
+When nodes get different results, the message of the violation names the inputs that were recorded.
 """
 
 import os
@@ -33,19 +34,23 @@ _LIBRARIES = _STANDARD_LIBRARY, str(Path(__file__).parents[2]) + os.sep
 _SHARED_RANDOM = getattr(random.random, '__self__', None)  # used by all functions of `random`
 
 _first_values: dict[CodeType, dict[str, object]] = {}
-"""For each function of a command, the global variables that it uses, when it was first called."""
+"""For each function that a command has called: fingerprints of the global variables that it uses,
+by name, taken at its first call. A different fingerprint later shows that a variable was changed.
+"""
 
 
 class OutsideInputs:
-    """Records the calls of clocks and random numbers of one command, and its functions."""
+    """Recorder of the outside inputs of the latest command. `str()` describes them."""
 
     def __init__(self) -> None:
-        self._calls: dict[str, None] = {}  # in order, without duplicates
-        self._functions: dict[CodeType, dict[str, Any]] = {}  # with their global variables
+        # An ordered set of sentences, each about a call of a clock or of a random generator.
+        self._calls: dict[str, None] = {}
+        # The functions that the command has called, each with the global variables of its module.
+        self._functions: dict[CodeType, dict[str, Any]] = {}
 
     @contextmanager
     def recorded(self) -> Iterator[None]:
-        """Record what the body uses. Does nothing while a profiler runs."""
+        """Record what the `with` block uses. Does nothing if a profiler holds `sys.setprofile`."""
         self._calls.clear()
         self._functions.clear()
         if sys.getprofile() is not None:
@@ -74,6 +79,7 @@ class OutsideInputs:
         return ''.join(f'. {text}' for text in texts)
 
     def _on_event(self, frame: FrameType, event: str, function: Any) -> None:
+        """Record a call of a Python function ('call') or of a built-in `function` ('c_call')."""
         if event == 'call':
             code, names = frame.f_code, frame.f_globals
             if not code.co_filename.startswith(_STANDARD_LIBRARY):
@@ -102,7 +108,10 @@ def _advice(function: Any) -> str:
 
 
 def _place(frame: Optional[FrameType]) -> Optional[str]:
-    """Return the line that made a call, outside of libraries; None for a log record."""
+    """Return the file and line of the nearest caller outside the standard library and this package.
+
+    Returns None if the call came from `logging`, which reads the clock for each record.
+    """
     while frame is not None and frame.f_code.co_filename.startswith((*_LIBRARIES, '<')):
         if frame.f_globals.get('__name__') == 'logging':
             return None

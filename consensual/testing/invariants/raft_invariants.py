@@ -1,7 +1,9 @@
 """Invariants that are checked after every turn of a node, one function for each.
 
-In a turn, a node's core processes events and returns their effects; see `records.Turn`. An
-incarnation is the random id of a node's data. A node that loses or erases its data gets a new one.
+A node's *core* is its Raft logic, without I/O. In a *turn*, the core processes events and returns
+their effects; see `records.Turn`. An *incarnation* is the random id of a node's data. A node that
+loses its data, or erases them in a *reset*, gets a new one. A log's `base_index` is the last index
+that compaction has removed. Sections and figures are those of the Raft paper.
 
 Each function returns None, or a text that describes the violation. The checker puts the node's name
 before it. The functions also record new facts, such as leaders and committed entries, in the
@@ -125,7 +127,7 @@ def state_machine_safety(turn: Turn) -> Optional[str]:
 def _later_leader_without(
     history: ClusterHistory, index: int, entry: Entry, term: int
 ) -> Optional[int]:
-    """Return a later term than `term` whose leader began without this entry.
+    """Return a term after `term` whose leader did not have this entry when it was elected.
 
     Returns None if there is no such leader.
     """
@@ -175,7 +177,10 @@ def _record_vote(turn: Turn, voter: str, term: int, candidate: str) -> Optional[
 
 
 def leader_has_a_majority_of_votes(turn: Turn) -> Optional[str]:
-    """A new leader has the votes of a majority; of both during a joint change (§5.2, §6)."""
+    """A new leader has the votes of a majority (§5.2).
+
+    During joint consensus, it needs a majority of the old voters and one of the new voters (§6).
+    """
     if not turn.is_leader or _was_already_leader(turn):
         return None
     state, votes = turn.state, turn.world_history.votes
@@ -195,7 +200,7 @@ def leader_has_a_majority_of_votes(turn: Turn) -> Optional[str]:
 def match_index_is_on_the_peers_disk(turn: Turn) -> Optional[str]:
     """Entries up to a peer's match index are stored on the peer's disk (Figure 2).
 
-    Not checked if there is a leader with a later term: it may have overwritten entries of the peer.
+    Not checked if a later term has had a leader, which may have overwritten entries of the peer.
     """
     role, state = turn.state.role, turn.state
     if not isinstance(role, Leader) or turn.is_superseded:
@@ -317,8 +322,8 @@ def durable_index_is_on_disk(turn: Turn) -> Optional[str]:
 def committed_is_durable_on_a_quorum(turn: Turn) -> Optional[str]:
     """A leader commits an entry only if a majority has stored it (§5.3).
 
-    The entry must be of the leader's own term (§5.4.2). While a change is joint, both majorities
-    must have stored it (§6).
+    The entry must be of the leader's own term (§5.4.2). During joint consensus, a majority of the
+    old voters and one of the new voters must have stored it (§6).
     """
     state, index = turn.state, turn.state.commit_index
     if index <= turn.previous.commit_index or index in turn.cluster_history.committed:
@@ -398,7 +403,7 @@ def committed_entries_stay(turn: Turn) -> Optional[str]:
 
 
 def applied_index_never_goes_back(turn: Turn) -> Optional[str]:
-    """The core hands out each committed entry once, in order, to be applied (§5.3)."""
+    """The core passes each committed entry to the state machine once, and in order (§5.3)."""
     effects = turn.effects
     if not effects.committed:
         return None

@@ -2,9 +2,9 @@
 
 See `raft_invariants` and `command_invariants` for the rules.
 
-In a *turn*, a node's core processes events and returns their effects: messages to send, data to
-write, and entries to apply. An *incarnation* is the random id of a node's data. A node that loses
-or erases its data gets a new one.
+A node's *core* is its Raft logic, without I/O. In a *turn*, the core processes events and returns
+their effects: messages to send, data to write, and entries to apply. An *incarnation* is the random
+id of a node's data. A node that loses or erases its data gets a new one.
 """
 
 from bisect import bisect_left, bisect_right, insort
@@ -25,7 +25,7 @@ from consensual.storage.stored_state import StoredState
 from consensual.testing.simulation.disk import Disk, holds
 
 CommandKey = tuple[str, str]
-"""A command as its caller knows it: the action, and the parameters as JSON text."""
+"""A command as its caller knows it: the action (its name), and the parameters as JSON text."""
 
 
 class Applied(Struct, frozen=True):
@@ -47,29 +47,31 @@ class Applied(Struct, frozen=True):
 class ClusterHistory:
     """Everything that ever happened in one cluster, from the view of an outside observer.
 
-    The index of a command is its `Context.index`. After a batch, it is greater than the index of
-    the command's entry: see `locate` and `last_command_index`.
+    Entries and commands have separate indexes, because a *batch* is one entry with several
+    commands. If entry 10 is the first batch and has the commands 10 to 12, then entry 11 has the
+    command 13. `locate` and `last_command_index` convert between the two kinds of index. The index
+    of a command is its `Context.index`.
 
     leaders: the incarnation that was the leader, by term.
     leader_logs: the leader's log at its election, by term: the index after which the log begins,
         and its entries.
     entries: all entries that were ever in a log, by index and term, each with the term of the
         entry before it.
-    committed: the committed entries, by index, each with the lowest term in which a node knew that
-        the entry was committed.
-    applied: the results of commands on the first node that applied them, by index.
+    committed: the committed entries, by entry index, each with the lowest term in which a node knew
+        that the entry was committed.
+    applied: the results of commands on the first node that applied them, by command index.
     snapshots: by the last index that a snapshot covers: the checksum of its data, and a fingerprint
         of the client sessions in it.
     commands: the index at which a command was first applied, by session and sequence number. These
         two numbers identify a command, also when it is retried.
-    key_indices: the indexes at which a command was applied, by its action and parameters. Different
-        commands can have the same ones.
+    key_indices: the indexes at which a command was applied, by its action and parameters. There can
+        be several, because callers can submit equal commands.
     reported_results: the results that callers received, by action and parameters.
     acknowledged: the indexes of commands that were reported to their callers as applied. Equal
-        commands cannot be told apart, so each report counts for the lowest index that has none.
+        commands cannot be told apart, so each report counts for the lowest index not yet reported.
     last_restored: the last node that was restored from a snapshot; '' if none was.
-    is_restored_wrongly: a node had another state after that than the snapshot. Later results and
-        states differ as a consequence, so they are not compared any more.
+    is_restored_wrongly: whether a node's state after a restore differed from the snapshot. Later
+        results and states differ as a consequence, so they are not compared any more.
     """
 
     def __init__(self) -> None:
@@ -86,13 +88,14 @@ class ClusterHistory:
         self.last_restored, self.is_restored_wrongly = '', False
         self._applied_indexes: list[int] = []  # the keys of `applied`, in ascending order
         self._configuration_indexes: list[int] = []  # of committed entries, in ascending order
-        # For each committed batch: the index of its entry, and that of its last command.
+        # For each committed batch: the index of its entry, and the index of its last command. The
+        # first item is a sentinel.
         self._batches: list[tuple[int, int]] = [(0, 0)]
 
     def commit(self, index: int, entry: Entry, term: int) -> None:
         """Record that a node in `term` knows that the entry at `index` is committed.
 
-        Call this only for the first such node, and for one in a lower term than those before.
+        Call this only if the entry is not recorded yet, or is recorded with a higher term.
         """
         if index not in self.committed and type(entry.payload) is Reconfiguration:
             insort(self._configuration_indexes, index)
@@ -101,13 +104,16 @@ class ClusterHistory:
         self.committed[index] = entry, term
 
     def last_command_index(self, entry_index: int) -> int:
-        """Return the index that the last command in an entry has, or would have."""
+        """Return the index of an entry's last command. An entry without commands counts as one."""
         position = bisect_right(self._batches, entry_index, key=itemgetter(0))
         batch, last = self._batches[max(0, position - 1)]
         return last + entry_index - batch
 
     def locate(self, index: int) -> tuple[int, int]:
-        """Return the index of the entry with a command, and the position of the command in it."""
+        """Return the index of the entry that has the command `index`, and its position there.
+
+        The position counts from 0. In the example of the class, `locate(11)` is (10, 1).
+        """
         position = bisect_left(self._batches, index, 1, key=itemgetter(1))
         batch, last = self._batches[position - 1]
         entry_index = batch + index - last
@@ -150,7 +156,7 @@ class ClusterHistory:
         return [each.configuration for each in payloads if type(each) is Reconfiguration]
 
     def inherit(self, older: 'ClusterHistory', to: int) -> None:
-        """Copy the history of an older cluster up to the entry `to`.
+        """Copy the history of an older cluster, up to and including the entry at index `to`.
 
         `Node.solo` makes a node leave its cluster and form a new one. The node keeps its log and
         its state, so they are the beginning of the new cluster's history.
@@ -210,7 +216,7 @@ class WorldHistory:
     def is_durable_at(self, incarnation: Incarnation, index: int, term: int) -> bool:
         """Return whether an incarnation has an entry on its disk, or had it before a loss.
 
-        index, term: those of the entry.
+        index, term: the index and the term of the entry.
         """
         disk = self.disks.get(incarnation)
         if disk is not None and disk.incarnation == incarnation and disk.holds(index, term):
@@ -228,8 +234,8 @@ class PreviousTurn(Struct):
     vote: the id and the incarnation of the candidate that the node voted for in its term.
     leads: whether the node was the leader.
     durable_index: the index up to which the log was on the disk, as far as the core knew.
-    emitted: the last index that the core has handed out to be applied.
-    electorate: the groups of voters that each had to agree by majority; two during a joint change.
+    emitted: the last index that the core has passed to the state machine, to be applied.
+    electorate: the groups of voters that each needed a majority; two during joint consensus (§6).
     base_index, log: the index after which the node's log began, and its entries.
     configurations: the indexes of the configurations in the log, in ascending order.
     """
@@ -255,7 +261,7 @@ class Application(Struct):
     name: the node's name.
     last_index, last_time: the index and the time of the command that the node applied before this
         one.
-    inputs: what the command has used beside its object and its arguments.
+    inputs: the `OutsideInputs` of the command: clocks, random numbers and global variables.
     """
 
     name: str
@@ -275,8 +281,8 @@ class Turn(Struct):
     is_new_cluster: whether the node was in another cluster, or in none, before this turn.
     changed_from: the first index at which the log was changed in this turn; None if it was not.
     configurations: the indexes of the configurations in the log, in ascending order.
-    requests: the requests that the node had not answered before this turn, by the number that
-        `Effects.replies` names.
+    requests: the received requests that the node had not answered before this turn. The key is the
+        number by which `Effects.replies` refers to a request.
     last_replies: when each incarnation last replied to this node, by this node's clock.
     """
 

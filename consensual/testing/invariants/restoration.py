@@ -1,8 +1,9 @@
-"""`find_forgotten_state`: finds state that `snapshot` leaves out.
+"""`find_forgotten_state`: finds state that the `snapshot` method of a state machine leaves out.
 
-After a restore, the simulator compares the state with the snapshot, and so cannot notice what is in
-neither of them. Often only a certain command shows the difference, for example one that is sent
-twice. So all commands are repeated on a restored state machine, and on one that was not restored.
+The simulator sees a state only through `snapshot`, so its check after a restore cannot notice what
+that method leaves out. Often only a certain command shows the loss, for example a duplicate that
+should be refused. So this module repeats the commands on a restored state machine and on one that
+was not restored, and compares the results.
 """
 
 from asyncio import CancelledError
@@ -24,11 +25,12 @@ MOST_COMMANDS = 200
 def find_forgotten_state(
     make_machine: Callable[[], Any], applied: Mapping[int, Applied]
 ) -> Optional[str]:
-    """Return the first command that does something else after a restore; None if there is none.
+    """Describe the first command whose result is changed by a restore; None if there is none.
 
-    make_machine: returns a new state machine, which must not share anything with the others.
-    applied: commands by their index in the log.
+    make_machine: returns a new state machine, which must not share anything with earlier ones.
+    applied: the commands to apply, by their index.
     """
+    # `control` gets the same commands as `original`, to show whether they are deterministic.
     original, control, restored = (make_machine() for _ in range(3))
     if not isinstance(original, SupportsSnapshot):
         return None
@@ -39,7 +41,7 @@ def find_forgotten_state(
             _apply(machine, command.key, Context(index, command.term, command.time))
     try:
         restored.restore(msgspec.json.decode(msgspec.json.encode(original.snapshot())))
-    except Exception as error:  # noqa: BLE001 - of the state machine
+    except Exception as error:  # noqa: BLE001 - an error of the test's code, which is reported
         return f'restore(snapshot()) raised {error!r}'
     for number, index in enumerate(indexes, 1):
         key, last = applied[index].key, applied[indexes[-1]]
@@ -48,7 +50,7 @@ def find_forgotten_state(
             _apply(machine, key, context) for machine in (original, control, restored)
         )
         if expected != again:
-            return None  # it is not deterministic, so the snapshot may be right
+            return None  # the command is not deterministic, so the snapshot may be right
         if expected != found:
             return (
                 f'after restore(snapshot()), {key[0]}({key[1]}) returned {found}, but {expected} '
@@ -60,20 +62,20 @@ def find_forgotten_state(
 def _apply(machine: Any, key: CommandKey, context: Context) -> object:
     """Apply a command outside of a node; return the fingerprint of its result.
 
-    Asynchronous commands are not run.
+    An asynchronous command is not run: its coroutine is closed.
     """
     action, parameters = key
     if action not in machine.processors:
         return None
     processor = prepare(machine.processors[action])
-    call = ProcessorCall()  # for `consensual.context`
+    call = ProcessorCall()  # so that the command can call `consensual.context`
     call.is_active, call.index = True, context.index
     call.entry = Entry(context.term, context.time, NoOp())
     token = current_processor.set(call)
     try:
         keywords = {'context': context} if processor.takes_context else {}
         result = processor.function(processor.decode(parameters), **keywords)
-    except (Exception, CancelledError, SystemExit) as error:  # noqa: BLE001 - the result
+    except (Exception, CancelledError, SystemExit) as error:  # noqa: BLE001 - counts as the result
         return fingerprint(error)
     finally:
         current_processor.reset(token)

@@ -17,8 +17,8 @@ from consensual.testing.invariants.records import ClusterHistory, Turn
 def snapshot_is_of_what_was_applied(turn: Turn) -> Optional[str]:
     """A snapshot contains the state, configuration and sessions at its last entry (§7).
 
-    All of these must be the results of committed entries, and the same on every node. The sessions
-    are those of the clients, with the results that a retry receives.
+    All of these must be the results of committed entries, and the same on every node. A *session*
+    keeps the results of one client's commands, so that a retry receives the same result.
     """
     snapshot, history = turn.state.snapshot, turn.cluster_history
     if snapshot is None or snapshot.index == turn.previous.snapshot_index:
@@ -118,7 +118,7 @@ def entries_are_dropped_for_a_snapshot(turn: Turn) -> Optional[str]:
 def matching_tail_is_kept(turn: Turn) -> Optional[str]:
     """If a log contains the last entry of a received snapshot, it keeps all later entries (§7).
 
-    Then the node does not restore the snapshot, but only advances its commit index. So if a node
+    Such a node does not restore the snapshot, but only advances its commit index. So if a node
     restores a snapshot, its log must not have contained the last entry that the snapshot covers.
     """
     restore, previous = turn.effects.restore_snapshot, turn.previous

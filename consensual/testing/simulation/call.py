@@ -87,8 +87,8 @@ class Call(Generic[Result]):
     def __await__(self) -> Generator[Any, None, Result]:
         loop = asyncio.get_running_loop()
         # Code in a simulated process waits for a future, while the simulation goes on. A test of
-        # pytest-asyncio has an ordinary event loop, in which virtual time would stand still. There
-        # `result` lets the time pass.
+        # pytest-asyncio must not: it has an ordinary event loop, so virtual time would stand still.
+        # For such a test, `result` below lets the time pass.
         if isinstance(loop, Process) and not self._is_done:
             future: asyncio.Future[None] = loop.create_future()
             self._waiters.append((loop, future))
@@ -118,8 +118,8 @@ class Call(Generic[Result]):
 
     def end_by_crash(self) -> None:
         """End the call with `ProcessCrashed`, because its process was killed."""
-        # If the process was killed before the coroutine began, nothing has awaited it. Python would
-        # warn about that if it were not closed.
+        # The process may have been killed before the coroutine began. Close the coroutine, or
+        # Python warns that it was never awaited.
         with suppress(Exception):  # errors of `finally` blocks do not matter after a crash
             self._coroutine.close()
         if not self._is_done:

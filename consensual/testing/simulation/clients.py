@@ -13,7 +13,7 @@ from consensual.testing.simulation.simulation import Simulation
 class ClientRequest(Struct, frozen=True):
     """Command or query of a simulated client.
 
-    action: the name of the command's processor, or of the query.
+    action: the name of the command or query.
     parameters: the parameters of the command or query.
     request: what the history records as the request, in the form that the `Model` passed to `check`
         expects; (action, parameters) by default.
@@ -62,7 +62,7 @@ class Clients:
         return f'Clients({self.acknowledged} commands and {self.read} queries succeeded)'
 
     def stop(self) -> None:
-        """Send no more requests. Requests that were sent before may still be open."""
+        """Send no more requests. Earlier requests may still be waiting for their replies."""
         self._is_stopped = True
 
     def _schedule_next(self, client: str, random: Random) -> None:

@@ -29,8 +29,8 @@ class Disk:
     contents: the durable data at this moment.
     has_failed: whether a write has failed since the process started. The node stops after a failed
         write.
-    on_replaced: called with an incarnation and its data, before a write of a process replaces them
-        by the data of another incarnation.
+    on_replaced: called before a write puts a new incarnation on the disk. Its arguments are the old
+        incarnation and a copy of the old data.
     """
 
     def __init__(self, timeline: VirtualClock, random: Random, *, write_time: float = 0.0) -> None:
@@ -40,11 +40,12 @@ class Disk:
         self.on_replaced: Callable[[str, StoredState], None] = lambda *_: None
         self._timeline = timeline
         self._random = random
-        self._user: Optional[MountedDisk] = None  # the one that has locked the disk
+        self._user: Optional[MountedDisk] = None  # the holder of the disk's lock
         self._unfinished: Optional[Write] = None  # at most one: a node makes one write at a time
         # One item for each write that will fail, the next one first: whether its data are written.
         self._planned_failures: list[bool] = []
         self._writes_until_crash = 0  # 0 if no crash is planned
+        # `is_durable` and `on_crash` of `crash_at_write`.
         self._planned_crash: tuple[bool, Callable[[], None]] = (False, lambda: None)
         self._stalled_until = 0.0
 
@@ -79,7 +80,7 @@ class Disk:
     def holds(self, index: int, term: int) -> bool:
         """Return whether the entry with this index and term is durable, in the log or a snapshot.
 
-        See the function `holds` for the exact rule.
+        See the module's function `holds` for the exact rule.
         """
         return holds(self.contents, index, term)
 
@@ -185,7 +186,7 @@ class Disk:
     def _take_failure(self, write: Write) -> Optional[OSError]:
         """Return the error of this write, or None if it succeeds.
 
-        Removes the failure from the planned ones, and applies the write if that failure says so.
+        Uses up one call of `fail_next_write`, and applies the write if that call had `is_written`.
         """
         self.has_failed = self.has_failed or self.is_full or bool(self._planned_failures)
         if self.is_full:
@@ -209,7 +210,7 @@ class Disk:
             process.call_soon(_resolve, written, None)
 
     def _apply(self, write: Write) -> None:
-        """Change the durable data. If they get another incarnation, report the old ones first."""
+        """Change the durable data. Call `on_replaced` first if the incarnation changes."""
         new = write.hard_state.incarnation if write.hard_state is not None else self.incarnation
         if self.incarnation and new != self.incarnation:
             self.on_replaced(self.incarnation, self.contents.copy())

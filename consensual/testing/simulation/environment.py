@@ -25,9 +25,10 @@ class Environment:
     history: the calls of `execute` and `query`, with their outcomes.
     trace: the inputs and outputs of all nodes, for a replay; None if tracing is off.
     time_zones: yields the time zone of each new node; see `TIME_ZONES`.
-    lock_holders: for each lock of `SimulatedCluster`, the nodes that work with it, by token.
-    initial_state: that of the first replicated object, with which all others begin; see
-        `SimulatedObject`.
+    lock_holders: for each lock name, the nodes that are inside `SimulatedCluster.lock` now: a dict
+        from fencing token to node name.
+    initial_state: the state of the first replicated object that was created; None if there is none.
+        The objects of all nodes begin with this state; see `SimulatedObject`.
     make_disk: creates the disk of a new node, with the parameters of `Disk`. Replace it to test
         other disks.
     """
@@ -68,7 +69,7 @@ class Environment:
         """Return a new random generator for one purpose, such as 'client 1'.
 
         Its numbers depend only on the seed and the purpose. So a change of one part of a simulation
-        does not change the random choices of the others.
+        does not change the random choices of the other parts.
         """
         return Random(f'{self.seed} {purpose}')  # noqa: S311 - reproducible
 

@@ -2,6 +2,7 @@
 
 The wrapper does not change what the state machine does. See `NodeChecker` for the checks.
 
+A *processor* is the function that applies a command, and an *action* is the command's name.
 Results and states are reported as *fingerprints*: texts that are equal for equal values.
 """
 
@@ -25,10 +26,10 @@ Machine = Union[StateMachine, Mapping[str, Processor]]
 
 
 TIME_ZONES = 'UTC+12', 'UTC-14'
-"""Time zones of the nodes, as values of the environment variable TZ: 12 h behind and 14 h ahead.
+"""Time zones of the nodes: 12 h behind UTC and 14 h ahead (the variable TZ inverts the sign).
 
-The nodes of a simulation run on the same day, so a command could use `date.today()` unnoticed. In
-these two time zones, the date always differs.
+With one time zone for all nodes, a command could use `date.today()` unnoticed. In these two time
+zones, the date always differs.
 """
 
 
@@ -37,7 +38,7 @@ def instrument(
 ) -> 'InstrumentedMachine':
     """Wrap a state machine. The wrapper supports snapshots if the state machine does.
 
-    time_zone: the one in which commands run; '' for that of the test.
+    time_zone: the value of TZ while a command runs; '' to leave TZ as it is.
     """
     if isinstance(machine, SupportsSnapshot):
         return InstrumentedSnapshotMachine(machine, checker, machine, time_zone)
@@ -92,7 +93,7 @@ class InstrumentedMachine:
 
     @property
     def next_expiry(self) -> Optional[float]:
-        """When something expires in the state machine; None if it is not `Expiring`."""
+        """The state machine's `Expiring.next_expiry`; None if it has no such attribute."""
         expiry: Optional[float] = getattr(self.machine, 'next_expiry', None)
         return expiry
 
@@ -136,7 +137,7 @@ class InstrumentedMachine:
             self._report(fingerprint(result))
             return result
 
-        if hasattr(processor, 'decode'):
+        if hasattr(processor, 'decode'):  # the node decodes the parameters with this function
             call.decode = processor.decode  # type: ignore[attr-defined]
         return call
 
@@ -181,7 +182,8 @@ class InstrumentedMachine:
 class InstrumentedSnapshotMachine(InstrumentedMachine):
     """Wrapper of a state machine that supports snapshots.
 
-    machine, snapshotting: the same object, which is passed twice because of its two static types.
+    machine, snapshotting: the same object. It is passed twice, so that type checkers see it both as
+        a `Machine` and as a `SupportsSnapshot`.
     """
 
     def __init__(

@@ -19,7 +19,7 @@ class Life:
     process: Process
     machine: InstrumentedMachine
     checker: NodeChecker
-    # The calls that have not ended yet, in the order in which they began.
+    # An ordered set: the calls that have not ended yet, in the order in which they began.
     calls: dict[Call[Any], None] = field(default_factory=dict)
     paused_until: float = 0.0  # the virtual time at which `SimulatedNode.pause` ends
 
@@ -43,5 +43,8 @@ class Life:
 
 
 def description_of(context: dict[str, Any]) -> str:
-    """Describe an unhandled exception, without tasks, whose addresses differ from run to run."""
+    """Describe an unhandled exception, from the `context` of asyncio's exception handler.
+
+    The task is left out, because its text has memory addresses, which differ from run to run.
+    """
     return f'unhandled exception {context.get("exception")!r}: {context.get("message")}'

@@ -39,8 +39,8 @@ class LinkConditions(Struct, frozen=True):
     duplicate: the probability that a request is sent twice.
     delay: the maximum additional latency in seconds. The actual one is drawn for each message, so
         messages can arrive in another order.
-    bandwidth: bytes per second; None for no limit. Messages that are sent faster wait for each
-        other. Those of up to `PART_SIZE` bytes overtake larger ones, as with `consensual.http`.
+    bandwidth: bytes per second; None for no limit. Above this rate, messages wait in a queue.
+        Messages of up to `PART_SIZE` bytes overtake larger ones, as with `consensual.http`.
     """
 
     drop: float = 0.0
@@ -79,11 +79,12 @@ class Network:
         self._timeline = timeline
         self._seed = seed
         self._endpoints: dict[str, Endpoint] = {}
-        self._cuts: dict[Link, list[bool]] = {}  # `is_refusing` of each `cut` that is not mended
+        # For each cut link: the `is_refusing` of each call of `cut` that `mend` has not undone.
+        self._cuts: dict[Link, list[bool]] = {}
         self.noise = QUIET
         self._noises: dict[Link, LinkConditions] = {}
         self._randoms: dict[Link, Random] = {}
-        self._emptied_at: dict[Link, float] = {}  # see `lose_in_flight`
+        self._emptied_at: dict[Link, float] = {}  # the time of the latest `lose_in_flight`
         self._queues: dict[Link, _Queue] = {}  # of the links that were slow at some time
 
     def __repr__(self) -> str:
@@ -153,7 +154,7 @@ class Network:
             self._noises[source, target] = noise
 
     def heal(self) -> None:
-        """Mend all links, and end the random faults of all links."""
+        """Mend all links, and set the conditions of all links back to `QUIET`."""
         self._cuts.clear()
         self._noises.clear()
         self.noise = QUIET
@@ -244,7 +245,7 @@ class Network:
             )
         is_request = content is exchange
         size = len(exchange.text) if is_request else len(content) if type(content) is bytes else 0
-        # A sender does not send a request any more if the node has cancelled the call.
+        # A large request is dropped from the queue if its sender cancels the call while it waits.
         return queue.add(size, depart, exchange.reply.cancelled if is_request else lambda: False)
 
     def _conditions(self, link: Link) -> LinkConditions:
@@ -280,7 +281,7 @@ class _Queue:
     Large messages are sent one after another, in parts. Small ones are sent between these parts, so
     they do not wait for a large message.
 
-    bandwidth: returns the present one; see `LinkConditions`.
+    bandwidth: returns the link's present bandwidth in bytes per second; None for no limit.
     """
 
     def __init__(self, timeline: VirtualClock, bandwidth: Callable[[], Optional[float]]) -> None:
@@ -291,7 +292,10 @@ class _Queue:
         self._is_sending = False
 
     def add(self, size: int, depart: Callable[[], None], is_cancelled: Callable[[], bool]) -> None:
-        """Call `depart` when `size` bytes were sent, unless the message is cancelled before."""
+        """Queue a message of `size` bytes, and call `depart` when all of them were sent.
+
+        A large message is dropped if `is_cancelled()` is true before its first part is sent.
+        """
         (self._small if size <= PART_SIZE else self._large).append(
             _Waiting(size, depart, is_cancelled)
         )
@@ -343,7 +347,7 @@ class Exchange:
     def end(self, reply: Union[bytes, ReceiverUnavailable]) -> None:
         """Deliver the reply, or an error, to the sender.
 
-        Only the first one counts: if the request was duplicated, there are two replies.
+        Later calls do nothing: if the request was duplicated, there are two replies.
         """
         self.process.call_soon(self._resolve, reply)
 
@@ -381,8 +385,8 @@ class NetworkSender(Sender):
 
         There is no timeout here: the node itself cancels a call that takes too long.
 
-        Raises `ReceiverUnavailable` if the target is not in `urls`, is not running, or fails, or if
-        the link to it, or the one back, is cut with `is_refusing`.
+        Raises `ReceiverUnavailable` if the target is not in `urls`, is not running, or fails. It is
+        also raised if the link in either direction is cut with `is_refusing`.
         """
         if url not in self.urls:
             raise ReceiverUnavailable(f'{url} is not a peer that {self._name} knows')

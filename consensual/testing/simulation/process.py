@@ -44,7 +44,7 @@ class Process(AbstractEventLoop):
     name: the name of the process, for messages.
     origin: what the process's clock shows at first, in seconds.
     random: determines how long calls in an executor take.
-    on_error: called with the context of each unhandled exception, as asyncio's exception handler.
+    on_error: called for each unhandled exception, with the dict that asyncio's handlers receive.
     is_alive: False after `kill`.
     """
 
@@ -100,8 +100,8 @@ class Process(AbstractEventLoop):
             raise ValueError(f'invalid clock rate {rate}: must be a positive number')
         self._shown, self._shown_at = self.time(), self._timeline.now
         self._rate = rate
-        # Timers are due at times of this clock, so schedule them again. The callbacks that were
-        # scheduled before do nothing, or run the timer if it is due by then: see `_run_timer`.
+        # With the new rate, each timer is due at another virtual time, so schedule it again. The
+        # old call of `_run_timer` stays scheduled, but it never runs a timer early or twice.
         for timer in sorted(self._timers.values(), key=TimerHandle.when):
             self._schedule_timer(timer)
 
@@ -122,8 +122,8 @@ class Process(AbstractEventLoop):
         self._timers.clear()
         with warnings.catch_warnings():
             warnings.simplefilter('ignore', RuntimeWarning)  # coroutines that were never awaited
-            # Each await divides a task into steps, and each step is a callback. A cancelled task
-            # ends in its next step, so keep the steps that are already ready.
+            # A task runs in steps, from one await to the next, and each step is a callback. A
+            # cancelled task needs its next step to end. So cancel all callbacks except these steps.
             for handle in self._ready:
                 if not _is_task_step(handle):
                     handle.cancel()
@@ -312,6 +312,7 @@ class Process(AbstractEventLoop):
 def _creation_order(task: 'Task[Any]') -> tuple[int, str]:
     """Return a key that sorts tasks by age: asyncio names them Task-1, Task-2 and so on.
 
+    The length comes first, so that Task-10 follows Task-9. Sorting is needed because
     `asyncio.all_tasks` returns a set, whose order differs from run to run.
     """
     return len(task.get_name()), task.get_name()

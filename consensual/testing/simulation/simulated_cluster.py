@@ -1,4 +1,4 @@
-"""`SimulatedCluster`: what the client part of a program gets in a simulation as its `Cluster`."""
+"""`SimulatedCluster`: a stand-in for `Cluster`, to run a program's own code in a simulation."""
 
 from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
@@ -15,10 +15,10 @@ if TYPE_CHECKING:
 
 
 class SimulatedCluster(Locks):
-    """Has the object, the node and the locks of a `Cluster`.
+    """Stand-in for a `Cluster` on one simulated node, with its `state`, its `node` and its locks.
 
-    state: the object. Its methods with a mark are commands and queries.
-    node: the `Node`.
+    state: the replicated object. Its `@command` and `@query` methods go through the node.
+    node: the real `Node` inside the simulated one.
     """
 
     def __init__(self, life: 'Life', world: 'Environment') -> None:
@@ -28,7 +28,8 @@ class SimulatedCluster(Locks):
         self.state: Any = machine.instance
         self.node = node
         self._world = world
-        world.checker.knows_all_submissions = False  # the program may use `node`
+        # The program may submit commands directly to `node`, where the checker cannot count them.
+        world.checker.knows_all_submissions = False
         random = world.random(f'locks of {node.url} at {world.timeline.now}')
 
         def open_lease(name: str, ttl: float) -> NodeLease:
@@ -42,13 +43,14 @@ class SimulatedCluster(Locks):
         return f'SimulatedCluster({self.node!r})'
 
     def lock(self, name: str, *, ttl: float = 10.0) -> AbstractAsyncContextManager[int]:
-        """See `Cluster.lock`. If a test fails, its error names holders that were not alone."""
+        """See `Cluster.lock`. If two holders overlap and the test fails, its error names them."""
         return self._observed(name, super().lock(name, ttl=ttl))
 
     @asynccontextmanager
     async def _observed(
         self, name: str, lock: AbstractAsyncContextManager[int]
     ) -> AsyncIterator[int]:
+        """Hold `lock`, and record a hint if an earlier holder is still inside its `async with`."""
         holders = self._world.lock_holders[name]
         async with lock as token:
             for earlier, node in holders.items():

@@ -46,7 +46,7 @@ class SimulatedNode(Generic[Made]):
     time passes. See `spawn` for how to use other methods of `Node`.
 
     name: the node's name, which is also its id and the host of its URL.
-    peers: the names in its list of peers; see `Simulation.start_peers`. `restart` uses a new list.
+    peers: the names of its peers; see `Simulation.start_peers`. A change takes effect at `restart`.
     disk: the simulated disk, which survives crashes.
     lives: how many times the node's process was started.
     is_running: True after `start` has succeeded; False after a crash or `stop`.
@@ -107,7 +107,10 @@ class SimulatedNode(Generic[Made]):
 
     @property
     def cluster(self) -> 'Cluster[Made]':
-        """A `Cluster` for `call`, with `state`, `node`, `lock` and `run_exclusively` only."""
+        """A stand-in for `Cluster`, for coroutines that run in `call`.
+
+        It has only `state`, `node`, `lock` and `run_exclusively`.
+        """
         return cast('Cluster[Made]', SimulatedCluster(self.life, self._world))
 
     @property
@@ -123,7 +126,7 @@ class SimulatedNode(Generic[Made]):
     # commands and reads
 
     def call(self, coroutine: Coroutine[Any, Any, Result]) -> Call[Result]:
-        """Call a method of a replicated object, as in `node.call(node.machine.add(1))`.
+        """Call a `@command` or `@query` method of an object: `node.call(node.machine.add(1))`.
 
         coroutine: what the method returned, or a coroutine of the test that awaits such methods.
         """
@@ -158,7 +161,7 @@ class SimulatedNode(Generic[Made]):
             if error is None:
                 checker.check_acknowledgement(node_checker, key, fingerprint(call.result()))
             elif isinstance(error, ProcessorFailed):  # applied: the error is the command's result
-                # None if the result came from a snapshot, which has only the text of the error.
+                # The cause is None if the error came from a snapshot, which has only its text.
                 cause = error.__cause__
                 checker.check_acknowledgement(node_checker, key, cause and fingerprint(cause))
             elif isinstance(outcome_of(error), NotDone):
@@ -199,14 +202,14 @@ class SimulatedNode(Generic[Made]):
         return call
 
     def _read_check(self) -> Callable[[Call[Any]], None]:
-        """Return a callback that checks that a read sees what was acknowledged before now (§8)."""
+        """Return a callback to check that a read sees all commands acknowledged so far (§8)."""
         life, world_history = self.life, self._world.checker.world_history
         cluster_id = life.node.status.cluster_id or ''
         acknowledged_index = world_history.clusters[cluster_id].acknowledged_index
 
         def check(call: Call[Any]) -> None:
             status = life.node.status
-            # The indexes of another cluster, which the node has joined meanwhile, say nothing.
+            # If the node has joined another cluster meanwhile, the indexes cannot be compared.
             is_comparable = call.error is None and status.cluster_id == cluster_id
             if is_comparable and status.applied_index < acknowledged_index:
                 self._world.checker.report(
@@ -240,7 +243,7 @@ class SimulatedNode(Generic[Made]):
     def _change_check(
         self, attached: tuple[str, ...], detached: tuple[str, ...]
     ) -> Callable[[Call[Any]], None]:
-        """Return a callback that checks that a change which is reported as done is in the log."""
+        """Return a callback to check that a successful membership change is in the log."""
         checker = self.life.checker
         incarnation = checker.state.incarnation if checker.state is not None else ''
 
@@ -256,7 +259,7 @@ class SimulatedNode(Generic[Made]):
             is_in_log = any(
                 voters.issuperset(attached) and voters.isdisjoint(detached) for voters in voter_sets
             )
-            # A reset erases the log. It also changes the incarnation: the random id of the data.
+            # After a reset, the log is erased, and the data have a new random id (`incarnation`).
             if state.incarnation == incarnation and not is_in_log:
                 self._world.checker.report(
                     'change_reported_done_is_in_the_log', f'missing in the log: {call.what}'
@@ -265,7 +268,7 @@ class SimulatedNode(Generic[Made]):
         return check
 
     def detach(self) -> Call[Optional[str]]:
-        """Leave the cluster. A node that is already detached is reset; see `Node.detach`."""
+        """Leave the cluster. A node that has already left erases its data; see `Node.detach`."""
         return self._call_checked('detach itself', self.node.detach())
 
     def take_snapshot(self) -> Call[None]:
@@ -297,9 +300,8 @@ class SimulatedNode(Generic[Made]):
     def spawn(self, what: str, coroutine: Coroutine[Any, Any, Result]) -> Call[Result]:
         """Run a coroutine of the test in the node's process, where it may use `node`.
 
-        The coroutine may raise any exception. Commands that it submits are not counted, so the
-        invariants `refused_is_never_applied` and `applied_as_often_as_submitted` are not checked
-        any more.
+        The coroutine may raise any exception. The checker cannot count the commands that it sends,
+        so it stops checking `refused_is_never_applied` and `applied_as_often_as_submitted`.
 
         what: a description of the call, for messages.
         """
@@ -462,7 +464,7 @@ class SimulatedNode(Generic[Made]):
         *,
         is_query: bool = False,
     ) -> Call[Result]:
-        """Begin a call and record it in the history. Query functions may raise any error."""
+        """Begin a call and record it in the history. Only a query may raise undocumented errors."""
         history = self._world.history
         number = history.begin(client or self.name, request)
 

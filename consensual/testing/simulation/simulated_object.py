@@ -1,6 +1,7 @@
-"""`SimulatedObject`: the state machine of an object whose methods are commands and queries.
+"""`SimulatedObject`: runs a replicated object as the state machine of a simulated node.
 
-It does in a simulation what `Cluster` does in a program: the methods go through the node.
+A *replicated object* has methods that are *marked* with `@command` or `@query`, or it has *parts*:
+attributes with such methods. As in a `Cluster`, calls of these methods go through the node.
 """
 
 from collections.abc import Coroutine, Generator, Mapping
@@ -22,9 +23,10 @@ if TYPE_CHECKING:
 
 
 def is_replicated_object(made: object) -> bool:
-    """Return whether `made` is an object with marked methods, and not a state machine.
+    """Return whether the result of a test's `make_machine` is to be run as a replicated object.
 
-    An object with neither is one whose methods were not marked: `SimulatedObject` says so.
+    True for an object with marked methods, and for anything else that is not a state machine or a
+    dict of processors. If the marks were forgotten, `SimulatedObject` then raises a clear error.
     """
     return has_methods(made) or not (isinstance(made, Mapping) or hasattr(made, 'processors'))
 
@@ -44,7 +46,10 @@ def plain_machine(made: Any, initial_state: Any) -> Any:
 
 
 def check_parts(instance: object) -> None:
-    """Raise `ValueError` if a part of the object is also in another part: a copy would have two."""
+    """Raise `ValueError` if two parts of the object share a mutable value.
+
+    A copy of the object, as from a snapshot, would have two separate values instead.
+    """
     comparison = Comparison()
     for name, part in attributes_of(instance).items():
         if has_methods(part) and not isinstance(part, SupportsSnapshot):
@@ -52,12 +57,12 @@ def check_parts(instance: object) -> None:
 
 
 class SimulatedObject(MethodMachine):
-    """State machine of a replicated object on one life of a simulated node.
+    """State machine of a replicated object, from one start of a simulated node to its crash.
 
-    All nodes begin with the state of the first object, as in a `Cluster`.
+    All nodes begin with the state of the first object that was created, as in a `Cluster`.
 
     instance: the object, whose methods can be called while the node runs.
-    locks: those of `SimulatedCluster.lock`.
+    locks: the state machine behind `SimulatedCluster.lock`. Its commands begin with `PREFIX`.
     """
 
     def __init__(self, instance: object, node: 'SimulatedNode', world: 'Environment') -> None:
@@ -76,9 +81,9 @@ class SimulatedObject(MethodMachine):
             part.connect(self)
 
     def view(self) -> Any:
-        """Return the state of the object. That of the locks is added only if they are used."""
+        """Return the state for a snapshot: the object's, and that of the locks if they are used."""
         state = super().view()
-        if not self.locks.time:
+        if not self.locks.time:  # the time of the latest lock command; 0 before the first one
             return state
         return Divided({'object': state, PREFIX: self.locks.snapshot()})
 
@@ -103,7 +108,10 @@ class SimulatedObject(MethodMachine):
             part.disconnect()
 
     def call(self, action: str, method: Method, packed: Any) -> Coroutine[Any, Any, Any]:
-        """Run a marked method; see `Caller`. The history records its name and its arguments."""
+        """Run a marked method through the node, and record it in the simulation's history.
+
+        See `objects.methods.Caller` for the parameters.
+        """
         coroutine = self._call(action, method, packed)
         # `SimulatedNode.call` shows the name in messages.
         coroutine.__name__ = action  # type: ignore[attr-defined]

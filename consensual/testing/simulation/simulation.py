@@ -65,27 +65,29 @@ class Simulation(Generic[Made]):
 
     make_machine: called at each start of a node; returns a new state machine, a dict of processors
         by name, or an object with methods that are marked with `command` and `query`.
-    seed: of all random choices.
+    seed: determines all random choices.
     heartbeat, election_timeout: seconds; see `Node.from_url`.
     snapshot_every: entries between snapshots; see `Node.from_url`. A state machine without
         `snapshot` and `restore` keeps its whole log.
     write_time: the longest time that a disk write takes, in seconds; 0 for immediate writes.
-    timeout: seconds of virtual time to wait for a method of a replicated object; see `Cluster`. If
-        it is shorter than the faults, more calls end with `OutcomeUnknown`.
+    timeout: seconds of virtual time to wait for a `command` or `query` method; see `Cluster`. If
+        faults last longer than this, more calls end with `OutcomeUnknown`.
     is_watched: False turns the invariant checks off, for speed.
     is_traced: False turns the recording of a trace off. A trace has the inputs and outputs of all
         nodes, and can be replayed.
-    may_lose_majority: True to let faults take the data of so many voters that the cluster can never
-        continue. By default, a fault that would do so leaves a node its disk. Set it to test that a
-        lost cluster acknowledges nothing.
-    heals: how often `heal` was called. Faults that are still in progress compare it, to find out
-        that they were ended.
-    settled: how often `settle` was called. It ends the schedules that began before.
-    remarks: what a failed test should say; see `explain`.
 
-    Use it in a `with` block. When the block ends normally, it raises `InvariantsBroken` if an
-    invariant was violated. When the block raises, the trace is saved, and the exception gets a
-    note that says how to replay it.
+    These are attributes, not parameters:
+
+    may_lose_majority: set it to True to let faults erase the disks of so many voters that the
+        cluster can never continue. This tests that such a cluster acknowledges nothing. By default,
+        a fault does not erase a disk that the majority needs.
+    heals: how often `heal` was called. A fault that swaps disks stops when this number changes.
+    settled: how often `settle` was called. A schedule of faults stops when this number changes.
+    remarks: texts that `explain` adds as notes to the error of a failed test.
+
+    Use a simulation in a `with` block. When the block ends normally, `InvariantsBroken` is raised
+    if an invariant was violated. When the block raises, the trace is saved, and the exception gets
+    a note that says how to replay the trace.
     """
 
     def __init__(  # noqa: PLR0913 - settings by name
@@ -194,7 +196,7 @@ class Simulation(Generic[Made]):
         """Start a new node that is not in a cluster, and return it.
 
         name: a host name in lower case, such as n1.
-        peers: the names of all nodes, with this one, that form a cluster; see `start_peers`.
+        peers: the names of all nodes that are to form a cluster, this one too; see `start_peers`.
 
         Raises `ValueError` when the name is invalid or in use.
         """
@@ -261,7 +263,7 @@ class Simulation(Generic[Made]):
 
         Raises `TypeError` for a name in place of a group.
         """
-        # 'bc' is a group if there are nodes b and c.
+        # A string is a valid group only if each character names a node, as 'bc' for nodes b and c.
         if any(isinstance(group, str) and not {*group} <= self._nodes.keys() for group in groups):
             raise TypeError(f"invalid groups {groups}: use lists, as in partition(['n1'], ['n2'])")
         named = [sorted(group) for group in groups]
@@ -317,8 +319,8 @@ class Simulation(Generic[Made]):
         The file goes to the folder named by the environment variable CONSENSUAL_TRACES, or to
         the system's folder for temporary files.
 
-        name: the name of the file, without its ending; by default the seed, after the name of the
-            test that pytest runs. Several tests may have the same seed.
+        name: the name of the file, without its suffix. The default is the name of the test that
+            pytest runs, and the seed. The seed alone is not enough: several tests may use it.
         """
         if self._world.trace is None:
             return f'seed {self._world.seed}; no trace was recorded (is_traced=False)'
@@ -341,15 +343,16 @@ class Simulation(Generic[Made]):
 
     @property
     def applied(self) -> Mapping[int, Applied]:
-        """The commands that the largest cluster has applied, with their results, by index."""
+        """The applied commands with their results, by index, of the cluster that has the most."""
         clusters = self._world.checker.world_history.clusters.values()
         return max((cluster.applied for cluster in clusters), key=len, default={})
 
     def find_forgotten_state(self) -> Optional[str]:
-        """Repeat the commands after a restore; return the first difference. See `restoration`.
+        """Look for state that `snapshot` leaves out; return a description, or None.
 
-        Only if the state machine is created by a class: a function can count its calls, for
-        example, or return the same object again.
+        See `invariants.restoration`. The check needs new, independent state machines, so it runs
+        only if `make_machine` is a class. A function could count its calls, for example, or return
+        the same object again.
         """
         if not isinstance(self._make_machine, type) or not self.applied:
             return None

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Any, Protocol
 
 MOST_STEPS_AT_ONE_TIME = 1_000_000
-"""How many steps a call of `run` or `run_until` makes at most without time passing."""
+"""After this many steps without time passing, `run` and `run_until` raise `RuntimeError`."""
 
 
 class Deadlock(AssertionError):
