@@ -27,7 +27,7 @@ NO_CONNECTION = (
 
 
 class ConnectionConformance:
-    """The tests. `TransportConformance` has the hooks that they need."""
+    """Mixin of `TransportConformance`, which has the hooks that these tests call."""
 
     # large messages
 
@@ -47,7 +47,7 @@ class ConnectionConformance:
                 assert text is None, f'a large message was changed: {text}'
 
     async def test_largest_message_arrives_unchanged(self) -> None:
-        """A node sends up to 6.5 MiB of JSON, if the encoder escapes characters outside of ASCII.
+        """A message has up to 6.5 MiB as JSON, if the encoder escapes characters outside of ASCII.
 
         Such a message has two commands of 1 MiB and thousands of small ones. Replies are small.
         """
@@ -149,7 +149,7 @@ class ConnectionConformance:
                     break
 
     async def test_cancelled_send_releases_its_connection(self) -> None:
-        """A node cancels many calls to a slow peer, and a process can open few files."""
+        """A node cancels many calls to a slow peer. Leaked sockets would reach the file limit."""
         before = _count_open_files()
         if before is None:
             pytest.skip('this system does not list the open files of a process')
@@ -171,7 +171,8 @@ class ConnectionConformance:
                 await transport.in_time(has_arrived.wait(), 'the arrival of a message')
                 sending.cancel()
                 await asyncio.wait([sending], timeout=transport.patience)
-            # Until the node replies, its receiver may keep one connection for each message.
+            # Until the node replies, its receiver may keep one socket for each message: `count`. A
+            # sender that leaks its sockets adds as many again. The limit is between the two cases.
             for _ in range(20):
                 opened = (_count_open_files() or 0) - before
                 if opened < 1.5 * count:
@@ -188,8 +189,8 @@ class ConnectionConformance:
     async def test_connection_that_was_reset_is_replaced(self) -> None:
         """The system resets a connection if the other process was killed.
 
-        Then reads and writes raise `ConnectionResetError`, which must not end the task that reads
-        the replies without a trace.
+        Then reads and writes raise `ConnectionResetError`. This error must not silently end the
+        task that reads the replies.
         """
         async with _transport_of(self) as transport:
             await transport.running_receiver('a')
@@ -229,7 +230,7 @@ class ConnectionConformance:
             with ForwardedConnections() as connections:
                 earlier = await transport.sender('a', 'b')
                 await transport.send(earlier, 'b', {'before': 'the power failure'})
-                destinations = connections.destinations
+                destinations = connections.destinations  # so far, only those for 'b'
                 await transport.send(earlier, 'a', {'before': 'the power failure'})
                 if len(connections.destinations) == len(destinations):
                     pytest.skip(NO_CONNECTION)
@@ -255,4 +256,5 @@ def _count_open_files() -> Optional[int]:
 
 
 def _transport_of(suite: Any) -> TransportUnderTest:
+    """Wrap the suite. Its type is `Any`, because the mixin itself does not have the hooks."""
     return TransportUnderTest(suite)

@@ -1,7 +1,9 @@
-"""Damages the files of a storage in many places, and checks that it returns no wrong data.
+"""Damages the files of a storage in many places, and checks that `load` returns no wrong data.
 
 A disk can return other bytes than were written, without an error. If the storage does not notice
 it, the node forgets what it has acknowledged, and the cluster can lose commands.
+
+`suite` is the `StorageConformance` under test, and `name` the argument for its method `open`.
 """
 
 import asyncio
@@ -32,13 +34,13 @@ WRITES = (
 )
 
 MOST_SPREAD = 150
-"""How many changed bytes are spread evenly over the files, beside those in headers of pages."""
+"""Maximum number of damages that are spread evenly over the files, beside those in page headers."""
 
 PAGE, PAGE_HEADER = 4096, 16
-"""A database says in the first bytes of each page what is in it. All of them are changed."""
+"""Bytes in a database page, and in its header. Each used byte of a header is damaged in turn."""
 
 _MARGIN = 8
-"""A zero byte this close to another byte can be part of a number. Longer gaps are unused space."""
+"""A zero byte this close to a non-zero byte can be part of a number. Other zeros are unused."""
 
 Files = dict[Path, bytes]
 
@@ -46,9 +48,9 @@ Files = dict[Path, bytes]
 class Damage(NamedTuple):
     """A byte of a file that is replaced by another one.
 
-    is_in_last_text: whether it belongs to the text of the last entry. Then the record is complete,
-        but damaged. Without another byte, such as the end of its line, it can look like a record
-        that was cut off by a crash, and that was never acknowledged.
+    is_in_last_text: whether the byte is in `LAST_TEXT`. Then the last record is damaged but still
+        complete, so `load` must not drop it. Damage to other bytes, such as the end of its line,
+        can make the record look cut off by a crash, and so never acknowledged. `load` may drop it.
     """
 
     path: Path
@@ -59,8 +61,9 @@ class Damage(NamedTuple):
 
 
 def load_damaged(suite: Any, name: str) -> str:
-    """Return 'correct', 'empty' if there are no files, or what is wrong.
+    """Write `WRITES`, then damage the files in one place at a time, and load them after each.
 
+    Return 'correct', 'empty' if there are no files, or a text that says what is wrong.
     Call this in a process without other threads, because it forks.
     """
     result = run_in_fork(partial(_write, suite, name))
@@ -85,10 +88,10 @@ def _write(suite: Any, name: str) -> str:
 
 
 def _check(suite: Any, name: str, files: Files, damages: Sequence[Damage]) -> str:
-    """Return 'correct', or the first thing that is wrong.
+    """Try the damages in a forked process; return 'correct', or the first thing that is wrong.
 
-    A database can crash the process that opens a damaged file. Then the node does not start, and
-    loses nothing. So continue with smaller parts of the damages, each in another process.
+    A database can crash the process that opens a damaged file. That is allowed: the node does not
+    start, and loses nothing. After a crash, try each half of the damages in a new process.
     """
     result = run_in_fork(lambda: asyncio.run(_load_each(suite, name, files, damages)))
     if result != 'killed':
@@ -156,7 +159,7 @@ def _describe(damage: Damage, stored: Optional[Stored], count: int) -> str:
 
 
 def choose_damages(files: Files) -> list[Damage]:
-    """Return changes of single bytes and bits in all used parts of the files."""
+    """Return damages in all used parts of the files. Each sets a byte to 0, or flips one bit."""
     random = Random(1)  # noqa: S311 - reproducible
     used = [
         (path, offset)
@@ -185,7 +188,7 @@ def read_files(directory: Path) -> Files:
 
 
 def _restore(files: Files, directory: Path) -> None:
-    """Give all files in a directory the contents that they had, and remove new ones."""
+    """Give the files in a directory their contents in `files` again, and remove new files."""
     for path, content in read_files(directory).items():
         if path not in files:
             path.unlink()

@@ -24,13 +24,13 @@ from consensual.testing.conformance.transport_under_test import (
 )
 
 MOST_STEPS = 300
-"""Maximum number of steps of the event loop after which a call is cancelled."""
+"""Tests cancel a call after 0, 1, 2, … iterations of the event loop. This is the upper limit."""
 
 
 class PostedMessage:
     """A message that was sent by `DirectSender.post`.
 
-    replies: the arguments of all calls of `on_reply`. The replies of nodes are decoded.
+    replies: what `on_reply` got at each of its calls: the decoded reply, or a `ConsensualError`.
     cancel: cancels the call.
     """
 
@@ -60,7 +60,7 @@ class PostedMessage:
 
 
 class DirectSenderConformance:
-    """The tests. `TransportConformance` has the hooks that they need."""
+    """Mixin of `TransportConformance`, which has the hooks that these tests call."""
 
     async def test_posted_message_gets_its_reply(self) -> None:
         """Message, kind and reply arrive unchanged. Each of many calls gets its own reply."""
@@ -92,18 +92,18 @@ class DirectSenderConformance:
             assert text is None, f'the largest message of a node was changed: {text}'
 
     async def test_post_calls_on_reply_once(self) -> None:
-        """It is called after `post` has returned, also if the message cannot be sent."""
+        """`on_reply` is called after `post` has returned, also if the message cannot be sent."""
         async with _transport_of(self) as transport:
             sender, _ = await _direct_pair(transport)
             posted = [_post(transport, sender, name, {}) for name in ('a', 'missing', 'unknown')]
             for one in posted:
                 await one.reply()
-            await _post(transport, sender, 'a', {}).reply()  # time for more replies
+            await _post(transport, sender, 'a', {}).reply()  # gives duplicate replies time to come
             for one in posted:
                 assert len(one.replies) == 1, f'on_reply was called {len(one.replies)} times'
 
     async def test_cancelled_post_gets_no_reply(self) -> None:
-        """Neither a reply nor an error. Later calls still work."""
+        """`on_reply` is not called after `cancel`, not even with an error. Later calls work."""
         has_arrived, may_reply = asyncio.Event(), asyncio.Event()
 
         async def answer(message: Any) -> Any:
@@ -185,6 +185,7 @@ class DirectSenderConformance:
 
 
 def _transport_of(suite: Any) -> TransportUnderTest:
+    """Wrap the suite. Its type is `Any`, because the mixin itself does not have the hooks."""
     return TransportUnderTest(suite)
 
 
@@ -198,7 +199,7 @@ async def _direct_pair(
     """Start the fake node 'a'; return a sender that may send to it, and the fake node.
 
     The sender may also send to 'silent', and to 'missing', where no receiver is running. It may not
-    send to 'unknown', where one is running. Skip the test if the sender has no method `post`.
+    send to 'unknown', although a receiver runs there. Skip the test if the sender lacks `post`.
     """
     sender = await transport.sender('a', 'missing', 'silent')
     if not isinstance(sender, DirectSender):

@@ -11,13 +11,13 @@ While the loop is blocked, the node sends no heartbeats and answers no messages.
 """
 
 _CALLS = 5
-_TICK = 0.001
+_TICK = 0.001  # seconds for which the measuring task sleeps; any longer delay counts as a block
 
 
 async def check_blocks_briefly(call: Callable[[], Awaitable[object]], what: str) -> None:
-    """Fail if each of several calls blocks the event loop for longer than `BLOCKING_LIMIT`.
+    """Fail if a call blocks the event loop for longer than `BLOCKING_LIMIT`.
 
-    A busy computer can delay some of them, so the shortest time counts.
+    A busy computer can delay a call. So the call is repeated, and the shortest block counts.
 
     call: begins a call, and returns an awaitable that is done when the call is complete.
     what: names the call in the error message.

@@ -33,7 +33,7 @@ from consensual.testing.conformance.storage_under_test import (
 
 
 class FileStorageConformance:
-    """The tests. `StorageConformance` has the hooks that they need."""
+    """Mixin of `StorageConformance`, which has the hooks that these tests call."""
 
     directory: Path
     open: Callable[[str], Any]
@@ -49,7 +49,7 @@ class FileStorageConformance:
     # other processes
 
     async def test_storage_is_locked_for_other_processes(self) -> None:
-        """An operator can start a node twice. Both would vote in the same term."""
+        """An operator can start a node twice. Without a lock, both would vote in the same term."""
         other_process = OtherProcess(self)
         async with _storage_of(self) as storage:
             await storage.write(HARD_STATE, 1, entries_of(5))
@@ -64,7 +64,7 @@ class FileStorageConformance:
                 await storage.write(snapshot=snapshot_of(4), log_start=5)
 
     async def test_storage_of_a_killed_process_can_be_loaded(self) -> None:
-        """The system ends the locks of a killed process, but it does not remove a lock file."""
+        """The system releases the locks of a killed process, but does not remove a lock file."""
         other_process = OtherProcess(self)
         async with _storage_of(self) as storage:
             await storage.write(HARD_STATE, 1, entries_of(5))
@@ -81,7 +81,7 @@ class FileStorageConformance:
                 await result_of(opened.close())
 
     async def test_write_is_atomic_if_its_process_is_killed_at_any_step(self) -> None:
-        """The test kills another process before each function that can change a file."""
+        """A write is killed before each call that can change a file; see `killed_writes`."""
         other_process = OtherProcess(self)
         result = await other_process.kill_writes(new_name())
         assert result == 'correct', result
@@ -91,7 +91,7 @@ class FileStorageConformance:
     async def test_completed_write_is_on_the_disk(self) -> None:
         """After a power failure, a disk has only what was written by `fsync` or a similar call.
 
-        Without it, the system writes the data up to half a minute later.
+        Without such a call, the system writes the data up to half a minute later.
         """
         if not page_cache.can_tell(self.directory):
             pytest.skip(
@@ -132,13 +132,13 @@ class FileStorageConformance:
                 changed = [
                     path
                     for path, data in after.items()
-                    # SQLite creates its file -shm anew.
+                    # SQLite rebuilds its file *-shm after a crash, so changes to it do not count.
                     if data != before.get(path) and not path.name.endswith('-shm')
                 ]
                 if len(changed) != 1 or not after[changed[0]].startswith(
                     before.get(changed[0], b'')
                 ):
-                    # Then it is unknown which states the files can have after a crash.
+                    # Only for an append does this test know what a crash can leave in the files.
                     pytest.skip('a write does not just append to one file in self.directory')
                 path, old_size = changed[0], len(before.get(changed[0], b''))
                 added = path.stat().st_size - old_size
@@ -197,7 +197,7 @@ class FileStorageConformance:
                 await result_of(damaged.close())
 
     async def test_full_disk_does_not_prevent_a_start(self) -> None:
-        """A write to a full disk stores a part, and fails. The node stops until there is space."""
+        """A write to a full disk fails half-way, and the node stops. With space, it must start."""
         later = replace(HARD_STATE, current_term=HARD_STATE.current_term + 1)
         writes = (
             Write(0, later, 2, [entry_of('y' * 200_000)]),
@@ -228,7 +228,10 @@ class FileStorageConformance:
 
 
 async def _error_of(load: Callable[[], Any]) -> Optional[Exception]:
-    """Return the error that `load` raises, or None. As in a node, its traceback is kept."""
+    """Return the error that `load` raises, or None.
+
+    As in a node, the error keeps its traceback, which can keep a file and its lock open.
+    """
     try:
         await result_of(load())
     except Exception as error:  # noqa: BLE001 - StorageCorrupted, or an error of a library
@@ -244,6 +247,7 @@ async def _check_usable(storage: StorageUnderTest, situation: str) -> None:
 
 
 def _storage_of(suite: Any) -> StorageUnderTest:
+    """Wrap the suite. Its type is `Any`, because the mixin itself does not have all hooks."""
     return StorageUnderTest(suite)
 
 
@@ -262,7 +266,7 @@ def _naming(situation: str) -> Iterator[None]:
 
 @contextmanager
 def _largest_file(size: int) -> Iterator[None]:
-    """Let writes of this process fail if a file would get larger, as on a full disk."""
+    """Let writes of this process fail if a file would exceed `size` bytes, as on a full disk."""
     resource = pytest.importorskip('resource', reason='this system cannot limit the size of files')
     if signal.getsignal(signal.SIGXFSZ) != signal.SIG_IGN:
         pytest.skip('the signal SIGXFSZ would end this process')

@@ -15,17 +15,18 @@ _LOOPBACK = {socket.AF_INET: '127.0.0.1', socket.AF_INET6: '::1'}
 
 
 class ForwardedConnections:
-    """Forwards the TCP connections that this process opens, until they are lost.
+    """Routes the TCP connections that this process opens through proxies, so a test can break them.
 
     Use it in a `with` block. It replaces `socket.connect`, so it does not see the connections of
     libraries that are not written in Python, such as uvloop and gRPC.
     """
 
     def __init__(self) -> None:
-        self._forwarders: dict[Address, socket.socket] = {}
-        self._fillers: list[socket.socket] = []
+        self._forwarders: dict[Address, socket.socket] = {}  # the listening proxy, by destination
+        self._fillers: list[socket.socket] = []  # fill the queues; see `make_unreachable`
+        # For each connection, the proxy's sockets to the client and to the destination.
         self._connections: list[tuple[socket.socket, socket.socket]] = []
-        self._silent: set[socket.socket] = set()
+        self._silent: set[socket.socket] = set()  # data that arrive on these are dropped
         self._stack = ExitStack()
 
     def __enter__(self) -> Self:
@@ -73,7 +74,7 @@ class ForwardedConnections:
         self._connections.clear()
 
     def make_unreachable(self, destinations: Collection[Address]) -> None:
-        """Let new connections to these addresses neither succeed nor fail, as without a host."""
+        """Let attempts to connect to these addresses hang, as if their hosts had no power."""
         for address in destinations:
             family = self._forwarders[address].family
             _close(self._forwarders[address])
@@ -103,7 +104,7 @@ class ForwardedConnections:
                     Thread(target=self._copy, args=(source, target), daemon=True).start()
 
     def _copy(self, source: socket.socket, target: socket.socket) -> None:
-        """Copy what arrives on one connection to the other, until it ends or is lost."""
+        """Copy the data from `source` to `target` until they end. After `silence`, drop them."""
         with suppress(OSError):
             while data := source.recv(1 << 16):
                 if source not in self._silent:

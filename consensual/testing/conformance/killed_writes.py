@@ -2,6 +2,8 @@
 
 A step is a call of a function that can change a file, such as `write`, `fsync` or `execute`. Python
 reports these calls to a profiling function, also those of other threads.
+
+`suite` is the `StorageConformance` under test, and `name` the argument for its method `open`.
 """
 
 import asyncio
@@ -32,6 +34,7 @@ STEPS = (
 """The names of the functions that are steps of a write."""
 
 MOST_STEPS = 60
+"""A write is killed only at the steps with a lower number than this."""
 
 OLD = Write(1, HARD_STATE, 1, entries_of(9, 'old'))
 NEW = Write(
@@ -45,11 +48,12 @@ NEW = Write(
 
 
 def kill_at_each_step(suite: Any, name: str) -> str:
-    """Return 'correct', 'empty' if processes do not share the data, or what is wrong.
+    """Kill a write at its first step, then another write at its second step, and so on.
 
+    Return 'correct', 'empty' if processes do not share the data, or what is wrong.
     Call this in a process without other threads, because it forks.
     """
-    for step in range(MOST_STEPS):  # 0: it is not killed
+    for step in range(MOST_STEPS):  # with step 0, the write is not killed
         data = f'{name}-{step}'
         outcome = run_in_fork(partial(_write_until, suite, data, step))
         if outcome not in ('killed', 'complete'):
@@ -67,7 +71,7 @@ def kill_at_each_step(suite: Any, name: str) -> str:
 def _write_until(suite: Any, name: str, step: int) -> str:
     """Write `OLD`, then `NEW`, and kill this process before a step of the second write.
 
-    step: the number of the step; 0 for none.
+    step: the number of the step, from 1 on; 0 for no kill. Returns 'complete' if not killed.
     """
     steps_left = 0
 
@@ -94,6 +98,8 @@ def _write_until(suite: Any, name: str, step: int) -> str:
 
 
 def _check(suite: Any, name: str, *, is_complete: bool) -> str:
+    """Return 'correct' if all of `NEW` is stored, or none of it and the write was not complete."""
+
     async def load() -> Any:
         return await result_of((await result_of(suite.open(name))).load())
 
@@ -111,7 +117,7 @@ def _check(suite: Any, name: str, *, is_complete: bool) -> str:
 
 
 def run_in_fork(call: Callable[[], str]) -> str:
-    """Return what the call returns in a new process, its error, or 'killed'."""
+    """Run the call in a fork; return its result, its error as text, or 'killed' if it died."""
     reading, writing = os.pipe()
     child = os.fork()
     if not child:

@@ -1,4 +1,4 @@
-"""`OtherProcess`: loads a storage while it is in use here, or is killed while it uses a storage."""
+"""`OtherProcess`: uses a storage in a child process, to test locks, `kill -9` and damaged files."""
 
 import asyncio
 import os
@@ -26,13 +26,16 @@ sys.path[:] = pickle.load(sys.stdin.buffer)
 function, suite, arguments = (pickle.load(sys.stdin.buffer) for _ in range(3))
 sys.stdout.write(chr(10) + function(pickle.loads(suite), *arguments))
 """
+"""The code of the child. It writes the result on a line of its own, after any other output."""
 
 
 class OtherProcess:
-    """Another process, which opens storages with a copy of the suite.
+    """Runs each call in a new process, which opens storages with a pickled copy of the suite.
 
-    Create it before the first storage is opened. Then the copy does not contain the data of a
-    storage in memory, and the test is skipped.
+    suite: the `StorageConformance` under test. Methods pass `name` to its method `open`.
+
+    Create this object before the first storage is opened, so that the copy has no data of a storage
+    in memory. For such a storage, the other process then finds no data, and the test is skipped.
     """
 
     def __init__(self, suite: Any) -> None:
@@ -111,7 +114,7 @@ def _write(suite: Any, name: str, first_index: int, entry: Entry) -> str:
 
 
 def _describe(call: Coroutine[Any, Any, str]) -> str:
-    """Return what the call returns, or the error that it raises."""
+    """Run the call; return its result, 'locked' for `StorageLocked`, or another error as text."""
     try:
         return asyncio.run(call)
     except StorageLocked:

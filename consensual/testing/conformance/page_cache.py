@@ -43,7 +43,7 @@ def is_on_disk(path: Path, offset: int, length: int) -> bool:
 def can_tell(folder: Path) -> bool:
     """Return whether `is_on_disk` works for the files in this folder.
 
-    It does not if the file system is in memory, such as tmpfs.
+    It does not work without `cachestat`, or on a file system in memory, such as tmpfs.
     """
     with TemporaryFile(dir=folder) as file:
         file.write(b'only in memory')

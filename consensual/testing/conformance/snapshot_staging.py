@@ -1,6 +1,7 @@
 """`SnapshotStagingConformance`: tests of `SnapshotStaging.stage`, an optional part of a storage.
 
-They are part of `StorageConformance`, and are skipped for a storage without this method.
+To *stage* means to store the data of a large snapshot ahead of the write that contains it.
+The tests are part of `StorageConformance`, and are skipped for a storage without this method.
 """
 
 import asyncio
@@ -24,10 +25,10 @@ SIZE = 3_000_000
 
 
 class SnapshotStagingConformance:
-    """The tests. `StorageConformance` has the hooks that they need."""
+    """Mixin of `StorageConformance`, which has the hooks that these tests call."""
 
     async def test_staged_snapshot_is_loaded_as_it_was_written(self) -> None:
-        """The write that refers to staged data has the same `bytes` object."""
+        """A write refers to staged data by having the same `bytes` object in its snapshot."""
         async with _staging_storage(self) as storage:
             for content in (b'short', b'a' * SIZE, b'b' * SIZE):
                 await asyncio.gather(

@@ -91,7 +91,7 @@ class StorageConformance(FileStorageConformance, SnapshotStagingConformance):
 
     # The arguments of `Write` are: number, hard_state, first_index, entries, snapshot, log_start.
     # `StorageUnderTest.write` takes the same without the number. Methods such as `reopen_and_check`
-    # compare the loaded data with a model in memory; their text is for the error message.
+    # compare the loaded data with a model in memory; their argument is for the error message.
     # HARD_STATE and TEXT are examples with values that are easily damaged.
 
     # `load` returns what was written
@@ -409,7 +409,7 @@ class StorageConformance(FileStorageConformance, SnapshotStagingConformance):
     # no shared lists
 
     async def test_later_writes_do_not_change_loaded_data(self) -> None:
-        """`load` must return a copy of the entries: the node keeps it while it writes."""
+        """`load` must return a copy of the entries: the node keeps that list while it writes."""
         async with StorageUnderTest(self) as storage:
             await storage.write(HARD_STATE, 1, entries_of(5))
             await storage.reopen_and_check('what is loaded')
@@ -441,7 +441,7 @@ class StorageConformance(FileStorageConformance, SnapshotStagingConformance):
                 await storage.reopen_and_check(f'seed {seed}, at the end')
 
     async def test_random_writes_and_crashes_match_a_model(self) -> None:
-        """After a crash, all completed writes are there, and an unfinished one is atomic."""
+        """After a crash, all completed writes are stored, and all or none of an unfinished one."""
         for seed in range(self.sequences):
             random = Random(f'crashes {seed}')  # noqa: S311 - reproducible
             async with StorageUnderTest(self) as storage:

@@ -134,7 +134,7 @@ class StorageUnderTest:
         self.model = StorageModel()
         self._hooks = hooks
         self._storage: Optional[Storage] = None
-        self._number = 0  # of the last write since the storage was loaded
+        self._number = 0  # the number of the last write; 0 after each `load`
         self._crashed: list[Storage] = []
         self._unfinished_writes: list[asyncio.Future[None]] = []
 
@@ -144,7 +144,7 @@ class StorageUnderTest:
 
     async def __aexit__(self, *_: object) -> None:
         if self._unfinished_writes:
-            # Like a node, let them end before `close`. Cancelling them does not end their threads.
+            # Like a node, let writes end before `close`. Cancelling does not end their threads.
             await asyncio.wait(self._unfinished_writes, timeout=5)
             for writing in self._unfinished_writes:
                 writing.cancel()
@@ -233,7 +233,7 @@ class StorageUnderTest:
         check_same(stored, self.model, situation)
 
     def _settle(self, unfinished: Optional[Write]) -> None:
-        """Apply an unfinished write to the model, unless the storage has nothing of it."""
+        """If any part of an unfinished write was stored, apply the whole write to the model."""
         if unfinished is not None and not is_same(self.loaded, self.model):
             self.model.apply(unfinished)
 
@@ -411,7 +411,7 @@ def entries_of_every_kind() -> list[Entry]:
 
 
 def snapshot_of(index: int, data: bytes = b'state', number: int = 1) -> Snapshot:
-    """Return a snapshot up to an index. Other values of `number` give other snapshots."""
+    """Return a snapshot that covers the entries up to `index`. `number` varies its other fields."""
     return Snapshot(
         index=index,
         term=2**53 + number,
@@ -427,7 +427,7 @@ def snapshot_of(index: int, data: bytes = b'state', number: int = 1) -> Snapshot
 def random_write(random: Random, model: StorageModel) -> Write:
     """Return a random write that a node could make next, according to the model.
 
-    Its number is 0, because `StorageUnderTest` numbers the writes.
+    `Write.number` is 0, because `StorageUnderTest` numbers the writes.
 
     The first write, and a few later ones, set a new incarnation and replace the whole log, as a
     node does when it is reset.

@@ -251,7 +251,7 @@ class TransportConformance(ConnectionConformance, DirectSenderConformance):
                 assert await transport.send(sender, 'a', {'still': 'works'}) == {'still': 'works'}
 
     async def test_start_of_a_running_receiver_raises_runtime_error(self) -> None:
-        """The receiver goes on running after the error, and one `stop` is enough to stop it."""
+        """After a second `start` has raised, the receiver still runs, and one `stop` stops it."""
         async with TransportUnderTest(self) as transport:
             receiver, _ = await transport.running_receiver('a')
             sender = await transport.sender('a')
@@ -353,7 +353,7 @@ class TransportConformance(ConnectionConformance, DirectSenderConformance):
                     assert reply == {'number': number}, (
                         f'the send after a cancelled one got the reply {reply!r:.80}'
                     )
-                may_reply.set()  # now the late replies arrive, before that to the next message
+                may_reply.set()  # the late replies now arrive before the reply to the next message
                 reply = await transport.send(sender, 'a', {'number': 3})
                 assert reply == {'number': 3}, f'a send got the late reply {reply!r:.80}'
             finally:
@@ -395,7 +395,7 @@ class TransportConformance(ConnectionConformance, DirectSenderConformance):
     # real nodes
 
     async def test_nodes_form_a_cluster_and_apply_the_same_commands(self) -> None:
-        """Real nodes form a cluster, apply commands, and change members; all apply the same."""
+        """Real nodes form a cluster and change its members. All apply the same commands."""
         async with TransportUnderTest(self) as transport:
             members = await _start_cluster(transport)
             commands: list[Any] = [[name, number] for number in range(10) for name in 'abc']

@@ -1,7 +1,7 @@
 """`TransportUnderTest`: creates senders and receivers of a transport, with fake or real nodes.
 
 A `Sender` sends a node's messages, and a `Receiver` passes messages to a node; see `driver.ports`.
-Used by `TransportConformance`, which contains the tests.
+Used by `TransportConformance`, which contains the tests. To *fail* means to raise `AssertionError`.
 """
 
 import asyncio
@@ -28,7 +28,7 @@ LARGEST_MESSAGE: dict[str, Any] = {
         *({'number': number, 'text': 'x' * 100} for number in range(4000)),
     ]
 }
-"""As large as a message in which a node sends commands to the leader; see `command_requests`."""
+"""As large as the largest message that forwards commands to a leader; see `command_requests`."""
 
 
 class Hooks(Protocol):
@@ -104,7 +104,7 @@ class FakeNode:
         return await self.answer(message)
 
     def connection_lost(self, url: URL) -> None:
-        """Do nothing: which connections a transport reports as lost is its own decision."""
+        """Do nothing: reports of lost connections are optional, so the suite ignores them."""
 
 
 class RealNode:
@@ -187,7 +187,7 @@ class TransportUnderTest:
         return await self.sender('a'), fake_node
 
     async def start(self, receiver: Receiver) -> None:
-        """Start a receiver at an address that no other one uses; fail if it raises `OSError`."""
+        """Start a receiver whose address should be free; fail if `start` raises `OSError`."""
         try:
             await self.attempt_start(receiver)
         except OSError as error:
@@ -245,8 +245,9 @@ class TransportUnderTest:
         """Fail unless `Sender.send` raises the expected error, or waits until it is cancelled.
 
         situation: completes "send …" in the error message.
-        may_wait: whether it may wait. Many transports cannot notice that no receiver is running, or
-            that it does not reply. Like a node, cancel the call after five heartbeats.
+        may_wait: whether `send` may wait instead of raising. Many transports cannot notice that a
+            receiver is not running or does not reply. As in a node, a `send` that waits is
+            cancelled after five heartbeats.
         """
         sending = asyncio.ensure_future(
             sender.send(kind=KIND, message={'is': 'undeliverable'}, url=self.url(name))

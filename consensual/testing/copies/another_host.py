@@ -1,8 +1,8 @@
-"""Lets this process look like one on another host, where the same commands must do the same.
+"""Patches this process so that it seems to run on another host, with another clock and name.
 
-`imitate` is called before the code of the user is imported, so that also names such as
-`from time import time` get the functions of this module. Each of the `DIFFERENCES` can be turned
-off, to find out which of them a command depends on.
+A deterministic command does the same there. `imitate` is called before the user's code is imported,
+so that `from time import time` gets the patched function, too. Each of the `DIFFERENCES` can be
+turned off, to find out which of them a command depends on.
 """
 
 import gc
@@ -21,10 +21,10 @@ from typing import Any, Optional
 from consensual.testing.copies import definitions
 
 SECONDS_LATER = 643_210_987
-"""About 20 years, so that dates, months, ages and times of day differ."""
+"""How far the clocks are ahead: about 20 years, so that dates, months, ages and hours differ."""
 
 TIME_ZONE = 'UTC-14' if time.timezone >= 0 else 'UTC+12'
-"""A value of TZ: the date there differs from the one here for at least half of the day."""
+"""TZ of the imitated host. Its date differs from the real local date for at least half the day."""
 
 TIME = (
     'let the caller pass the time as an argument, or use `context().time`, the seconds since the '
@@ -46,10 +46,10 @@ DIFFERENCES = {
         'caller pass the content as an argument'
     ),
 }
-"""What differs from this host, each with the advice for commands that depend on it."""
+"""What differs on the imitated host, each with the advice for a command that depends on it."""
 
 AT_IMPORT = frozenset({'time', 'zone', 'host'})
-"""Those that are on while modules of the user are imported, because these may keep such values."""
+"""The differences that are on while the user's modules are imported, which may keep such values."""
 
 VARIABLES = 'HOSTNAME', 'HOME', 'USER', 'LOGNAME', 'PWD', 'PORT'
 """Environment variables that usually differ between hosts."""
@@ -73,8 +73,8 @@ def imitate() -> None:
         setattr(time, name, _of_now(getattr(time, name)))
     time.sleep = _sleep
     # Replace `datetime.now` and `utcnow`; `today` uses `time.time` itself. Only the garbage
-    # collector gives access to the attributes of a class written in C. Python may remember an
-    # attribute that was used before, so this has to come before the first use.
+    # collector gives write access to the attributes of a class written in C. Python may cache the
+    # lookup of an attribute, so the methods must be replaced before their first use.
     (attributes,) = (each for each in gc.get_referents(vars(datetime)) if isinstance(each, dict))
     for name in 'now', 'utcnow':
         attributes[name] = classmethod(_moved(attributes[name]))
@@ -84,7 +84,7 @@ def imitate() -> None:
 
 
 def differ(differences: frozenset[str]) -> None:
-    """Turn on some of the `DIFFERENCES`, and turn off the others."""
+    """Turn on the `DIFFERENCES` with these names, and turn off the rest."""
     global _seconds_later, _has_other_name  # noqa: PLW0603 - a process is on one host
     _seconds_later = SECONDS_LATER if 'time' in differences else 0
     _has_other_name = 'host' in differences
@@ -100,14 +100,14 @@ def differ(differences: frozenset[str]) -> None:
 
 
 def take_sleep() -> float:
-    """Return for how many seconds `time.sleep` was called since the last call of this function."""
+    """Return the seconds that `_sleep` has skipped in the main thread, and reset the sum to 0."""
     global _slept
     slept, _slept = _slept, 0.0
     return slept
 
 
 def _sleep(seconds: Any) -> None:
-    """Replace `time.sleep`. In the main thread, where commands run, it returns at once."""
+    """Stand in for `time.sleep`. In the main thread, where commands run, only add up the time."""
     global _slept  # noqa: PLW0603 - as above
     if threading.current_thread() is threading.main_thread():
         _slept += seconds
@@ -123,10 +123,12 @@ def _set_variable(name: str, value: Optional[str]) -> None:
 
 
 def _later(function: Callable[[], float], unit: int) -> Callable[[], float]:
+    """Return a clock that is `_seconds_later` ahead. `unit` is its number of ticks per second."""
     return lambda: function() + _seconds_later * unit
 
 
 def _of_now(function: Callable[[float], Any]) -> Callable[..., Any]:
+    """Wrap a function such as `time.localtime`, so that its default is the patched `time.time`."""
     return lambda seconds=None: function(time.time() if seconds is None else seconds)
 
 
@@ -135,6 +137,8 @@ def _renamed(function: Callable[[], str]) -> Callable[[], str]:
 
 
 def _moved(method: Any) -> Callable[..., datetime]:
+    """Wrap `datetime.now` or `utcnow`, so that the result is `_seconds_later` ahead."""
+
     def read(cls: Any, *arguments: Any, **keywords: Any) -> datetime:
         now: datetime = method.__get__(None, cls)(*arguments, **keywords)
         return now + timedelta(seconds=_seconds_later)
@@ -145,7 +149,7 @@ def _moved(method: Any) -> Callable[..., datetime]:
 def _drop_assertions() -> None:
     """Compile the modules of the user as `python -O` does.
 
-    With that flag itself, Python would have to compile its standard library first.
+    The flag `-O` is not used, because Python would then have to compile its standard library first.
     """
     loader: Any = importlib.machinery.SourceFileLoader
     get_code = loader.get_code

@@ -31,16 +31,17 @@ def check_commands(
 ) -> None:
     """Check that the commands of a replicated object do the same on each node, and after a restart.
 
-    The calls are made on a copy that never stops, and on one that is restored from a snapshot each
-    time. That one is in a process which seems to run on another host, 20 years later. Both repeat
-    the calls, without the arguments that a client can leave out.
+    The calls are made on two copies of the object. The first copy never stops. The second is
+    restored from a snapshot after each call, in a process that seems to run on another host, 20
+    years later. Then both copies get all calls again, without the arguments and fields whose
+    default is made by a function: a client can leave those out.
 
     make_object: returns the object that is passed to `Cluster`, such as its class.
-    calls: the calls of commands and queries, in their order: the name of the method and its
-        arguments, as in `('add', 40)`. Or a function that gets the object and calls a method.
+    calls: the calls of commands and queries, in order. Each is the name of a method with its
+        arguments, as in `('add', 40)`, or a function that gets the object and calls a method.
 
     Raises `CopiesDiffer`, which names the difference, and usually the reason. Raises `ValueError`
-    if another process cannot import the class, and the errors of `Cluster` for a wrong object.
+    if another process cannot import the class, and the errors of `Cluster` for an invalid object.
     """
     __tracebackhide__ = True  # so that pytest shows the test
     if definitions.is_other_process:
@@ -79,6 +80,7 @@ def _make(made: Any, call: Sequence[Any] | Callable[[Any], Any]) -> None:
         coroutine = attrgetter(name)(made)(*arguments)
     if not iscoroutine(coroutine):
         raise TypeError(f'{call!r} calls no command or query: mark its method with one of them')
+    # `_Caller` applies the call at once, so the coroutine must end at its first step.
     with suppress(StopIteration):
         coroutine.send(None)
         coroutine.close()
@@ -86,9 +88,9 @@ def _make(made: Any, call: Sequence[Any] | Callable[[Any], Any]) -> None:
 
 
 class _Caller:
-    """Applies the calls of marked methods in this process, and records them; see `Caller`.
+    """Records the calls of commands and queries for the other processes; see `methods.Caller`.
 
-    So a debugger can stop in them, and tools for test coverage see them.
+    It also applies them in this process, so that debuggers and coverage tools see the methods run.
     """
 
     def __init__(self, machine: MethodMachine) -> None:
@@ -105,7 +107,7 @@ class _Caller:
         await apply(self._machine, call)
 
     def repeated_calls(self) -> list[Call]:
-        """Return the calls once more, as a client can send them: without what has a default."""
+        """Return the calls once more, as a client may shorten them; see `_without_defaults`."""
         methods = {
             name: each for part in self._machine.parts for name, each in part.methods.items()
         }
@@ -131,7 +133,10 @@ class _Caller:
 
 
 def _without_defaults(type_: Any, value: Any) -> Any:
-    """Return JSON types without the fields whose default is made by a function."""
+    """Return a JSON value without the fields whose default is made by a function, at any depth.
+
+    type_: the type of the value, from `msgspec.inspect.type_info`.
+    """
     if isinstance(type_, inspect.UnionType):
         records = [each for each in type_.types if hasattr(each, 'fields')]
         type_ = records[0] if len(records) == 1 else type_

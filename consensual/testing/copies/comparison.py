@@ -10,7 +10,7 @@ from consensual.testing.copies.process import Call, Request, Step
 from consensual.testing.copies.reasons import HIDDEN, TASK, Reasons, are_equal
 
 MOST_SLEEP = 0.1
-"""Seconds that a call may spend in `time.sleep`. This is the usual time between two heartbeats."""
+"""A call is reported if it spends this many seconds in `time.sleep`: the default heartbeat."""
 
 _one = Host(1)
 _other = Host(2, 'another host')
@@ -19,8 +19,8 @@ _other = Host(2, 'another host')
 def find_difference(make: bytes, initial: Any, calls: list[Call]) -> Optional[str]:
     """Return the first difference between the copies of an object, and its reason; None if equal.
 
-    make: from `definitions.dumps`; see `Request`. Raises `ValueError` if another process cannot use
-        it.
+    The parameters are those of `Request`. Raises `ValueError` if another process cannot apply the
+    calls, for example because it cannot load `make`.
     """
     request = Request(make, initial, calls)
     _one.begin(request)
@@ -52,7 +52,7 @@ def _find_problem(
 
     suspects: see `Reasons.find`.
     before: the state before the call.
-    first, second: what it did on both copies.
+    first, second: what the call did on the copy that never stops, and on the restarted copy.
     """
     if first.problem:
         return f'gives the object a state that a copy would not have: {first.problem}'
@@ -67,7 +67,8 @@ def _find_problem(
             f'is a query, but has changed {place} from {values[0]} to {values[1]}. That happens on '
             'one node only, so only commands may change the object'
         )
-    # A query can read the clock of its node, for example.
+    # `[:3]` is the outcome, `has_raised` and the state. A query may differ between nodes: it may
+    # read its node's clock, for example. So report it only if it needs data that snapshots lack.
     if not are_equal(first[:3], second[:3]) and (not call.is_query or reasons.is_lost_in_copy()):
         return (
             f'does not do the same on every node: {_describe(first, second)}. '
@@ -82,6 +83,7 @@ def _find_problem(
 
 
 def _describe(first: Step, second: Step) -> str:
+    """Return how the effects of one call differ on two nodes, as part of a sentence."""
     if first.has_raised or second.has_raised:
         outcomes = [
             f'raises {step.outcome}' if step.has_raised else f'returns {step.outcome!r:.200}'

@@ -1,8 +1,9 @@
-"""Sends classes and functions of the user to another process, which gets them from the source code.
+"""Pickles the user's classes and functions so that another process can rebuild them from source.
 
 `pickle` sends only the name of a class, and the other process imports its module. That is not
-possible for the module `__main__`, and for a class that is defined in a function: a test often has
-one. Then the other process runs the definition, with what it refers to, but not the test.
+possible for the module `__main__`, or for a class that is defined in a function, as is common in
+tests. For such a class, the other process runs only the `class` statement and the statements that
+it depends on, not the rest of the function.
 """
 
 import __future__
@@ -27,10 +28,10 @@ from typing import Any
 from uuid import UUID
 
 MAIN = '__main__:'
-"""What precedes the name of the module `__main__`, which is imported up to the check only."""
+"""Prefix that marks a module name as that of `__main__`; see `ReachedCheckError` for its import."""
 
 DATA = str, bytes, int, float, Decimal, date, timedelta, UUID, Enum, tuple, list, dict, set
-"""Types of variables that a class in a function can have from the arguments of that function."""
+"""Types of the closure variables that are sent with a local class, such as a test's arguments."""
 
 _LIBRARIES = (
     *(sysconfig.get_path(name) + os.sep for name in ('stdlib', 'platstdlib')),
@@ -42,11 +43,11 @@ is_other_process = False
 """True in the processes that apply commands. There, `check_commands` must not start others."""
 
 optimisation = -1
-"""See `compile`. 1 drops `assert` statements, as `python -O` does."""
+"""The argument `optimize` of `compile`. 1 drops `assert` statements, as `python -O` does."""
 
 
 class ReachedCheckError(BaseException):
-    """Ends the module `__main__` in the other process at its call of `check_commands`."""
+    """Ends the import of `__main__` in the other process, where it calls `check_commands`."""
 
 
 def is_library(path: str) -> bool:
@@ -55,17 +56,17 @@ def is_library(path: str) -> bool:
 
 
 def loads(data: bytes) -> Any:
-    """Return the value from `dumps`."""
+    """Return the value that `dumps` has pickled."""
     _namespaces.clear()  # in another call of a function, its variables can have other values
     return pickle.loads(data)  # noqa: S301 - from `dumps`
 
 
 def dumps(value: Any, outer: tuple[CellType, ...] = ()) -> bytes:
-    """Return a value for `loads` in another process.
+    """Pickle a value, for `loads` in another process.
 
-    outer: the variables that are being sent, and have this value as a part.
+    outer: in a recursive call, the closure cells that contain this value. Used to detect cycles.
 
-    Raises various errors if that is not possible.
+    Raises various errors if the value cannot be pickled.
     """
     file = BytesIO()
     _Pickler(file, outer).dump(value)
@@ -78,7 +79,7 @@ class _Pickler(pickle.Pickler):
         self._outer = outer
 
     def reducer_override(self, value: Any) -> Any:
-        """See `pickle.Pickler`."""
+        """Pickle a class or function of the user as a call of `_find`; see `pickle.Pickler`."""
         if not isinstance(value, type | FunctionType):
             return NotImplemented
         module = sys.modules.get(value.__module__)
@@ -97,13 +98,13 @@ class _Pickler(pickle.Pickler):
         ]
         path = os.path.abspath(path)  # noqa: PTH100 - links must stay as they are
         line = min((each.__code__.co_firstlineno for each in functions), default=0)
-        variables = {}  # those around the functions, if they are data that can be sent
+        variables = {}  # the pickled closure variables of the functions, if they are `DATA`
         for function in functions if '<locals>' in value.__qualname__ else ():
             cells = function.__closure__ or ()
             for variable, cell in zip(function.__code__.co_freevars, cells, strict=True):
                 if any(cell is each for each in self._outer):
                     raise pickle.PicklingError(f'{variable} refers to {value!r}, which uses it')
-                with suppress(Exception):  # leave out such a variable, or a list of open files
+                with suppress(Exception):  # omit what fails: a cycle, or a list of open files
                     if isinstance(cell.cell_contents, DATA):
                         variables[variable] = dumps(cell.cell_contents, (*self._outer, cell))
         name = value.__module__
@@ -113,10 +114,10 @@ class _Pickler(pickle.Pickler):
 
 
 def _find(module_name: str, path: str, name: str, line: int, variables: dict[str, bytes]) -> Any:
-    """Return a class or function.
+    """Return the class or function with the qualified name `name`. Runs in the other process.
 
     line: the first line of a function, or of the first method of a class; 0 if it has none.
-    variables: those around its functions.
+    variables: the pickled values of its closure variables, by name.
     """
     module = _load(module_name, path)
     *scopes, last = name.split('.<locals>.')
@@ -132,7 +133,7 @@ def _find(module_name: str, path: str, name: str, line: int, variables: dict[str
 
 
 def _load(name: str, path: str) -> ModuleType:
-    """Import a module. Its file decides, because several folders can have a `test_it.py`."""
+    """Import the module in the file `path`. A name is not enough: test files can share one."""
     is_main, name = name.startswith(MAIN), name.removeprefix(MAIN) or '__copied_main__'
     module = sys.modules.get(name)
     if module is None and not is_main:
@@ -155,7 +156,7 @@ def _load(name: str, path: str) -> ModuleType:
 
 
 _namespaces: dict[tuple[str, str], dict[str, Any]] = {}
-"""What was defined in functions, by the file and the name of the function."""
+"""The local variables that `_run_definitions` has rebuilt, by the file and name of the function."""
 
 
 def _run_definitions(
@@ -163,7 +164,8 @@ def _run_definitions(
 ) -> dict[str, Any]:
     """Run the definition of a class or function that is in a function. Return the local variables.
 
-    function: the names of the functions around it, and of their classes.
+    function: the dotted names of the enclosing functions and classes, such as 'TestShop.test_buy'.
+    line, variables: see `_find`. `line` chooses between definitions with the same name.
     """
     name = name.partition('.')[0]
     namespace = _namespaces.setdefault((path, function), {})
@@ -190,7 +192,7 @@ def _run_definitions(
 def _compile(
     name: str, parameters: Iterable[str], body: list[ast.stmt], path: str, variables: dict[str, Any]
 ) -> Any:
-    """Return a function that runs some statements, and returns its local variables."""
+    """Return a function that runs `body` and returns `locals()`. `variables` are its globals."""
     function = ast.parse(f'def {name}({", ".join(parameters)}):\n    return locals()').body[0]
     function.body[:0] = body  # type: ignore[attr-defined]
     found: dict[str, Any] = {}
@@ -221,9 +223,9 @@ def _needed(
 ) -> tuple[list[ast.stmt], set[str]]:
     """Return a definition and the statements that define what it refers to, in their order.
 
-    Also return the names that no statement defines, such as the parameters of the function.
+    Also return the local names that they use but do not define, such as the function's parameters.
     """
-    sources: dict[str, list[ast.stmt]] = {}  # for each local variable
+    sources: dict[str, list[ast.stmt]] = {}  # by local variable: the statements that bind it
     for scope in scopes:
         if not isinstance(scope, ast.ClassDef):
             for node in _nodes(scope):
@@ -247,7 +249,7 @@ def _needed(
 
 
 def _nodes(node: ast.AST) -> Iterator[ast.AST]:
-    """Yield what is in a function, but not what is in inner functions and classes."""
+    """Yield the AST nodes of a function, without the contents of inner functions and classes."""
     for child in ast.iter_child_nodes(node):
         yield child
         if not isinstance(child, _Definition | ast.Lambda):
@@ -269,10 +271,11 @@ def _bound_names(node: ast.AST) -> Iterator[str]:
 
 
 def _names_used(statement: ast.stmt, names: Collection[str]) -> set[str]:
-    """Return which local variables of the function a statement uses."""
+    """Return which of `names`, the local variables of the enclosing functions, a statement uses."""
     if not isinstance(statement, _Definition):
         return {node.id for node in ast.walk(statement) if isinstance(node, ast.Name)} & {*names}
-    # The compiler knows which names belong to inner functions.
+    # Let the compiler resolve the scopes: the names that the definition's body uses become cell
+    # variables of `run`. Decorators, bases and defaults are outside of the body, so add theirs.
     run = _compile('function', names, [statement], '', {})
     outside = [part for part in ast.iter_child_nodes(statement) if not isinstance(part, ast.stmt)]
     direct = {node.id for part in outside for node in ast.walk(part) if isinstance(node, ast.Name)}

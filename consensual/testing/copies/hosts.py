@@ -1,4 +1,4 @@
-"""`Host`: a process that applies commands for `check`."""
+"""`Host`: starts a child process that applies commands, and sends it requests; see `process`."""
 
 import atexit
 import os
@@ -22,16 +22,16 @@ class Host:
 
     hash_seed: the value of PYTHONHASHSEED. It is fixed, so that a test has the same result in every
         run.
-    arguments: see `process.main`.
+    arguments: the command line of the process; see `process.main`.
     """
 
     def __init__(self, hash_seed: int, *arguments: str) -> None:
         self._hash_seed = hash_seed
         self._arguments = arguments
         self._process: Optional[subprocess.Popen[bytes]] = None
-        self._owner = 0
+        self._owner = 0  # the id of the process that started the child
         self._start_time = 0.0
-        self._is_busy = False  # also after an interruption: then the answer was not read
+        self._is_busy = False  # an answer is unread; stays True if `end` was interrupted
         atexit.register(self._close)
 
     def __repr__(self) -> str:
@@ -39,7 +39,7 @@ class Host:
 
     def begin(self, request: Request) -> None:
         """Send a request. Call `end` for the answer."""
-        # A fork of the process that started it cannot use it.
+        # Only `_owner` can use the child. A fork of the owner has to start its own.
         is_alive = self._process is not None and self._process.poll() is None
         if not is_alive or self._is_busy or self._owner != os.getpid() or self._is_outdated():
             self._start()
@@ -51,7 +51,7 @@ class Host:
             self._process.stdin.flush()
 
     def end(self) -> Report:
-        """Return the answer. If the process ends, or takes too long, it contains an error."""
+        """Wait for the answer. It has an `error` if the process has ended or took too long."""
         assert self._process is not None  # noqa: S101 - for mypy
         assert self._process.stdout is not None  # noqa: S101
         timer = Timer(TIMEOUT, self._process.kill)
@@ -64,11 +64,11 @@ class Host:
             timer.cancel()
         self._is_busy = False
         if not hasattr(os, 'fork'):
-            self._process.wait()  # see `process`
+            self._process.wait()  # without `os.fork`, the child ends after one request
         return report
 
     def _is_outdated(self) -> bool:
-        """Return whether a module of the user has changed since the process imported it."""
+        """Return whether the file of a user's module has changed since the child was started."""
         paths = [getattr(module, '__file__', None) for module in [*sys.modules.values()]]
         files = [path for path in paths if path and not is_library(path) and os.path.exists(path)]  # noqa: PTH110
         return any(os.stat(path).st_mtime > self._start_time for path in files)  # noqa: PTH116
@@ -105,5 +105,5 @@ class Host:
 
 
 def _absolute_path() -> list[str]:
-    """Return `sys.path` for a process that may change its folder."""
+    """Return `sys.path` with absolute paths, because the child may change its current folder."""
     return [os.path.abspath(path) for path in sys.path]  # noqa: PTH100 - links must stay

@@ -1,4 +1,4 @@
-"""Applies commands in a process of its own, whose hash seed and surroundings differ.
+"""The child process of a `Host`: applies commands with its own hash seed and environment.
 
 The process receives a `Request` on its standard input, and answers with a `Report`. It handles each
 request in a forked copy of itself, so that nothing remains from earlier ones. Where `os.fork` does
@@ -34,7 +34,10 @@ from consensual.testing.invariants.outside_inputs import OutsideInputs
 from consensual.testing.simulation.simulated_object import plain_machine
 
 MOST_RESTARTS = 30
-"""With more calls than that, a new process applies several of them. Each costs about 5 ms."""
+"""Maximum number of forks that imitate restarts in one request. Each costs about 5 ms.
+
+If a request has more calls, each fork applies several of them.
+"""
 
 THREAD_TIME = 0.2
 """Seconds to wait for a thread that a command has started."""
@@ -61,11 +64,11 @@ class Request(NamedTuple):
     """What a process has to apply.
 
     make: the function that creates the object or state machine, from `definitions.dumps`.
-    initial: its initial state; None for that of `make`.
+    initial: the initial state of a replicated object; None to keep the state that `make` gives it.
     state: a snapshot to begin with; None for the initial state.
     restarts: whether to restore the state from a snapshot after each call, in a new process.
-    differences: those of `another_host` that are turned on.
-    explains: whether to find out what the calls use. This takes longer.
+    differences: the names of the `another_host.DIFFERENCES` that are turned on.
+    explains: whether to fill in `Step.inputs`. This takes longer.
     """
 
     make: bytes
@@ -80,12 +83,13 @@ class Request(NamedTuple):
 class Step(NamedTuple):
     """What a call did.
 
-    outcome: the result, or the class of the exception.
-    has_raised: whether it is an exception.
+    outcome: the result as JSON types, or the name of the exception's class.
+    has_raised: whether the call raised an exception.
     state: the state after the call, as JSON types. None if the state machine has no snapshots.
-    problem: why there is no snapshot of the state; '' if there is one.
-    inputs: what the call used beside its object and arguments, if the request wants that.
-    sleep: the seconds that it spent in `time.sleep`; only measured by `another_host`.
+    problem: the text of the error if the snapshot of the state has failed; otherwise ''.
+    inputs: sentences on the clocks, random numbers and changed global variables that the call used;
+        see `OutsideInputs`. '' without `Request.explains`.
+    sleep: the seconds that the call passed to `time.sleep`; 0 except on the imitated host.
     """
 
     outcome: Any
@@ -101,8 +105,8 @@ class Report(NamedTuple):
 
     initial: the state before the first call.
     hidden: the variables outside of the object that the calls have changed.
-    suspects: others that they have used, which may be harmless; see `HiddenState.find_suspects`.
-    constants: the texts of the constants outside of the object that they can use.
+    suspects: further variables that can differ after a restart; see `HiddenState.find_suspects`.
+    constants: the constants outside of the object that the calls can use; see `HiddenState`.
     is_changed_later: the state has changed after the last call had returned.
     error: why the calls could not be applied.
     """
@@ -117,21 +121,21 @@ class Report(NamedTuple):
 
 
 def main() -> None:
-    """Answer requests until standard input ends."""
+    """Answer requests until standard input ends. With the argument 'another host', imitate one."""
     definitions.is_other_process = True
     is_another = sys.argv[1:] == ['another host']
     if is_another:
         another_host.imitate()
     requests, answers = sys.stdin.buffer, os.fdopen(os.dup(1), 'wb')
     os.dup2(2, 1)  # what the commands print must not get between the answers
-    gc.disable()  # it would make each fork copy all memory
+    gc.disable()  # a garbage collection would make each fork copy all memory
     while True:
         try:
-            sys.path[:], request = pickle.load(requests)  # noqa: S301 - from `Process`
+            sys.path[:], request = pickle.load(requests)  # noqa: S301 - from `Host.begin`
         except EOFError:
             return
         try:
-            # Imported here, the modules of the user are there for later requests, too.
+            # `loads` imports the user's modules. Do so before the fork: later requests reuse them.
             another_host.differ(another_host.AT_IMPORT if is_another else frozenset())
             make = definitions.loads(request.make)
             report = _in_fork(partial(_answer, make, request))
@@ -186,7 +190,9 @@ def _answer(make: Callable[[], Any], request: Request) -> Report:
             machine.restore(request.state)
         steps = asyncio.run(_apply_all(machine, request))
         hidden, suspects = variables.find_changes(), variables.find_suspects()
-        if not parts:  # tests let a state machine record its calls, for example
+        # Only a replicated object has parts. A plain state machine of a test may change outside
+        # variables on purpose, for example to record its calls. So these are only suspects.
+        if not parts:
             hidden, suspects = [], hidden + suspects
         # Commands may have started threads, which change the state later.
         threads = [each for each in threading.enumerate() if each is not threading.main_thread()]
@@ -197,14 +203,15 @@ def _answer(make: Callable[[], Any], request: Request) -> Report:
             steps[-1].problem,
         )
         return Report(steps, state, hidden, suspects, variables.constants, is_changed_later)
-    steps, length = [], -(-len(request.calls) // MOST_RESTARTS)
+    # Imitate restarts: each fork begins with the last snapshot, and applies `length` calls.
+    steps, length = [], -(-len(request.calls) // MOST_RESTARTS)  # rounded up
     for start in range(0, len(request.calls), length):
         part = request._replace(calls=request.calls[start : start + length])
         last = steps[-1].state if steps else state
 
         def apply_part(part: Request = part, last: Any = last) -> list[Step]:
             machine.restore(last)
-            # An event loop takes longer than a command. Those of an object do not need one.
+            # Starting an event loop takes longer than a command. A replicated object needs no loop.
             run = _run if isinstance(machine, MethodMachine) else asyncio.run
             return run(_apply_all(machine, part))
 
@@ -243,12 +250,12 @@ async def _apply_all(machine: Any, request: Request) -> list[Step]:
 
 
 async def apply(machine: Any, call: Call) -> tuple[Any, bool]:
-    """Return the result as JSON types, or the name of an exception's class, and which it is."""
+    """Apply a call to the state machine; return `outcome` and `has_raised`, as in `Step`."""
     functions = machine if isinstance(machine, Mapping) else machine.processors
     if call.is_query:
         functions = machine.queries
     if call.name not in functions:
-        return None, False  # such as a lock of `SimulatedCluster`
+        return None, False  # skip an unknown action, such as one of `SimulatedCluster.lock`
     processor = prepare(functions[call.name])
     running = ProcessorCall()  # for `consensual.context`
     running.is_active, running.index = True, call.context.index
@@ -267,7 +274,7 @@ async def apply(machine: Any, call: Call) -> tuple[Any, bool]:
 
 
 def _canonical(machine: Any, name: str, result: Any) -> Any:
-    """Return a result as JSON types, the same for equal results. Sets have no order."""
+    """Return a result as JSON types. Equal results give the same, whatever the order of sets."""
     for part in getattr(machine, 'parts', ()):
         if name in part.methods:
             method: Method = part.methods[name]
@@ -276,7 +283,7 @@ def _canonical(machine: Any, name: str, result: Any) -> Any:
 
 
 def _read(machine: Any) -> tuple[Any, str]:
-    """Return the state as JSON types, and why that is not possible, or ''."""
+    """Take a snapshot of the state machine; return `state` and `problem`, as in `Step`."""
     if not isinstance(machine, SupportsSnapshot):
         return None, ''
     try:

@@ -1,4 +1,8 @@
-"""Finds out why a command does something else on another node: tries one difference at a time."""
+"""Finds out why a command does something else on another node: tries one difference at a time.
+
+The constants are advice for the error message. `step[:3]` is the part of a `Step` that must be the
+same on all nodes: the outcome, `has_raised` and the state.
+"""
 
 from typing import Any
 
@@ -38,7 +42,7 @@ TASK = 'Does it use a thread or the event loop? A command must have done everyth
 
 
 def are_equal(one: Any, other: Any) -> bool:
-    """Compare JSON types. The order of a dict matters, because commands can depend on it."""
+    """Return whether two JSON values are equal. Dict order counts: commands can depend on it."""
     return msgspec.json.encode(one) == msgspec.json.encode(other)
 
 
@@ -46,7 +50,7 @@ class Reasons:
     """Repeats a call, to find out on what it depends.
 
     one, other: the processes on this host, and as if on another one.
-    request: only this call, and the state before it.
+    request: contains only the call to repeat, and the state before that call.
     expected: what the call did on the copy that never stopped.
     """
 
@@ -59,7 +63,8 @@ class Reasons:
     def find(self, hidden: list[str]) -> str:
         """Return the reason, with advice.
 
-        hidden: the variables outside of the object that the commands have used before.
+        hidden: descriptions of variables outside of the object that can differ after a restart:
+            `Report.hidden` and `Report.suspects` of all calls.
         """
         copy, another = self._repeat(self._one, explains=True), self._repeat(self._other)
         inputs = copy.steps[0].inputs.removeprefix('. ')
@@ -68,6 +73,8 @@ class Reasons:
             inputs = ''
         if not self._is_expected(copy):
             return self._find_change(copy, another, inputs, hidden)
+        # `another` ran with all `DIFFERENCES` off. Its process still has another hash seed, no
+        # `assert` statements, and other values from the import of the user's modules.
         if not self._is_expected(another):
             if self._expected.outcome == 'AssertionError':
                 return ASSERTION
@@ -79,7 +86,11 @@ class Reasons:
         return TASK
 
     def is_lost_in_copy(self) -> bool:
-        """Return whether the call needs something that a copy on the same host does not have."""
+        """Return whether the call needs data that a snapshot does not contain.
+
+        Then two restored copies on this host agree with each other, but not with `expected`, and
+        the call uses no outside input, such as a clock.
+        """
         copies = self._repeat(self._one, explains=True), self._repeat(self._one)
         return (
             not any(map(self._is_expected, copies))
@@ -88,7 +99,11 @@ class Reasons:
         )
 
     def _find_change(self, copy: Report, another: Report, inputs: str, hidden: list[str]) -> str:
-        """Return why the call does something else in a new process on the same host."""
+        """Return why the call does something else in a new process on the same host.
+
+        copy, another: the reports of the repeated call on this host, and on the imitated host.
+        inputs: advice on the clocks, random numbers and global variables that it used, or ''.
+        """
         step = copy.steps[0][:3]
         is_random = not are_equal(step, self._repeat(self._one).steps[0][:3])
         if is_random and self._request.calls[0].is_shortened:

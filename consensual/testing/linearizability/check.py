@@ -4,6 +4,7 @@ A history is linearizable if each operation can be placed at one instant between
 return so that the model, which executes the operations in that order, returns the same outputs
 (Herlihy & Wing, "Linearizability: a correctness condition for concurrent objects", 1990).
 
+A *partition* is an independent part of the model's state, such as one key; see `Model.partition`.
 See `search` for the algorithm and `counterexample` for the text of a violation.
 """
 
@@ -19,10 +20,10 @@ from consensual.testing.linearizability.search import Search
 from consensual.testing.models import Model
 
 MAX_STEPS = 2_000_000
-"""Default limit on the steps of the model. They take some seconds and up to 500 MB of memory."""
+"""Default limit on the calls of `Model.step`. They take some seconds and up to 500 MB of memory."""
 
 SLICE = 10_000
-"""The search of a partition pauses after this many steps, so that the others get their turn."""
+"""The search of a partition pauses after this many steps, so that other partitions get a turn."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,8 +51,8 @@ class Violation(str):
     partition: the part of the model's state in which the violation is. The check ends at the
         first violation, so other partitions may not have been checked.
     operations: the operations of that partition that may have taken effect, ordered by call.
-    order: the valid order of some of them that gets furthest. It contains all operations that
-        returned before `stuck[0]`, but no valid order contains `stuck[0]` as well.
+    order: some of `operations`, in the valid order that gets furthest in time. It has all
+        operations that returned before `stuck[0]`. No valid order contains `stuck[0]` as well.
     stuck: the operations that may follow `order` according to their times, ordered by return. One
         of them must be next, but the model does not allow the output of any.
     steps: how many times `Model.step` was called.
@@ -92,7 +93,7 @@ class Undecided:
 
     Use a higher limit, a shorter history, fewer concurrent clients, or more partitions.
 
-    partitions: the parts of the model's state whose check has not ended. All others are
+    partitions: the parts of the model's state whose check has not ended. All other partitions are
         linearizable.
     steps: how many times `Model.step` was called.
     """
@@ -174,7 +175,8 @@ def _make_violation(
     order: the valid order that gets furthest.
 
     Of the operations that are not in `order`, let r be the one that returned first. Operations
-    that were called after this return must follow r. So the next one is r or was called before.
+    that were called after r returned must follow r. So only those that were called by then,
+    including r, can come next.
     """
     placed = set(map(id, order))  # by identity, because two operations may be equal
     remaining = [

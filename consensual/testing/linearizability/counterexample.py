@@ -90,7 +90,7 @@ def _call_text(model: Model[Any], operation: Operation) -> str:
 def _table(model: Model[Any], marked: Sequence[tuple[str, Operation, str]]) -> list[str]:
     """Return aligned lines, one for each operation: mark, client, call, times and note.
 
-    marked: the operations, each with its mark and its note.
+    marked: for each line, the mark (see `explain`), the operation, and the note.
     """
     rows = [
         (
@@ -118,6 +118,8 @@ def _timeline(marked: Sequence[tuple[str, Operation]]) -> list[str]:
     """Return the lines of the timeline, in which each operation is a bar from call to return.
 
     A client has one line, or several if its operations overlap.
+
+    marked: pairs of a mark (see `explain`) and an operation.
     """
     instants = sorted(
         {instant for _, each in marked for instant in (each.called, each.returned)} - {inf}
@@ -129,9 +131,9 @@ def _timeline(marked: Sequence[tuple[str, Operation]]) -> list[str]:
         start = columns[operation.called]
         end = columns.get(operation.returned, column * len(columns))
         bar = f'|{mark}'.ljust(end - start, '-') + ('>' if operation.returned == inf else '|')
-        # Put the bar into the first row of this client that ends before it, or into a new row.
+        # A lane is one line of a client. Use the first lane that ends before the bar, or a new one.
         lanes = rows.setdefault(str(operation.client), [])
-        # `free` is the index of that row. The slice replaces the row, or adds it at the end.
+        # `free` is the index of that lane. The slice replaces the lane, or adds it at the end.
         free = next((lane for lane, text in enumerate(lanes) if len(text) <= start), len(lanes))
         lanes[free : free + 1] = [(lanes[free] if free < len(lanes) else '').ljust(start) + bar]
     width = max(map(len, rows))

@@ -1,7 +1,8 @@
 """`probable_cause`: names the mistake in a program that would explain a wrong result.
 
 A checker can only say that a result is wrong. But a few mistakes are typical, and each of them
-leads to a certain wrong result. So the result is compared with those.
+leads to a certain wrong result. This module tries three: a command that took effect but was
+recorded as not done, a stale read, and a command that was executed too often.
 """
 
 from collections.abc import Callable, Sequence
@@ -11,7 +12,7 @@ from consensual.testing.linearizability.operation import Operation
 from consensual.testing.models import Model
 
 MOST_REPETITIONS = 5
-"""How many superfluous commands can explain a result."""
+"""Maximum number of extra executions of one command that are tried to explain a result."""
 
 
 def probable_cause(
@@ -24,8 +25,8 @@ def probable_cause(
     """Return the mistake that explains the result of `wrong`; None if no typical one does.
 
     order: the valid order that gets furthest; see `Violation`.
-    states: those before, between and after the operations of `order`.
-    wrong: the operation that cannot follow.
+    states: the model's states before, between and after the operations of `order`.
+    wrong: the operation that cannot follow `order`, because the model does not allow its result.
     not_done: the operations that were recorded as not done.
     """
 
@@ -71,9 +72,10 @@ def _superfluous(
     last: Any,
     is_right_in: Callable[[Any], bool],
 ) -> Optional[tuple[Any, int]]:
-    """Return a request that explains a result if it was executed again, and how many times.
+    """Return a request whose extra executions explain the wrong result, and their number, or None.
 
     last: the state after the operations of `order`.
+    is_right_in: returns whether the model allows the wrong result in a given state.
     """
     for request in {operation.request: None for operation in reversed(order)}:
         state = last

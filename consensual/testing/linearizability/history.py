@@ -49,10 +49,10 @@ class History:
     All clients must share one history, because their times are compared. Not thread-safe.
 
     clock: returns the time in seconds. With virtual time, use `loop.time`. If the clock does not
-        advance between two calls of `begin` or `end`, the second one gets the next greater float,
-        so that their order is kept.
+        advance between two calls of `begin` or `end`, the time of the second call is the next
+        greater float, so that their order is kept.
     outcome_of: returns the outcome for an exception of a call. Replace it for clients that raise
-        other errors than this library.
+        other errors than those of this library.
     """
 
     def __init__(
@@ -65,7 +65,7 @@ class History:
         self._outcome_of = outcome_of
         self._latest = -inf  # the time of the last `begin` or `end`
         self._operations: list[Operation] = []
-        self._open: dict[int, Operation] = {}  # those that have not ended, by number
+        self._open: dict[int, Operation] = {}  # operations that have not ended, by number
 
     def __repr__(self) -> str:
         return f'History({len(self)} operations, {len(self._open)} not ended)'
@@ -185,7 +185,7 @@ def _to_json(operation: Operation) -> dict[str, Any]:
             record |= {'outcome': 'not done', 'reason': reason}
         case Unknown(reason):
             record |= {'outcome': 'unknown', 'reason': reason}
-    # JSON must not change the record, as it changes the key 1 of a dict to '1'.
+    # Refuse a record that JSON would change. For example, the key 1 of a dict would become '1'.
     try:
         is_equal = frozen(json.loads(json.dumps(record, allow_nan=False))) == frozen(record)
     except (TypeError, ValueError):

@@ -34,7 +34,7 @@ class Returned:
 
 @dataclass(frozen=True, slots=True)
 class Raised:
-    """The operation took effect and raised an error with `text`, as a command's processor can.
+    """The operation took effect and raised an error with `text`, as the code of a command can.
 
     A model whose operations can raise returns a `Raised` as the output of a step.
     """
@@ -44,7 +44,7 @@ class Raised:
 
 @dataclass(frozen=True, slots=True)
 class NotDone:
-    """The operation did not take effect and never will. `check` ignores it."""
+    """The operation did not take effect and never will. It does not change `check`'s verdict."""
 
     reason: str = ''
 
@@ -91,7 +91,7 @@ class Operation:
 
     @property
     def output(self) -> Hashable:
-        """What the model's step must return as its output: the value, or the `Raised`.
+        """The output to compare with that of `Model.step`: the returned value, or the `Raised`.
 
         Has no meaning for an operation that was not done, or whose outcome is unknown.
         """

@@ -13,12 +13,12 @@ possible, and no other order is tried (see `Model.is_reading`). Second, operatio
 outcome are supported. They have no return, so they may take effect at any time after their call,
 or never. In most histories, three rules avoid the exponential cost of trying them everywhere:
 
-- They are not in the list. They are tried only as a *detour*: as few of them as possible, right
-  before an operation that the model allows only after them.
-- Of several with equal requests, the one called first is taken first. They are interchangeable,
-  because none of them has to end before another operation.
-- A configuration is also skipped if the same one was seen with a subset of these operations used
-  up, because everything that is possible now was also possible then.
+- They are not in the linked list. They are tried only as a *detour*: as few of them as possible,
+  right before an operation that the model allows only after them.
+- Of several with equal requests (*twins*), the one called first is taken first. Twins are
+  interchangeable, because none of them has to end before another operation.
+- A configuration is also skipped if it was seen before with only a subset of the unknown operations
+  that are taken now. Everything that is possible now was also possible then.
 """
 
 from bisect import bisect_left
@@ -41,7 +41,7 @@ is not taken; the bits of the second item stand for the operations from there on
 class Move(NamedTuple):
     """Operation that may come next, with the detour that makes it possible.
 
-    entry: where the operation's call is in the linked list of calls and returns.
+    entry: the index of the operation's call in the linked list of calls and returns.
     detour: the numbers of the operations with unknown outcome that come right before it.
     spent: all operations with unknown outcome that were taken so far, including the detour. Bit n
         stands for operation n.
@@ -57,7 +57,7 @@ class Move(NamedTuple):
 class Frame(NamedTuple):
     """Configuration on the current path, and the moves that were not tried from it yet.
 
-    moves: may also yield None, where the search can be interrupted.
+    moves: the untried moves. Between them it may yield None, so that `Search.run` can pause.
     lowest, window: the first two items of the `Configuration`.
     spent: see `Move`.
     """
@@ -85,7 +85,7 @@ class Search:
         self._bits = [1 << number for number in range(len(self._unknown))]
         self._twins = _find_twins(self._unknown)
         self._path: list[Move] = []  # the moves taken so far
-        # The path that got furthest: its first missing return, its length, and its moves.
+        # The path that got furthest: the entry of its first missing return, its length, its moves.
         self._furthest: tuple[int, int, list[Move]] = (-1, -1, [])
         state = model.init()
         # The values of `spent` with which each configuration was seen.
@@ -97,8 +97,9 @@ class Search:
 
         At the same instant, calls come before returns, so that these operations are concurrent.
         Entry 0 is both the head and the tail. `_return_of` maps the entry of a call to that of its
-        return, and all other entries to 0.
+        return, and all other entries to 0. `_number_of` maps an entry to its index in `_known`.
         """
+        # Each event is a time, 0 for a call or 1 for a return, and the operation's number.
         events = sorted(
             event
             for number, operation in enumerate(self._known)
@@ -145,8 +146,8 @@ class Search:
     def furthest(self) -> list[Operation]:
         """Return the order that gets furthest, after `run` has returned False.
 
-        No valid order gets past the first return that is missing in this one. Of the orders that
-        get there, this is one of the longest.
+        Of the operations that this order lacks, take the one that returned first: no valid order
+        gets past that return. Of the orders that get up to it, this is one of the longest.
         """
         operations: list[Operation] = []
         for move in self._furthest[2]:
@@ -164,11 +165,11 @@ class Search:
     def _direct_moves(
         self, state: Any, spent: int, detour: tuple[int, ...]
     ) -> tuple[list[Move], bool]:
-        """Return the moves without a further detour, and whether no other move must be tried.
+        """Return the moves that can follow `detour` directly, and whether the move is forced.
 
         Candidates are the operations that were called before any remaining one returned. The
-        moves are ordered by return. If a possible operation only reads, it is the only move:
-        in any valid order it could be moved here from its later place.
+        moves are ordered by return. If a possible operation only reads, it is forced: no other move
+        is tried, because in any valid order the read could be moved here from its later place.
         """
         moves = []
         entry = self._next[0]
@@ -193,7 +194,7 @@ class Search:
         before each step, so that `run` can interrupt the search.
         """
         # Only operations that were called before the first remaining return can come before it.
-        # They are the first ones, because operations are numbered in the order of their calls.
+        # These are the first `eligible` ones in `_unknown`, which is ordered by call.
         eligible: int = bisect_left(self._called_after, self._first_return())
         # Like `_seen`, but for the states during this detour.
         reached: dict[Any, tuple[int, ...]] = {state: (spent,)}
@@ -233,8 +234,8 @@ class Search:
         _, lowest, window, _ = self._stack[-1]
         window |= 1 << (self._number_of[move.entry] - lowest)
         if window & 1:
-            # Operation `lowest` is taken now. Continue with the lowest one that is not, by removing
-            # the ones at the end of the window. For 0b1011, there are 2 of them.
+            # Operation `lowest` is taken now. Advance `lowest` to the next operation that is not
+            # taken, by shifting out the trailing 1 bits of the window. 0b1011 has 2 of them.
             ones = (~window & (window + 1)).bit_length() - 1
             window >>= ones
             lowest += ones
@@ -269,9 +270,9 @@ class Search:
 
 
 def _remember(seen: dict[Any, tuple[int, ...]], key: Any, spent: int) -> bool:
-    """Remember a key with `spent`; return whether it is new.
+    """Add a key with `spent` (see `Move`) to `seen`; return whether the pair is new.
 
-    It is not new if it was seen before with a subset of `spent`. Then nothing is remembered.
+    The pair is not new if the key was seen with a subset of `spent`. Then nothing is added.
     """
     known = seen.get(key, ())
     for other in known:

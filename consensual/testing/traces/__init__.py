@@ -1,1 +1,1 @@
-"""Traces: files with all inputs of the nodes' Raft cores, which can be replayed step by step."""
+"""Traces: files with all inputs of the nodes' Raft cores, to replay a run step by step."""

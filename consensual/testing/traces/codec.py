@@ -1,7 +1,7 @@
 """The file format of traces: one JSON record per line, after a header.
 
-A trace contains the starts and all inputs of the Raft cores of one or more nodes. Each start of a
-node begins a new life, because it creates a new core.
+A trace contains the starts and all inputs of the Raft cores of one or more nodes. A core is the
+deterministic part of a node; see `raft.core`. Each start creates a new core, and begins a *life*.
 
 See `recorder` for when records are written, and `replay` for how they are used.
 """
@@ -54,8 +54,8 @@ class InvalidTrace(ValueError):
 class Begin(Struct, frozen=True, tag='begin', tag_field='record'):
     """Record of the start of a node, with the initial state of its core.
 
-    life: how often the node has been started in this trace: 1 for the first time. The records that
-        follow have the same number, until the next start.
+    life: how often the node has been started in this trace: 1 for the first time. Later records of
+        this node have the same number, until its next start.
     """
 
     node: str
@@ -71,7 +71,7 @@ class Begin(Struct, frozen=True, tag='begin', tag_field='record'):
 class Step(Struct, frozen=True, tag='step', tag_field='record'):
     """Record of one input of a core.
 
-    now: when the core got it, in seconds of the node's own clock.
+    now: when the core got the event, in seconds of the node's own clock.
     """
 
     node: str
@@ -112,7 +112,7 @@ def digest_of(effects: Effects) -> str:
 
 
 def encode_header() -> bytes:
-    """Return the first line: the format, its version, and that of the library."""
+    """Return the first line: the name and version of the format, and the library's version."""
     return _encode(_Header(FORMAT, FORMAT_VERSION, __version__))
 
 
@@ -215,7 +215,7 @@ class _Reader:
     def __init__(self, path: FilePath) -> None:
         self.records: list[Record] = []
         self._path = path
-        self._begun: set[tuple[str, int]] = set()  # lives: a node's name and the life's number
+        self._begun: set[tuple[str, int]] = set()  # pairs of a node's name and a life's number
 
     def add(self, line: bytes) -> None:
         """Decode the next line. Raises `InvalidTrace` if it is not valid there."""
@@ -249,7 +249,7 @@ class _Header(Struct, frozen=True):
 
 
 class _StepJson(Struct, frozen=True, tag='step', tag_field='record'):
-    """`Step` whose event is JSON; see `_decode_event`."""
+    """`Step` as it is in the file, with the event as undecoded JSON; see `_decode_event`."""
 
     node: str
     life: LifeNumber
@@ -283,7 +283,10 @@ def _decode_event(data: Raw) -> Event:
 
 @cache
 def _with_request_of(kind: MessageKind, event_type: type[Event]) -> type[Struct]:
-    """Return a subclass of an event whose request has one type, so that msgspec can decode it."""
+    """Return a subclass of `event_type` whose field `request` has the type for `kind`.
+
+    msgspec cannot decode the union of all requests, because their JSON has no tag.
+    """
     return defstruct(event_type.__name__, [('request', REQUEST_TYPES[kind])], bases=(event_type,))
 
 

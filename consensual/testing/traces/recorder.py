@@ -1,7 +1,7 @@
 """`Trace` and `TraceRecorder`: record the inputs and effects of cores, in memory or in a file.
 
-A core is the deterministic part of a node; see `raft.core`. Each start of a node creates a new
-core, and begins a new life in the trace.
+A core is the deterministic part of a node, and its effects are its outputs; see `raft.core`. Each
+start of a node creates a new core, and begins a new *life* in the trace.
 
 See `codec` for the file format, and `replay` for replaying a trace.
 """
@@ -41,7 +41,7 @@ Life = tuple[str, int]
 """A node's name, and how often it has been started in the trace, from 1 on."""
 
 _NO_LIFE: Life = '', 0
-"""The life of notes, and of recorders whose node has not been started."""
+"""Placeholder for a note, which belongs to no node, and for a node that has not been started."""
 
 _Item = tuple[Life, Union[InitialState, Event, Effects, str], float]
 """What `Trace` keeps for a record: its life, its content, and its time. A string is a note."""
@@ -126,7 +126,7 @@ def save_failure_trace(trace: Trace, name: str) -> str:
     system's folder for temporary files. Never raises, so that the original failure is shown: if the
     trace cannot be saved, the returned text says why.
 
-    name: of the file, without its ending. It may contain any characters, as the ids of tests do.
+    name: the file's name without extension, such as a test's id. Unsafe characters are replaced.
     """
     name = re.sub(r'[^\w.]+', '-', name)[-150:].strip('-')
     folder = os.environ.get('CONSENSUAL_TRACES') or f'{gettempdir()}/consensual-traces'
@@ -179,7 +179,7 @@ class TraceRecorder:
 
     path: the file to create.
     overwrite: whether to replace an existing file.
-    error: the error that ended the recording; None if there was none.
+    error: the error that ended the recording; None if there was none, and after `close`.
 
     Raises `FileExistsError` if the file exists and `overwrite` is False, and other kinds of
     `OSError` if it cannot be created. If writing fails later, the node is not affected: the
@@ -289,10 +289,10 @@ class TraceRecorder:
 
 
 class RecorderPair:
-    """Recorder that passes everything to two others, in this order.
+    """Recorder that passes each call to two other recorders: to `first`, then to `second`.
 
-    Let the recorder of the trace be the first and the checker the second. Then the trace contains
-    the step at which the checker finds a violation.
+    A simulation passes the recorder of its trace as `first`, and the checker of invariants as
+    `second`. So the trace contains the step at which the checker finds a violation.
     """
 
     def __init__(self, first: Recorder, second: Recorder) -> None:

@@ -58,12 +58,13 @@ class Divergence(Exception):
 class ReplayedRecord(NamedTuple):
     """One record after it was replayed.
 
-    line: the line of the record in its file. An error that is shown at the end has the line of the
-        input before it.
+    line: the line of the record in its file. The extra records at the end of a replay (see
+        `Replay`) have the line of the core's last input.
     state: the state of the node's core; None for a note. Read only; it changes as the replay
         continues.
-    error: the error that the new core raised. A trace has no errors to compare it with.
-    effects: the effects that were taken.
+    error: the error that the replayed core raised, or None. It is not compared with the recorded
+        run, because a trace does not contain errors.
+    effects: the effects of the replayed core, for an `EffectsTaken`; otherwise None.
     """
 
     line: int
@@ -94,7 +95,7 @@ class Replay:
         self.cores: dict[tuple[str, int], Raft] = {}
         self.inputs = 0
         self._replayed = self._replay(records)
-        # For each life, its last input, if no `EffectsTaken` has followed, with the line.
+        # By life: the line and the record of its last input, until an `EffectsTaken` follows.
         self._last_inputs: dict[tuple[str, int], tuple[int, Step]] = {}
 
     def __repr__(self) -> str:
