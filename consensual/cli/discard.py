@@ -31,19 +31,13 @@ from consensual.cli.text_input import path_argument
 from consensual.raft.driver.validation import id_of
 from consensual.raft.errors import StorageError, StorageFailed, StorageLocked
 from consensual.storage.private_files import make_private
+from consensual.storage.sqlite_paths import shared_memory_of, target_of, wal_of
 
 if TYPE_CHECKING:
     from consensual.raft.core.effects import HardState
 
 TIMEOUT = 10.0
 """Default of --timeout: seconds to wait until a majority has all data."""
-
-SUFFIXES = '-wal', '-shm', ''
-"""Suffixes of the files to move, in this order.
-
-The database is moved last. Otherwise, a move that stopped halfway could leave only the write-ahead
-log, which SQLite deletes when the node starts again.
-"""
 
 
 def add_to(actions: Any) -> None:
@@ -66,7 +60,8 @@ def add_to(actions: Any) -> None:
 
 async def discard(client: RestClient, options: argparse.Namespace) -> int:
     """Move the files aside. Raises `RequestError` with the reason if they must be kept."""
-    path: Path = options.path
+    # A link stays, so that the node creates its new file at the same place, maybe on another disk.
+    path = target_of(options.path)
     if not _files_of(path):
         raise RequestError(f'there is no file {path}: check the path', MISUSED)
     hard_state = _read_hard_state(path)
@@ -118,8 +113,12 @@ def _move_aside(path: Path) -> str:
 
 
 def _files_of(path: Path) -> list[Path]:
-    files = [path.with_name(path.name + suffix) for suffix in SUFFIXES]
-    return [file for file in files if file.exists()]
+    """Return the files of the database that exist, in the order in which they must be moved.
+
+    The database is moved last. Otherwise, a move that stopped halfway could leave only the
+    write-ahead log, which SQLite deletes when the node starts again.
+    """
+    return [file for file in (wal_of(path), shared_memory_of(path), path) if file.exists()]
 
 
 def _read_hard_state(path: Path) -> 'Optional[HardState]':

@@ -25,6 +25,7 @@ from consensual.raft.core.effects import HardState, Snapshot, Write
 from consensual.raft.core.log import Command, Entry, payload_count
 from consensual.raft.driver.validation import address_of
 from consensual.raft.errors import StorageCorrupted, StorageError
+from consensual.storage.sqlite_paths import wal_of
 
 if TYPE_CHECKING:
     from consensual.storage.sqlite_reader import Reader
@@ -135,7 +136,7 @@ def reading(path: Path) -> 'Iterator[Reader]':
     except ImportError as error:
         raise BadInputError(f'this Python cannot read SQLite: {error}') from error
     sqlite_reader.check_wal(path)
-    had_wal = sqlite_reader.wal_of(path).exists()
+    had_wal = wal_of(path).exists()
     try:
         connection = sqlite_reader.open_read_only(path)
     except StorageError as error:
@@ -145,7 +146,7 @@ def reading(path: Path) -> 'Iterator[Reader]':
         yield sqlite_reader.Reader(connection, path)
         # A node creates the write-ahead log when it starts. Without that log, the file was opened
         # without a lock, so a node may have changed the file while it was read.
-        if not had_wal and sqlite_reader.wal_of(path).exists():
+        if not had_wal and wal_of(path).exists():
             raise BadInputError(f'{path} is in use by a node, which has started meanwhile')
     finally:
         connection.close()

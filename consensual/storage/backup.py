@@ -11,14 +11,8 @@ from zlib import crc32
 from consensual.raft.core.effects import Stored, Write
 from consensual.raft.errors import StorageCorrupted, StorageError, StorageFailed, StorageFull
 from consensual.storage.sqlite_errors import to_storage_error
-from consensual.storage.sqlite_reader import (
-    Reader,
-    check_wal,
-    open_read_only,
-    shared_memory_of,
-    sync_directory,
-    wal_of,
-)
+from consensual.storage.sqlite_paths import shared_memory_of, wal_of
+from consensual.storage.sqlite_reader import Reader, check_wal, open_read_only, sync_directory
 from consensual.storage.sqlite_schema import APPLICATION_ID
 from consensual.storage.sqlite_wal import has_frame
 from consensual.storage.sqlite_writer import Database

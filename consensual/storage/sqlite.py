@@ -21,6 +21,7 @@ from consensual.raft.core.log import payload_size
 from consensual.raft.driver.ports import Stored, Write
 from consensual.raft.driver.threads import own_threads
 from consensual.raft.errors import InvalidParameters, StorageFailed, StorageLocked
+from consensual.storage.sqlite_paths import target_of, wal_of
 from consensual.storage.sqlite_schema import PIECE_BYTES
 from consensual.storage.sqlite_writer import Database
 
@@ -91,7 +92,8 @@ class SQLiteStorage:
 
     path: the path of the file. The first `load` creates the file; its directory must exist.
         While a node uses the file, and after the node was killed, there is also a write-ahead
-        log, `<path>-wal`. The two belong together: copy, move and keep both.
+        log, `<path>-wal`. The two belong together: copy, move and keep both. If the path is a
+        symbolic link, the log is beside its target, as `<target>-wal` (except on Windows).
 
     Each write is one transaction and one sync. A thread carries them out; it ends with `close`.
     The interpreter does not wait for this thread when it exits: writes that are complete by then
@@ -178,10 +180,11 @@ class SQLiteStorage:
     def measure_disk(self) -> Optional[tuple[int, int]]:
         """Return the files' size and the free space on their disk, in bytes; None if unknown."""
         try:
-            used = self.path.stat().st_size
+            path = target_of(self.path)
+            used = path.stat().st_size
             with suppress(FileNotFoundError):
-                used += self.path.with_name(f'{self.path.name}-wal').stat().st_size
-            return used, disk_usage(self.path.parent).free
+                used += wal_of(path).stat().st_size
+            return used, disk_usage(path.parent).free
         except OSError:
             return None
 

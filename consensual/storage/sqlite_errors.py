@@ -17,6 +17,7 @@ from consensual.raft.errors import (
     StorageFull,
     StorageLocked,
 )
+from consensual.storage.sqlite_paths import target_of, wal_of
 
 _NO_SPACE = {errno.ENOSPC, errno.EFBIG, getattr(errno, 'EDQUOT', errno.ENOSPC)}
 """The error numbers of a full disk, of the file size limit, and of a quota (not on Windows)."""
@@ -28,33 +29,37 @@ _PROBE = bytes(1 << 16)
 def remedy(path: Path) -> str:
     """Return the advice for an operator whose node cannot start with its files.
 
-    path: the path of the database, or of its write-ahead log.
+    path: the path of the database.
 
     The advice never deletes a file: it may hold the only copy of an acknowledged write.
     """
-    database = path.with_name(path.name.removesuffix('-wal'))
     return (
         'do not delete any file of a node. If this is only a copy, such as a backup, make a new '
         'one. Otherwise, if a majority of the members is running, run `consensual storage discard '
-        f'{shlex.quote(str(database))} --node URL` with the URL of one of them: it moves the files '
+        f'{shlex.quote(str(path))} --node URL` with the URL of one of them: it moves the files '
         'aside only if a majority has all data without this node. If not, see docs/how-to/repair.md'
     )
 
 
-def corrupted(path: Path, record: str, problem: str) -> StorageCorrupted:
+def corrupted(
+    path: Path, record: str, problem: str, *, is_in_wal: bool = False
+) -> StorageCorrupted:
     """Return the error for a damaged file.
 
     record, problem: subject and predicate of a sentence, such as 'log entry 6', 'is missing'.
+    is_in_wal: the damage is in the write-ahead log of the database at `path`.
     """
-    return StorageCorrupted(f'{path}: {record} {problem}; {remedy(path)}')
+    file = wal_of(path) if is_in_wal else path
+    return StorageCorrupted(f'{file}: {record} {problem}; {remedy(path)}')
 
 
 def missing_wal(path: Path) -> StorageCorrupted:
     """Return the error for a database that needs its write-ahead log, if that log is missing."""
+    path = target_of(path)  # the operator must put the log there, not beside a link
     return StorageCorrupted(
         f'{path}: the write-ahead log is missing, and it may hold the only copy of the latest '
-        f'writes. If {path.name}-wal was moved, move that same file back; do not use one from a '
-        f'backup. Otherwise {remedy(path)}'
+        f'writes. If {wal_of(path).name} was moved, move that same file back; do not use one from '
+        f'a backup. Otherwise {remedy(path)}'
     )
 
 
@@ -146,7 +151,7 @@ def _has_space(path: Path) -> bool:
         return error.errno not in _NO_SPACE
     # The size limit applies to each file by itself, so the small temporary file does not reach it.
     limit = _size_limit()
-    sizes = (_size(path.with_name(path.name + suffix)) for suffix in ('', '-wal'))
+    sizes = _size(path), _size(wal_of(path))
     return limit < 0 or all(size + len(_PROBE) <= limit for size in sizes)
 
 

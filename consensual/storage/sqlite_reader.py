@@ -21,6 +21,7 @@ from consensual.storage import sqlite_format_1
 from consensual.storage import sqlite_schema as records
 from consensual.storage.private_files import create_private, make_private
 from consensual.storage.sqlite_errors import corrupted, is_damage, missing_wal, to_storage_error
+from consensual.storage.sqlite_paths import shared_memory_of, wal_of
 from consensual.storage.sqlite_schema import APPLICATION_ID, FORMAT, LATEST_FORMAT, Row
 from consensual.storage.sqlite_wal import damaged_frame, has_frame, restore_header
 
@@ -58,31 +59,22 @@ _OWNER_PRAGMAS = (
 """Settings of the connection with which a node uses its file."""
 
 
-def wal_of(path: Path) -> Path:
-    """Return the path of the write-ahead log, which exists while a node runs, and after a kill."""
-    return path.with_name(f'{path.name}-wal')
-
-
-def shared_memory_of(path: Path) -> Path:
-    """Return the path of SQLite's shared memory file. Programs that read the file create it."""
-    return path.with_name(f'{path.name}-shm')
-
-
 def open_exclusive(path: Path) -> sqlite3.Connection:
     """Open the file and lock it for this connection only. Create it if it does not exist.
 
     Other users get no access to it.
+
+    path: the result of `target_of`, not a symbolic link.
 
     Raises `StorageLocked` if the file is in use, `StorageCorrupted` if the file or its write-ahead
     log is damaged, and `StorageFull` or `StorageFailed` if the file cannot be opened.
     """
     connection: Optional[sqlite3.Connection] = None
     try:
-        target = Path(os.path.realpath(path))  # SQLite keeps the log beside the target of a link
         # Earlier releases created the files with the modes that the umask allows.
-        make_private(target, wal_of(target), shared_memory_of(target))
+        make_private(path, wal_of(path), shared_memory_of(path))
         check_wal(path)
-        create_private(target)
+        create_private(path)
         connection = sqlite3.connect(path, timeout=0, isolation_level=None)
         for pragma in _OWNER_PRAGMAS:
             connection.execute(pragma)
@@ -192,7 +184,9 @@ def check_wal(path: Path) -> None:
     `StorageFailed` if the file has a newer format or is not a storage.
     """
     log = wal_of(path)
-    if log.exists() and not has_frame(log):  # a power cut may have torn its header
+    if not log.exists():
+        return
+    if not has_frame(log):  # a power cut may have torn its header
         # While the database is open, no node can write to the log. Later checks report the errors.
         with suppress(StorageError, OSError), closing(open_read_only(path)):
             restore_header(log, PAGE_SIZE)
@@ -206,7 +200,8 @@ def check_wal(path: Path) -> None:
         # The names may differ if the log contains 'needed': a checkpoint was interrupted before it
         # copied the new name into the main file. A main file without a valid row has no name.
         if state == records.WAL_INCLUDED and name_in_file not in ('', name):
-            raise corrupted(log, 'the write-ahead log', f'belongs to another copy of {path.name}')
+            problem = f'belongs to another copy of {path.name}'
+            raise corrupted(path, 'the write-ahead log', problem, is_in_wal=True)
     if damaged_frame(log) is None:
         return
     # The frame may only be half-written, because a node is running. Then opening the file raises
@@ -219,7 +214,9 @@ def check_wal(path: Path) -> None:
         return  # a power cut interrupted the first write after a start: the main file is complete
     if frame is not None:
         record = f'frame {frame}' if frame else 'the header'  # frames are counted from 1
-        raise corrupted(log, record, 'fails its checksum, and later writes follow it')
+        raise corrupted(
+            path, record, 'fails its checksum, and later writes follow it', is_in_wal=True
+        )
 
 
 def _read_wal_state(connection: sqlite3.Connection) -> tuple[str, str]:

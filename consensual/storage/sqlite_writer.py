@@ -21,6 +21,7 @@ from consensual.storage import sqlite_format_1
 from consensual.storage import sqlite_schema as records
 from consensual.storage.log_range import LogRange, erases_snapshot
 from consensual.storage.sqlite_errors import corrupted, to_storage_error
+from consensual.storage.sqlite_paths import shared_memory_of, target_of, wal_of
 from consensual.storage.sqlite_reader import (
     CHECKPOINT_FRAMES,
     PAGE_SIZE,
@@ -28,8 +29,6 @@ from consensual.storage.sqlite_reader import (
     checkpoint,
     open_exclusive,
     preallocate_wal,
-    shared_memory_of,
-    wal_of,
 )
 from consensual.storage.sqlite_schema import FORMAT, Row
 from consensual.storage.sqlite_wal import clear_torn_end
@@ -99,7 +98,10 @@ class Database:
         Raises the errors that `SQLiteStorage.load` describes.
         """
         self.check_process()
-        was_killed = wal_of(self._path).exists()  # `close` would have removed the log
+        # Follow a link only once: if it is changed later, it leads to the files of another storage.
+        self._path = target_of(self._path)
+        # `close` would have removed the log. `Path.exists` would raise for a folder without access.
+        was_killed = os.path.exists(wal_of(self._path))  # noqa: PTH110
         _opened.add(self)
         self._connection = open_exclusive(self._path)
         try:

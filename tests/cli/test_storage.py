@@ -164,6 +164,55 @@ async def test_missing_write_ahead_log_is_reported(tmp_path: Path, capsys: Outpu
         assert ('1 entries, 1 to 1, last term 1' in output.out) is (action == 'inspect')
 
 
+@pytest.mark.skipif(os.name != 'posix', reason='SQLite follows links only on POSIX systems')
+async def test_actions_use_the_write_ahead_log_beside_the_target_of_a_link(
+    tmp_path: Path, capsys: Output
+) -> None:
+    """Without the log, they would read old data, and would not notice a running node."""
+    link, target = tmp_path / 'link.db', tmp_path / 'killed.db'
+    link.symlink_to('node.db')
+    async with loaded(link) as (storage, _):
+        for number in range(1, 10):
+            await storage.write(append(number))
+        copy_of(tmp_path / 'node.db', target.name)
+        assert run('verify', link) == 2
+        assert 'is in use by a node' in capsys.readouterr().err
+    link.unlink()
+    link.symlink_to(target)
+    assert run('verify', link) == 0
+    assert 'with 9 log entries' in capsys.readouterr().out
+    content = bytearray(wal_of(target).read_bytes())
+    content[32 + 24 + 3000] ^= 1
+    wal_of(target).write_bytes(content)
+    for action, *arguments in ACTIONS:
+        assert run(action, link, *arguments) == 1
+        assert 'killed.db-wal: frame 1 fails its checksum' in capsys.readouterr().err
+    wal_of(target).unlink()
+    assert run('verify', link) == 1
+    assert 'If killed.db-wal was moved' in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ('path', 'reason'), [('.', 'it is a folder'), ('file/node.db', 'there is no file')]
+)
+async def test_path_that_cannot_have_a_write_ahead_log_is_refused(
+    tmp_path: Path, capsys: Output, monkeypatch: pytest.MonkeyPatch, path: str, reason: str
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / 'file').touch()
+    assert run('verify', path) == 2
+    assert reason in capsys.readouterr().err
+
+
+async def test_advice_names_the_database_even_if_its_name_ends_like_a_log(
+    tmp_path: Path, capsys: Output
+) -> None:
+    path = tmp_path / 'raft-wal'
+    path.write_text('not a database ' * 100)
+    run('verify', path)
+    assert f'discard {shlex.quote(str(path))} --node' in capsys.readouterr().err
+
+
 async def test_export_prints_each_entry_as_a_line_of_json(tmp_path: Path, capsys: Output) -> None:
     path = await make(tmp_path / 'node.db')
     assert run('export', path) == 0

@@ -126,6 +126,37 @@ async def test_files_are_moved_if_a_majority_has_all_data(tmp_path: Path, capsys
     assert await load(path) is None, 'the node must start empty'
 
 
+@pytest.mark.skipif(os.name != 'posix', reason='SQLite follows links only on POSIX systems')
+@pytest.mark.parametrize('has_database', [True, False])
+async def test_files_at_the_target_of_a_link_are_moved_and_the_link_stays(
+    tmp_path: Path, *, has_database: bool
+) -> None:
+    """So the node creates its new file on the disk that the operator has chosen."""
+    dead, link = free_url(), tmp_path / 'link.db'
+    (tmp_path / 'disk').mkdir()
+    target = await make_files_of_killed_node(tmp_path / 'disk', dead)
+    link.symlink_to('disk/node.db')
+    if not has_database:
+        target.unlink()
+    async with serve_statuses(LEADER, {}, dead=dead) as urls:
+        assert await discard(link, '--node', urls[0], '--url', dead) == 0
+    expected = ['node.db', 'node.db-shm', 'node.db-wal'] if has_database else ['node.db-wal']
+    assert moved_files(target) == expected
+    assert await load(link) is None, 'the node must start empty'
+    assert link.samefile(target)
+
+
+@pytest.mark.skipif(os.name != 'posix', reason='SQLite follows links only on POSIX systems')
+async def test_link_to_the_file_of_a_running_node_is_refused(
+    tmp_path: Path, capsys: Output
+) -> None:
+    dead, link = free_url(), tmp_path / 'link.db'
+    link.symlink_to(await make_files_of_killed_node(tmp_path, dead))
+    async with loaded(link), serve_statuses(LEADER, {}, dead=dead) as urls:
+        assert await discard(link, '--node', urls[0], '--url', dead) == 1
+    assert 'is in use by a node' in capsys.readouterr().err
+
+
 @pytest.mark.parametrize(
     ('statuses', 'reason'),
     [

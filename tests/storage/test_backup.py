@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from consensual.raft.errors import StorageCorrupted, StorageError, StorageFailed, StorageFull
 from consensual.storage.backup import check_writable, read_backup, write_backup
-from consensual.storage.sqlite_reader import wal_of
+from consensual.storage.sqlite_paths import wal_of
 from consensual.storage.sqlite_writer import Database
 from tests.storage.sqlite_files import HARD_STATE, SNAPSHOT, STORED, make
 
