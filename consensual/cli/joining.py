@@ -79,7 +79,8 @@ async def join_or_create_cluster(
     backup: the data with which a new cluster begins; None for an empty cluster.
     """
     others = config.join
-    if config.restore is not None and config.peers:  # otherwise the node itself uses `peers`
+    # Without `restore`, the node itself uses `peers`.
+    if _is_empty(node) and config.restore is not None and config.peers:
         others = tuple(url for url in _peers_by_id(config) if id_of(url) != id_of(config.url))
     if _is_empty(node) and others:
         # Only operators may attach nodes. Without an operator token, the client token is enough.

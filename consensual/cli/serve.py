@@ -10,6 +10,7 @@ import gc
 import logging
 import signal
 import sys
+from collections.abc import Coroutine
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -174,11 +175,11 @@ async def serve(config: Config, secrets: Secrets, machine: Any) -> int:
         logger.info('serving %s on %s:%s, data in %s', config.url, host, port, config.data_dir)
         if config.grpc is not None:
             logger.info("serving etcd's gRPC API on %s", config.grpc)
-        joining = asyncio.create_task(
-            join_or_create_cluster(node, config, secrets, context, backup)
+        joining = _start_task(
+            'joining a cluster', join_or_create_cluster(node, config, secrets, context, backup)
         )
-        verifying = asyncio.create_task(verify_regularly(node, config.verify_every))
-        preparing = asyncio.create_task(keep_prepared(node, machine))
+        verifying = _start_task('comparing the states', verify_regularly(node, config.verify_every))
+        preparing = _start_task('preparing the object', keep_prepared(node, machine))
         del backup  # it may be large, and this function runs as long as the node
         ends = asyncio.create_task(shutdown.wait()), asyncio.create_task(_wait_until_stopped(node))
         try:
@@ -195,6 +196,20 @@ async def serve(config: Config, secrets: Secrets, machine: Any) -> int:
         return FAILED
     logger.info('%s has stopped', config.url)
     return DONE
+
+
+def _start_task(name: str, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+    """Run work beside the node, and log its error at once. The node can serve without the work."""
+
+    def log_error(task: asyncio.Task[None]) -> None:
+        if not task.cancelled() and (error := task.exception()) is not None:
+            logger.error(
+                '%s has failed: %s; restart the node to retry', name, error, exc_info=error
+            )
+
+    task = asyncio.create_task(work)
+    task.add_done_callback(log_error)
+    return task
 
 
 def _set_on_signals(shutdown: asyncio.Event, is_started: asyncio.Event) -> None:

@@ -1,16 +1,20 @@
 """What `serve` does beside the node: it joins a cluster, logs reminders, and compares states."""
 
 import asyncio
+from pathlib import Path
 
 import pytest
 from yarl import URL
 
-from consensual.cli import joining, reminders
+from consensual.cli import joining, reminders, serve
+from consensual.cli.config import Config, Secrets
 from consensual.cli.reminders import remind_while_unavailable
 from consensual.cli.rest_client import RestClient
+from consensual.machines import KeyValueStore
 from consensual.raft import Node, communication
 from consensual.raft.driver.regular_verification import verify_regularly
 from consensual.storage import MemoryStorage
+from consensual.testing.free_ports import free_url
 from tests.cli.served_cluster import nodes_served
 from tests.support.cluster import Cluster, url_of
 from tests.support.ledger import Ledger
@@ -109,3 +113,52 @@ async def test_new_node_asks_another_member_if_one_is_cut_off(
         async with RestClient([cut_off.url, member.url]) as client, asyncio.timeout(60):
             await joining.join(new, client)
         assert new.status.cluster_id == member.status.cluster_id
+
+
+@pytest.mark.looptime(end=900, idle_timeout=2, noop_cycles=0)
+async def test_node_with_data_ignores_the_peers_of_a_restore(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    """It logs its reminders, even if it is not among these peers."""
+    url, other = URL('http://127.0.0.1:1'), URL('http://127.0.0.1:2')
+    config = Config(url, tmp_path, peers=(other,), restore=tmp_path / 'backup.db')
+    async with Cluster('ab') as cluster:
+        assert await cluster['a'].detach_nodes([url_of('b')]) is None
+        with pytest.raises(TimeoutError):
+            async with asyncio.timeout(2 * REMINDER):
+                await joining.join_or_create_cluster(cluster['b'], config, Secrets(), None, None)
+    assert 'has data but is not in a cluster' in caplog.text
+
+
+@pytest.mark.parametrize(
+    ('function', 'work'),
+    [
+        ('consensual.cli.serve.join_or_create_cluster', 'joining a cluster'),
+        ('consensual.cli.serve.verify_regularly', 'comparing the states'),
+        ('consensual.objects.preparation.keep_prepared', 'preparing the object'),
+    ],
+)
+async def test_error_of_a_background_task_is_logged_while_the_node_runs(
+    function: str,
+    work: str,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    """The tasks that the shutdown cancels log nothing."""
+    error, has_failed = RuntimeError('a bug'), asyncio.Event()
+
+    async def fail(*_: object) -> None:
+        asyncio.current_task().add_done_callback(lambda _: has_failed.set())
+        raise error
+
+    monkeypatch.setattr(function, fail)
+    monkeypatch.setattr('gc.freeze', lambda: None)
+    config = Config(free_url(), tmp_path)
+    serving = asyncio.create_task(serve.serve(config, Secrets(), KeyValueStore()))
+    await asyncio.wait_for(has_failed.wait(), 60)
+    was_logged = work in caplog.text
+    assert serving.cancel()
+    await asyncio.wait([serving])
+    errors = [record.exc_info[1] for record in caplog.records if record.levelname == 'ERROR']
+    assert (was_logged, errors) == (True, [error])
