@@ -10,7 +10,7 @@ import sys
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 from uuid import uuid4
 
 from consensual.cli.rest_client import (
@@ -22,12 +22,10 @@ from consensual.cli.rest_client import (
     add_options,
     seconds_argument,
 )
-from consensual.cli.terminal import printable
+from consensual.cli.terminal import printable, progress
+from consensual.cli.text_input import number_argument
 from consensual.raft import ConsensualError
 from consensual.raft.errors import OutcomeUnknown
-
-if TYPE_CHECKING:
-    pass
 
 CALLERS, SECONDS, SIZE = 64, 5.0, 100
 """Defaults of --callers, --seconds and --size."""
@@ -72,7 +70,7 @@ def add_to(commands: Any) -> None:
     )
     parser.add_argument(
         '--callers',
-        type=_number_up_to(CALLERS_LIMIT),
+        type=number_argument('a number of callers', highest=CALLERS_LIMIT),
         default=CALLERS,
         metavar='N',
         help='number of concurrent callers; each of them waits for a reply before it sends its '
@@ -86,23 +84,12 @@ def add_to(commands: Any) -> None:
     )
     parser.add_argument(
         '--size',
-        type=_number_up_to(SIZE_LIMIT),
+        type=number_argument('a size in bytes', highest=SIZE_LIMIT),
         default=SIZE,
         metavar='BYTES',
         help=f'size of each value (default: {SIZE})',
     )
     add_options(parser, bench, timeout=TIMEOUT)
-
-
-def _number_up_to(limit: int) -> Callable[[str], int]:
-    """Return a type for argparse: a whole number from 1 to the limit."""
-
-    def number(text: str) -> int:
-        if not text.isascii() or not text.isdigit() or not 0 < int(text) <= limit:
-            raise argparse.ArgumentTypeError(f'{text!r} is not a whole number from 1 to {limit}')
-        return int(text)
-
-    return number
 
 
 async def bench(rest_client: RestClient, options: argparse.Namespace) -> int:
@@ -178,19 +165,8 @@ async def _measure(
             else:
                 latencies.append(clock() - sent)
 
-    async def show_progress() -> None:
-        while True:
-            await asyncio.sleep(0.5)
-            text = f'\r{title}: {len(latencies):,} after {clock() - start:.1f} s'
-            print(text, end='', file=sys.stderr, flush=True)
-
-    progress = asyncio.create_task(show_progress()) if sys.stderr.isatty() else None
-    try:
+    with progress(lambda: f'{title}: {len(latencies):,} after {clock() - start:.1f} s'):
         await asyncio.gather(*map(repeat, keys))
-    finally:
-        if progress is not None:
-            progress.cancel()
-            print('\r\033[K', end='', file=sys.stderr, flush=True)  # erase the line
     latencies.sort()
     return Measurement(latencies, failures, clock() - start)
 
