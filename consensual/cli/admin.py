@@ -104,10 +104,11 @@ def add_to(commands: Any) -> None:
 
     parser = commands.add_parser(
         'upgrade',
-        help='bring into use what the programs of all members have',
-        description='Bring into use what the programs of all members have, and print what that is. '
-        'After\nthat, no member can go back to an earlier program. The states of the members are '
-        'compared\nbefore. If they differ, nothing is changed.',
+        help='enable the new features that all members support',
+        description='Enable the features of a new release of consensual, or of a new version of\n'
+        'your program, if all members run it. Print what is in use then. After that, no\n'
+        'member can go back to an earlier version. The states of the members are compared\n'
+        'first. If they differ, nothing is changed.',
     )
     add_options(parser, upgrade, timeout=COPY_TIMEOUT, limit=ATTACH_LIMIT)
 

@@ -286,8 +286,19 @@ class Config:
         default=False,
     )
     log_json: bool = setting(SWITCH, 'log one JSON object per line', default=False)
-    changes: tuple[str, ...] = setting(TEXTS, 'named changes of the program', 'NAME', default=())
-    hold: bool = setting(SWITCH, 'use nothing new before `consensual upgrade`', default=False)
+    changes: tuple[str, ...] = setting(
+        TEXTS,
+        'names that you have given to changes in what the commands of your state machine do. Once '
+        'all members have a name, commands find it in `context.changes`. Never remove a name',
+        'NAME',
+        default=(),
+    )
+    hold: bool = setting(
+        SWITCH,
+        'do not enable the features of a new release or of a new version of your program before '
+        '`consensual upgrade`, so that you can still go back',
+        default=False,
+    )
 
     def __post_init__(self) -> None:
         if self.peers and (self.solo or self.join):
