@@ -15,6 +15,7 @@ from yarl import URL
 
 from consensual import raft
 from consensual.http.etcd import EtcdApi
+from consensual.http.name_lookup import Resolver
 
 TIMEOUT = 1.0
 """Seconds to wait for a member. After that, its last known port is used."""
@@ -63,7 +64,7 @@ class Members:
         return fields
 
     async def _ask_all(self) -> None:
-        connector = TCPConnector(ssl=self._context or True)
+        connector = TCPConnector(ssl=self._context or True, resolver=Resolver())
         async with ClientSession(connector=connector, timeout=ClientTimeout(TIMEOUT)) as session:
             await gather(*(self._ask(session, url) for url in self._ports))
 

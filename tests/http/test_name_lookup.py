@@ -5,11 +5,17 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from threading import Event
+from typing import Any
 
 import pytest
 
+from consensual.grpc.members import Members
+from consensual.http.etcd import EtcdApi
 from consensual.http.name_lookup import find_addresses
+from consensual.raft import Node, communication
 from consensual.testing.conformance.killed_writes import run_in_fork
+from consensual.testing.free_ports import free_url
+from tests.http.serving import Open
 from tests.support.host_names import resolve_names
 from tests.support.waiting import until
 
@@ -73,6 +79,32 @@ async def test_other_hosts_do_not_wait(name_server: SlowNameServer) -> None:
         assert result.value.value == [address]
     await until(lambda: name_server.names == ['node.example'])
     lookup.cancel()
+
+
+@pytest.mark.asyncio
+async def test_list_of_the_grpc_addresses_does_not_look_up_names_by_the_event_loop(
+    name_server: SlowNameServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The loop would use threads that the program needs, and for which it waits when it exits."""
+    names_of_loop = []
+
+    async def getaddrinfo(host: str, *_: object, **__: object) -> None:
+        names_of_loop.append(host)
+        await asyncio.Event().wait()
+
+    async def list_members(_: object) -> dict[str, Any]:
+        return {'members': [{'peerURLs': [str(free_url().with_host('localhost'))]}]}
+
+    monkeypatch.setattr(asyncio.get_running_loop(), 'getaddrinfo', getaddrinfo)
+    node = Node.from_url('memory://a', sender=communication.Sender([], {}))
+    api = EtcdApi(node, Open())
+    api.calls = {'/cluster/member/list': list_members}
+    members = Members(node, api, None)
+    listing = asyncio.create_task(members.list({}))
+    await until(lambda: names_of_loop or name_server.names)
+    await members.close()
+    await asyncio.gather(listing, return_exceptions=True)
+    assert (names_of_loop, name_server.names) == ([], ['localhost'])
 
 
 def test_forked_process_does_not_wait_for_a_lookup_of_its_parent(
