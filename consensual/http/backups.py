@@ -5,6 +5,7 @@ The body is one line of JSON (a `raft.Stored` with empty snapshot data), then th
 
 from collections.abc import Callable
 from contextlib import suppress
+from weakref import WeakSet
 
 import msgspec
 from aiohttp import ClientResponse, web
@@ -26,9 +27,24 @@ A longer timeout in a request is valid, because it includes the transfer, but do
 CHUNK_SIZE = 1 << 18
 """Bytes that are sent at a time, so that the event loop is not blocked."""
 
+_busy_nodes: 'WeakSet[raft.Node]' = WeakSet()
+"""The nodes that are making or sending a backup, for this route or for etcd's API."""
+
+
+def reserve_backup(node: 'raft.Node') -> Callable[[], None]:
+    """Reserve the node for one backup; return the function that ends the reservation.
+
+    A node has one backup at a time, because each one is a copy of the whole state. Raises
+    `Overloaded` during another one.
+    """
+    if node in _busy_nodes:
+        raise Overloaded('this node is sending another backup: retry later, or ask another one')
+    _busy_nodes.add(node)
+    return lambda: _busy_nodes.discard(node)
+
 
 class Backups:
-    """Sends the backups of one node, one at a time, because each one is a copy of the whole state.
+    """Sends the backups of one node, one at a time; see `reserve_backup`.
 
     send_timeout: seconds to wait for a client that does not read.
     """
@@ -36,7 +52,6 @@ class Backups:
     def __init__(self, node: 'raft.Node', *, send_timeout: float = SEND_TIMEOUT) -> None:
         self._node = node
         self._send_timeout = send_timeout
-        self._is_sending = False
 
     async def serve(self, request: web.Request) -> web.StreamResponse:
         """Send a backup.
@@ -46,9 +61,7 @@ class Backups:
         """
         refuse_other_sites(request)
         timeout = min(timeout_of(request, READ_TIMEOUT, ATTACH_LIMIT), READ_TIMEOUT)
-        if self._is_sending:
-            raise Overloaded('this node is sending another backup: retry later, or ask another one')
-        self._is_sending = True
+        release = reserve_backup(self._node)
         try:
             backup = await self._node.operations.back_up(timeout=timeout)
             assert backup.snapshot is not None  # noqa: S101 - every backup has a snapshot
@@ -63,7 +76,7 @@ class Backups:
                     await write_part(request, response, chunk, self._send_timeout)
             return response
         finally:
-            self._is_sending = False
+            release()
 
 
 def refuse_other_sites(request: web.Request) -> None:

@@ -1,21 +1,26 @@
 """`GET /backup` and `consensual backup`: what a backup contains, and what leaves no file."""
 
+import asyncio
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import msgspec
 import pytest
 from aiohttp import ClientError, web
-from aiohttp.test_utils import TestServer
+from aiohttp.test_utils import TestClient, TestServer
 from msgspec.structs import replace
 
 from consensual.http import rest
 from consensual.http.backups import Backups
+from consensual.http.etcd import EtcdApi
 from consensual.machines import KeyValueStore
-from consensual.raft import Node, communication
+from consensual.raft import Node, Stored, communication
+from consensual.raft.driver.operations import Operations
 from consensual.storage.backup import read_backup
 from tests.cli.served_cluster import cluster_served, consensual
-from tests.http.serving import Guarded, ask, served
+from tests.http.serving import Guarded, Open, ask, served
+from tests.http.test_etcd_api import Stores
 from tests.storage.sqlite_files import STORED, files_beside
 from tests.support.cluster import Cluster
 from tests.support.ledger import LedgerWithoutSnapshots
@@ -114,6 +119,78 @@ async def test_client_that_does_not_read_is_disconnected(monkeypatch: pytest.Mon
             await until(is_sent, pause=0.1)
             with pytest.raises(ClientError):
                 await unread.read()
+
+
+class SlowBackups:
+    """Delays the first backup until `may_end` is set."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.has_begun, self.may_end = asyncio.Event(), asyncio.Event()
+        back_up = Operations.back_up
+
+        async def back_up_slowly(operations: Operations, **options: Any) -> Stored:
+            if not self.has_begun.is_set():
+                self.has_begun.set()
+                await self.may_end.wait()
+            return await back_up(operations, **options)
+
+        monkeypatch.setattr(Operations, 'back_up', back_up_slowly)
+
+
+REQUESTS = {'REST': ('GET', '/backup'), 'etcd': ('POST', '/v3/maintenance/snapshot')}
+
+
+@pytest.mark.parametrize('first', REQUESTS)
+@pytest.mark.parametrize('second', REQUESTS)
+async def test_node_sends_one_backup_at_a_time_by_all_its_apis(
+    first: str, second: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Each one is a copy of the whole state. Other nodes of the process are not affected."""
+    slow = SlowBackups(monkeypatch)
+
+    async def is_refused(api: str) -> bool:
+        async with client.request(*REQUESTS[api]) as response:
+            await response.read()
+            assert response.status in (200, 429, 503)
+            return not response.ok
+
+    async with Stores('ab') as cluster, asyncio.timeout(60):
+        app = web.Application()
+        EtcdApi(cluster['a'], Open()).install(app)
+        rest.Rest(cluster['a'], Open()).install(app)
+        async with TestClient(TestServer(app)) as client, served(cluster['b']) as other:
+            sending = asyncio.create_task(is_refused(first))
+            await slow.has_begun.wait()
+            results = [await is_refused(second)]
+            async with other.get('/backup') as response:
+                assert response.ok
+            slow.may_end.set()
+            results += await sending, await is_refused(second)
+    assert results == [True, False, False]
+
+
+async def test_backup_for_a_client_of_etcd_that_has_left_counts_until_it_is_made(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The thread that writes its file cannot be stopped."""
+    slow = SlowBackups(monkeypatch)
+
+    async def status() -> int:
+        async with client.get('/backup') as response:
+            return response.status
+
+    async def is_sent() -> bool:
+        return await status() == 200
+
+    async with Stores('a') as cluster, served(cluster['a']) as client, asyncio.timeout(60):
+        stream = EtcdApi(cluster['a'], Open()).streams['/maintenance/snapshot']
+        sending = asyncio.create_task(stream(None, None))
+        await slow.has_begun.wait()
+        sending.cancel()
+        await asyncio.wait([sending])
+        assert await status() == 503
+        slow.may_end.set()
+        await until(is_sent)
 
 
 async def test_state_machine_without_snapshots_cannot_be_backed_up() -> None:

@@ -13,23 +13,22 @@ from tempfile import TemporaryDirectory
 from typing import Any, Optional
 
 from consensual import raft
+from consensual.http.backups import reserve_backup
 from consensual.http.etcd.errors import UNKNOWN, EtcdError
 from consensual.http.etcd.responses import without_defaults
 from consensual.http.etcd.streams import Send
 from consensual.raft import Stored
 from consensual.raft.driver.threads import own_threads
-from consensual.raft.errors import Overloaded
 
 CHUNK_SIZE = 1 << 15
 """Bytes of the file in each message. `UnreadAnswers` never refuses a message this small."""
 
 
 class BackupFiles:
-    """Sends the backups of one node, one at a time: each one is a copy of the whole state."""
+    """Sends the backups of one node, one at a time; see `reserve_backup`."""
 
     def __init__(self, node: 'raft.Node') -> None:
         self._node = node
-        self._is_sending = False
         self._making: Optional[Task[tuple[bytes, bytes]]] = None
 
     def close(self) -> None:
@@ -42,22 +41,20 @@ class BackupFiles:
 
         Raises `Overloaded` during another backup, and the errors of `Operations.back_up`.
         """
-        if self._is_sending or self._making is not None:
-            raise Overloaded('this node is sending another backup: retry later, or ask another one')
-        self._is_sending = True
+        release = reserve_backup(self._node)
+        self._making = making = create_task(self._make())
+        making.add_done_callback(self._handle_end)
         try:
-            # The thread continues if the client disconnects. The task is shielded, so that
-            # `_making` refuses other backups until the thread has ended.
-            self._making = create_task(self._make())
-            self._making.add_done_callback(self._handle_end)
-            data, checksum = await shield(self._making)
+            data, checksum = await shield(making)
             for start in range(0, len(data), CHUNK_SIZE):
                 remaining = max(len(data) - start - CHUNK_SIZE, 0)
                 await send(_fields(data[start : start + CHUNK_SIZE], remaining))
                 await sleep(0)  # let other tasks run: `send` may never have to wait
             await send(_fields(checksum, 0))
         finally:
-            self._is_sending = False
+            # The thread continues if the client disconnects. So the task is shielded, and other
+            # backups are refused until it has ended, too.
+            making.add_done_callback(lambda _: release())
 
     async def _make(self) -> tuple[bytes, bytes]:
         backup = await self._node.operations.back_up()
