@@ -278,6 +278,36 @@ async def test_number_of_watches_is_limited(monkeypatch: pytest.MonkeyPatch) -> 
         assert 'more than 2 watches' in messages[3]['cancel_reason']
 
 
+async def test_watch_counts_for_the_limit_while_it_is_being_created(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Otherwise concurrent streams exceed the limit together. If that fails, it counts no more."""
+    monkeypatch.setattr('consensual.http.etcd.watch.WATCH_LIMIT', 1)
+    messages: asyncio.Queue[dict[str, Any]] = asyncio.Queue()
+    streams: list[asyncio.Task[None]] = []
+
+    async def requests() -> AsyncIterator[Any]:
+        yield {'create_request': {'key': A}}
+
+    async def send_slowly(fields: dict[str, Any]) -> None:
+        messages.put_nowait(fields)
+        await asyncio.Event().wait()
+
+    async def is_created() -> bool:
+        streams.append(asyncio.create_task(etcd.streams['/watch'](requests(), send_slowly)))
+        return 'canceled' not in await messages.get()
+
+    async with Stores('a') as cluster, asyncio.timeout(60):
+        etcd = EtcdApi(cluster['a'], Open())
+        results = [await is_created(), await is_created()]
+        streams[0].cancel()
+        await asyncio.wait(streams[:1])
+        results.append(await is_created())
+        await etcd.close()
+        await asyncio.gather(*streams, return_exceptions=True)
+    assert results == [True, False, True]
+
+
 async def test_watches_end_when_the_node_shuts_down() -> None:
     """So that their clients connect to another member, and the shutdown does not wait."""
     async with Stores('a') as cluster:

@@ -180,18 +180,26 @@ class WatchStream:
             reason = 'mvcc: watcher range is empty'
         elif self._streams.watch_count >= WATCH_LIMIT:
             reason = f'etcdserver: more than {WATCH_LIMIT} watches on this member'
-        async with self._sending:
-            revision = await self._revision()
-            if reason:
+        if reason:
+            async with self._sending:
+                revision = await self._revision()
                 await self._send(ALL, revision, created=True, canceled=True, cancel_reason=reason)
-                return
-            await self._send(watch_id, revision, created=True)
-            start = options.get('start_revision', 0)
-            since = start - 1 if start else revision
-            watch = _Watch(watch_id, keys, options, since, reported=since)
-            task = self._own(create_task(self._follow(watch)))
-            self._watches[watch_id] = watch, task
+            return
+        # Count the watch before the first `await`, or other streams could take the same place.
         self._streams.watch_count += 1
+        try:
+            async with self._sending:
+                revision = await self._revision()
+                await self._send(watch_id, revision, created=True)
+        except BaseException:
+            self._streams.watch_count -= 1
+            raise
+        start = options.get('start_revision', 0)
+        since = start - 1 if start else revision
+        watch = _Watch(watch_id, keys, options, since, reported=since)
+        # No `await` since the message: a progress report must not overlook this watch.
+        task = self._own(create_task(self._follow(watch)))
+        self._watches[watch_id] = watch, task
         task.add_done_callback(self._uncount)
 
     def _uncount(self, _: Task[None]) -> None:
