@@ -1,10 +1,9 @@
-"""A table with keys that may expire, in which `Lock` keeps its locks.
+"""A table with keys that expire, in which `Lock` keeps its locks.
 
 The table does not read a clock: its time is that of the latest command. So a key expires at the
 same command on every node.
 """
 
-from math import inf
 from typing import Any, Optional
 
 import msgspec
@@ -23,7 +22,7 @@ _decoder: msgspec.json.Decoder[Entry] = msgspec.json.Decoder(Entry)
 
 
 class Table:
-    """Values by key, with optional expiry times.
+    """Values by key, each with an expiry time.
 
     Each entry is stored as a record: its JSON text. So a reader gets a copy of its own, and a
     snapshot does not have to copy the values.
@@ -56,27 +55,22 @@ class Table:
             return None
         return _decoder.decode(record)
 
-    def remaining(self, key: str) -> Optional[float]:
-        """Return the seconds until an existing key expires; None if it never does."""
-        expires_at = self._expiries.instants.get(key)
-        return None if expires_at is None else expires_at - self.time
+    def remaining(self, key: str) -> float:
+        """Return the seconds until an existing key expires."""
+        return self.expires_at(key) - self.time
 
     def expires_at(self, key: str) -> float:
-        """Return when an existing key expires, by the cluster's clock; infinity if never."""
-        return self._expiries.instants.get(key, inf)
+        """Return when an existing key expires, by the cluster's clock."""
+        return self._expiries.instants[key]
 
-    def write(self, key: str, value: Any, index: int, ttl: Optional[float]) -> None:
+    def write(self, key: str, value: Any, index: int, ttl: float) -> None:
         """Set the value of a key.
 
         index: stored with the value: see `Entry`.
-        ttl: seconds until the key expires; None for never.
+        ttl: seconds until the key expires.
         """
-        record = _encode((index, value)).decode()
-        self._records[key] = record
-        if ttl is None:
-            self._expiries.discard(key)
-        else:
-            self._expiries.put(key, self.time + ttl)
+        self._records[key] = _encode((index, value)).decode()
+        self._expiries.put(key, self.time + ttl)
 
     def delete(self, key: str) -> bool:
         """Delete a key; return whether it existed and had not expired."""
@@ -99,7 +93,7 @@ class Table:
 
         Raises `InvalidParameters`, and changes nothing, if the value is not a snapshot.
         """
-        if not is_table_snapshot(value):
+        if not is_table_snapshot(value) or value['records'].keys() != value['expiries'].keys():
             raise InvalidParameters(
                 'invalid snapshot: expected {time, records, expiries}; restore it with the class '
                 'of state machine that made it'
@@ -109,7 +103,10 @@ class Table:
 
 
 def is_table_snapshot(value: Any) -> bool:
-    """Return whether the value is a snapshot of a `Table`."""
+    """Return whether the value has the form of a snapshot of a `Table`.
+
+    Early snapshots of `KeyValueStore` have it, too. Only they contain keys without an expiry time.
+    """
     match value:
         case {'time': float(), 'records': dict(records), 'expiries': dict(expiries), **others}:
             texts, instants = map(type, records.values()), map(type, expiries.values())

@@ -7,13 +7,11 @@ one has a snapshot of the old version, and applies only the rest of the log.
 
 import json
 from random import Random
-from typing import Any, Optional
+from typing import Any
 
 import pytest
-from msgspec import Raw
 
 from consensual.machines import KeyValueStore
-from consensual.machines.table import Table
 from tests.machines.driven import DrivenMachine
 from tests.support.marks import seeds
 
@@ -38,17 +36,18 @@ def random_commands(random: Random, count: int) -> list[tuple[float, str, Any]]:
 
 def old_snapshot(commands: list[tuple[float, str, Any]]) -> Any:
     """Return the snapshot that an earlier version made after these commands."""
-    table = Table()
+    records, expiries = {}, {}
     for index, (time, action, parameters) in enumerate(commands, 1):
-        table.advance(time)
         key = parameters['key']
-        if action == 'delete':
-            table.delete(key)
-        else:
-            value = Raw(json.dumps(parameters['value'], ensure_ascii=False).encode())
-            ttl: Optional[float] = parameters.get('ttl')
-            table.write(key, value, index, ttl)
-    return json.loads(json.dumps(table.snapshot()))
+        records.pop(key, None)
+        expiries.pop(key, None)
+        if action == 'put':
+            records[key] = f'[{index},{json.dumps(parameters["value"], ensure_ascii=False)}]'
+            if 'ttl' in parameters:
+                expiries[key] = time + parameters['ttl']
+    for key in [key for key, end in expiries.items() if end <= time]:
+        del records[key], expiries[key]
+    return {'time': time, 'records': records, 'expiries': expiries}
 
 
 def apply_all(store: DrivenMachine, commands: list[tuple[float, str, Any]]) -> list[Any]:

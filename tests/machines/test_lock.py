@@ -118,6 +118,12 @@ def test_restored_locks_have_the_same_owners_tokens_and_leases(locks: DrivenMach
     assert copy.machine.snapshot() == Lock().snapshot()
 
 
+def test_snapshot_with_a_lock_that_never_expires_is_refused() -> None:
+    """Such a snapshot is an early one of `KeyValueStore`."""
+    with pytest.raises(InvalidParameters, match='invalid snapshot'):
+        Lock().restore({'time': 1.0, 'records': {'a': '[1,"x"]'}, 'expiries': {}})
+
+
 @pytest.mark.parametrize(
     ('name', 'parameters', 'text'),
     [
