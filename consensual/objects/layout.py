@@ -15,16 +15,10 @@ from msgspec import UNSET, inspect
 from consensual.objects.columns import attributes_of, is_small
 from consensual.objects.defaults import default_of
 from consensual.objects.normal_form import fill_in_own_defaults
-from consensual.objects.restoring import annotation_of
+from consensual.objects.restoring import ARRAYS, annotation_of
 from consensual.raft.driver.batches import SIZE, Batches
 
-_COLLECTIONS: dict[type, type] = {
-    inspect.DictType: dict,
-    inspect.ListType: list,
-    inspect.SetType: set,
-    inspect.FrozenSetType: frozenset,
-    inspect.VarTupleType: tuple,
-}
+_COLLECTIONS: dict[type, type] = {inspect.DictType: dict, **ARRAYS}
 
 
 @dataclass(frozen=True, slots=True)

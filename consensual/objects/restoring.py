@@ -16,7 +16,7 @@ An `Order` that one node has made must be the same on all others, also when they
 tomorrow. So after `__post_init__`, the fields get the values that were stored.
 """
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import cache
 from types import GenericAlias
@@ -26,6 +26,14 @@ import msgspec
 from msgspec import inspect
 
 from consensual.objects.defaults import default_of
+
+ARRAYS: dict[type, type] = {
+    inspect.ListType: list,
+    inspect.SetType: set,
+    inspect.FrozenSetType: frozenset,
+    inspect.VarTupleType: tuple,
+}
+"""The collections that are JSON arrays with items of one type, by their `msgspec.inspect` class."""
 
 _encode = msgspec.json.Encoder().encode
 _decode = msgspec.json.Decoder().decode
@@ -108,24 +116,16 @@ def _build(type_: Any, value: Any) -> Any:
             return dict(zip(keys, items, strict=True))
         case inspect.TupleType():
             return tuple(_build(*pair) for pair in zip(arguments, value, strict=True))
-    for kind, make in _COLLECTIONS.items():
+    for kind, make in ARRAYS.items():
         if isinstance(info, kind):
             return make(_build(arguments[0], item) for item in value)
     return _build_record(info, type_, value)
 
 
-_COLLECTIONS: dict[type, Callable[[Iterable[Any]], Any]] = {
-    inspect.ListType: list,
-    inspect.SetType: set,
-    inspect.FrozenSetType: frozenset,
-    inspect.VarTupleType: tuple,
-}
-
-
 def _fits(type_: Any, value: Any) -> bool:
     """Return whether a JSON value belongs to this member of a union."""
     info: Any = _info_of(type_)
-    is_array = isinstance(info, (inspect.NamedTupleType, inspect.TupleType, *_COLLECTIONS))
+    is_array = isinstance(info, (inspect.NamedTupleType, inspect.TupleType, *ARRAYS))
     if not isinstance(value, list if is_array or getattr(info, 'array_like', False) else dict):
         return False
     tag = getattr(info, 'tag', None)
