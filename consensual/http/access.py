@@ -110,6 +110,9 @@ class Access:
         matches = [equals_secret(given, token.decode()) for token in tokens]
         return any(matches)
 
+    # The node's own web page uses neither of the next two methods. They are public, for the pages
+    # of applications.
+
     def make_session(self, request: web.BaseRequest) -> str:
         """Return the value of `SESSION_COOKIE`, for a request that `check_client` has allowed.
 

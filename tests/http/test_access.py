@@ -11,9 +11,10 @@ from typing import Any, Optional
 
 import pytest
 from aiohttp import ClientSession, web
-from aiohttp.test_utils import TestServer
+from aiohttp.test_utils import TestServer, make_mocked_request
 
-from consensual.http import Receiver, Sender
+from consensual.http import Access, Receiver, Sender
+from consensual.http.access import SESSION_COOKIE
 from consensual.machines import KeyValueStore
 from consensual.raft import Node
 from consensual.raft.errors import InvalidParameters
@@ -182,3 +183,13 @@ async def test_token_in_a_malformed_request_is_not_logged(
             writer.close()
     assert 'Error handling request' in caplog.text
     assert CLIENT not in caplog.text
+
+
+async def test_page_of_an_application_can_log_in_with_a_cookie() -> None:
+    """The node's own page does not use these methods, but they are public."""
+    access = Access(client_token=CLIENT)
+    login = make_mocked_request('POST', '/', {'Authorization': f'Bearer {CLIENT}'})
+    cookie = f'{SESSION_COOKIE}={access.make_session(login)}'
+    access.check_page(make_mocked_request('GET', '/', {'Cookie': cookie}))
+    with pytest.raises(web.HTTPUnauthorized):
+        access.check_page(make_mocked_request('GET', '/', {'Cookie': f'{SESSION_COOKIE}={CLIENT}'}))
