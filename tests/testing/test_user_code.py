@@ -10,6 +10,8 @@ from typing import Any
 
 import pytest
 
+from consensual.raft.driver.parameters import SIZE_LIMIT
+from consensual.raft.errors import ClusterForming, TooLarge
 from consensual.testing import Simulation, settle
 from tests.simulation.ledger import broken_invariants
 from tests.testing.adder import Adder
@@ -158,3 +160,44 @@ def test_command_that_uses_the_date_of_its_host_is_found() -> None:
     simulation.close()
     assert broken_invariants(simulation) == {'applied_is_the_same_everywhere'}
     assert time.tzname == time_zone
+
+
+# The attributes of a processor
+
+
+def make_processors(**attributes: Any) -> dict[str, Any]:
+    def count_items(items: Any) -> int:
+        return len(items)
+
+    vars(count_items).update(attributes)
+    return {'count': count_items}
+
+
+def refuse() -> None:
+    raise ClusterForming('not now')
+
+
+@pytest.mark.parametrize(
+    ('attributes', 'error'),
+    [({'check': refuse}, ClusterForming), ({'size_limit': 2000}, TooLarge)],
+)
+def test_simulated_node_refuses_a_command_that_a_real_one_refuses(
+    attributes: dict[str, Any], error: type[Exception]
+) -> None:
+    with Simulation(lambda: make_processors(**attributes)) as simulation:
+        [node] = simulation.start_cluster(1)
+        with pytest.raises(error):
+            node.execute('count', 'x' * 100_000).result()
+
+
+def test_processor_may_have_a_higher_size_limit() -> None:
+    with Simulation(lambda: make_processors(size_limit=2 * SIZE_LIMIT)) as simulation:
+        [node] = simulation.start_cluster(1)
+        assert node.execute('count', 'x' * SIZE_LIMIT).result() == SIZE_LIMIT
+
+
+def test_processor_may_replace_missing_parameters() -> None:
+    """The log has the same text for both calls, so the checker must count them as one command."""
+    with Simulation(lambda: make_processors(empty='[1,2]')) as simulation:
+        [node] = simulation.start_cluster(1)
+        assert node.execute('count').result() == node.execute('count', [1, 2]).result() == 2

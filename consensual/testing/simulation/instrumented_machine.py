@@ -15,8 +15,10 @@ from contextlib import contextmanager
 from typing import Any, Optional, Union
 
 from consensual.raft import Context, Processor, StateMachine, SupportsSnapshot
+from consensual.raft.driver import parameters as codec
 from consensual.raft.driver.ports import is_being_cancelled
 from consensual.raft.driver.processors import takes_context
+from consensual.raft.errors import InvalidParameters
 from consensual.testing.invariants.checker import NodeChecker
 from consensual.testing.invariants.fingerprint import fingerprint
 from consensual.testing.invariants.outside_inputs import OutsideInputs
@@ -30,6 +32,13 @@ TIME_ZONES = 'UTC+12', 'UTC-14'
 
 With one time zone for all nodes, a command could use `date.today()` unnoticed. In these two time
 zones, the date always differs.
+"""
+
+PROCESSOR_ATTRIBUTES = 'decode', 'check', 'empty', 'size_limit', 'release'
+"""The attributes of a `Processor` that its wrapper has, too, so that the node obeys them.
+
+`complete` and `narrow` are left out. They rewrite the parameters for the program in use, but the
+checker recognises a command by the text that `InstrumentedMachine.encode` has returned for it.
 """
 
 
@@ -102,6 +111,16 @@ class InstrumentedMachine:
         if not isinstance(self.machine, Mapping):
             self.machine.reset()
 
+    def encode(self, action: str, parameters: Any) -> str:
+        """Return the parameters of a command as the log will have them; '' if they are invalid."""
+        processor = self.processors.get(action)
+        size_limit = getattr(processor, 'size_limit', codec.SIZE_LIMIT)
+        try:
+            text = codec.encode(action, parameters, size_limit)
+        except InvalidParameters:  # `Node.execute` raises the same error, which the caller gets
+            return ''
+        return getattr(processor, 'empty', text) if text.strip() == 'null' else text
+
     def abandon(self) -> None:
         """Close the coroutines of the last async command, because the process was killed.
 
@@ -137,8 +156,9 @@ class InstrumentedMachine:
             self._report(fingerprint(result))
             return result
 
-        if hasattr(processor, 'decode'):  # the node decodes the parameters with this function
-            call.decode = processor.decode  # type: ignore[attr-defined]
+        for name in PROCESSOR_ATTRIBUTES:
+            if hasattr(processor, name):
+                setattr(call, name, getattr(processor, name))
         return call
 
     async def _await_and_report(self, result: Awaitable[Any]) -> Any:

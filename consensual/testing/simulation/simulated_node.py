@@ -12,7 +12,7 @@ from consensual.raft import Node, NodeStatus
 from consensual.raft.core.state import State
 from consensual.raft.driver import parameters as codec
 from consensual.raft.driver.recording import Recorder
-from consensual.raft.errors import InvalidParameters, ProcessorFailed
+from consensual.raft.errors import ProcessorFailed
 from consensual.testing.invariants.checker import NodeChecker
 from consensual.testing.invariants.fingerprint import fingerprint
 from consensual.testing.linearizability.history import outcome_of
@@ -149,7 +149,8 @@ class SimulatedNode(Generic[Made]):
             `check`; (action, parameters) by default.
         """
         checker, node_checker = self._world.checker, self.life.checker
-        if text := _encode_or_empty(action, parameters):
+        text = self.life.machine.encode(action, parameters)
+        if text and parameters is not None:
             parameters = codec.decode(text)  # a copy, as the caller may change the original
         key = action, text
         checker.record_submission(key)
@@ -490,11 +491,3 @@ class SimulatedNode(Generic[Made]):
         life.calls[call] = None
         call.on_end(lambda call: life.calls.pop(call, None))
         return call
-
-
-def _encode_or_empty(action: str, parameters: Any) -> str:
-    """Return the parameters as JSON text; '' if they are invalid."""
-    try:
-        return codec.encode(action, parameters)
-    except InvalidParameters:  # `Node.execute` raises the same error, which the caller then gets
-        return ''
