@@ -104,6 +104,10 @@ def test_class_that_follows_the_rules_passes() -> None:
     check_commands(lambda: Shop({'tea': 1}), calls)
 
 
+def test_empty_list_of_calls_passes() -> None:
+    check_commands(Shop, [])
+
+
 @pytest.mark.parametrize('limit', [3, 4])
 def test_class_can_be_defined_in_a_function(limit: int) -> None:
     """The other processes run its definition, and what that refers to, but not the test."""
@@ -135,6 +139,49 @@ def test_class_can_be_defined_in_a_function(limit: int) -> None:
     check_commands(Local, [('add', 'a')] * 5)
     with pytest.raises(CopiesDiffer, match='the variable seen outside of Local'):
         check_commands(Local, [('remember', 'a')])
+
+
+def test_local_class_can_use_a_local_async_function() -> None:
+    """Without it, both copies would raise `NameError` before the fault, and so be equal."""
+
+    async def notify() -> None:
+        pass
+
+    class Local:
+        @command
+        def draw(self) -> float:
+            notify().close()
+            return random.random()
+
+    with pytest.raises(CopiesDiffer, match='does not do the same on every node'):
+        check_commands(Local, ['draw'])
+
+
+def test_local_class_can_use_the_variables_of_a_pattern() -> None:
+    match {'sizes': [1, 2, 3], 'step': 4}:
+        case {'sizes': [first, *others], **rest}:
+
+            class Local:
+                @command
+                def draw(self) -> float:
+                    return len([first, others, rest]) * random.random()
+
+    with pytest.raises(CopiesDiffer, match='does not do the same on every node'):
+        check_commands(Local, ['draw'])
+
+
+def test_local_class_that_needs_a_caught_exception_is_refused() -> None:
+    try:
+        int('tea')
+    except ValueError as error:  # noqa: F841 - used by `explain`
+
+        class Local:
+            @command
+            def explain(self) -> str:
+                return str(error)  # noqa: F821 - called inside the `except` block
+
+        with pytest.raises(ValueError, match=r"uses 'error' .* define the class outside"):
+            check_commands(Local, ['explain'])
 
 
 def test_variable_that_refers_back_to_the_class_is_not_sent_again_and_again() -> None:

@@ -258,7 +258,11 @@ def _nodes(node: ast.AST) -> Iterator[ast.AST]:
 
 def _bound_names(node: ast.AST) -> Iterator[str]:
     match node:
-        case ast.ClassDef(name=name) | ast.FunctionDef(name=name) | ast.arg(arg=name):
+        case ast.ClassDef() | ast.FunctionDef() | ast.AsyncFunctionDef():
+            yield node.name
+        case ast.ExceptHandler() | ast.MatchAs() | ast.MatchStar() if node.name:
+            yield node.name
+        case ast.arg(arg=name) | ast.MatchMapping(rest=str(name)):
             yield name
         case ast.Import(names=aliases) | ast.ImportFrom(names=aliases):
             for alias in aliases:

@@ -16,6 +16,7 @@ from collections.abc import Callable, Coroutine, Mapping, Sequence
 from contextlib import nullcontext
 from functools import partial
 from inspect import isawaitable
+from math import ceil
 from typing import Any, NamedTuple, Optional, TypeVar
 
 import msgspec
@@ -204,7 +205,7 @@ def _answer(make: Callable[[], Any], request: Request) -> Report:
         )
         return Report(steps, state, hidden, suspects, variables.constants, is_changed_later)
     # Imitate restarts: each fork begins with the last snapshot, and applies `length` calls.
-    steps, length = [], -(-len(request.calls) // MOST_RESTARTS)  # rounded up
+    steps, length = [], max(1, ceil(len(request.calls) / MOST_RESTARTS))
     for start in range(0, len(request.calls), length):
         part = request._replace(calls=request.calls[start : start + length])
         last = steps[-1].state if steps else state
