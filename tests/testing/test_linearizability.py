@@ -409,3 +409,14 @@ def test_lists_and_tuples_are_equal() -> None:
         Operation('a', ['read'], Returned({'b': [1]}), 6, 7),
     ]
     assert check(operations, Register()).is_linearizable
+
+
+def test_violation_is_explained_if_requests_are_not_hashable() -> None:
+    class Tagged(Counter):
+        def step(self, state: int, request: Any) -> tuple[int, Any]:
+            return super().step(state, request[:2])
+
+    operations = [done('a', 0, 1, ('add', 1, {'tag'}), 1), done('a', 2, 3, ('get',), 2)]
+    result = check(operations, Tagged())
+    assert isinstance(result, Violation)
+    assert "add(1, {'tag'}) took effect too often, by 1" in result

@@ -77,7 +77,9 @@ def _superfluous(
     last: the state after the operations of `order`.
     is_right_in: returns whether the model allows the wrong result in a given state.
     """
-    for request in {operation.request: None for operation in reversed(order)}:
+    # Try each request once. The key is its text, because a request may not be hashable.
+    requests = {repr(operation.request): operation.request for operation in reversed(order)}
+    for request in requests.values():
         state = last
         for number in range(1, MOST_REPETITIONS + 1):
             previous, (state, _) = state, model.step(state, request)
