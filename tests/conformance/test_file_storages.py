@@ -3,11 +3,12 @@
 import shutil
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
+from typing import Any, Optional
 
 import pytest
 
-from consensual.raft import Storage
+from consensual.raft import Storage, Stored
+from consensual.raft.errors import StorageCorrupted
 from consensual.testing.conformance import StorageConformance, page_cache
 from tests.conformance import file_storages as storages
 
@@ -51,3 +52,26 @@ async def test_suite_names_the_mistake(
     suite.directory, suite.make = tmp_path, broken
     with pytest.raises(AssertionError, match=message):
         await getattr(suite, f'test_{rule}')()
+
+
+class SetsDamagedDataAside(storages.FileStorage):
+    """Keeps its file in a folder, and renames that folder if the file is damaged."""
+
+    def __init__(self, path: Path) -> None:
+        path.mkdir(exist_ok=True)
+        super().__init__(path / 'log')
+
+    def load(self) -> Optional[Stored]:
+        try:
+            return super().load()
+        except StorageCorrupted:
+            self.path.parent.replace(self.path.parent.with_suffix('.damaged'))
+            raise
+
+
+@pytest.mark.asyncio
+async def test_storage_may_move_its_damaged_files(tmp_path: Path) -> None:
+    suite = TestFileStorage()
+    suite.setup_method()
+    suite.directory, suite.make = tmp_path, SetsDamagedDataAside
+    await suite.test_damaged_record_is_not_skipped()

@@ -188,9 +188,11 @@ def read_files(directory: Path) -> Files:
 
 
 def _restore(files: Files, directory: Path) -> None:
-    """Give the files in a directory their contents in `files` again, and remove new files."""
-    for path, content in read_files(directory).items():
-        if path not in files:
-            path.unlink()
-        elif content != files[path]:
-            path.write_bytes(files[path])
+    """Let a directory contain exactly `files` again. `load` may have changed or moved them."""
+    present = read_files(directory)
+    for path in present.keys() - files.keys():
+        path.unlink()
+    for path, content in files.items():
+        if present.get(path) != content:
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.write_bytes(content)
