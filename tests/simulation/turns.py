@@ -152,7 +152,6 @@ def turn_of(
     )
     world_history = _history_of(log[:commit_index], disk)
     return Turn(
-        'n1',
         state,
         Effects(),
         previous,

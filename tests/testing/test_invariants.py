@@ -330,7 +330,7 @@ def make_application() -> Application:
     applied = Applied(term=2, time=3.0, key=('put', '1'), outcome='1', state='[1]')
     history.applied[5] = applied
     history.commands[PUT.session, PUT.sequence] = 5
-    return Application('n1', 5, applied, history, last_index=4, last_time=2.0)
+    return Application(5, applied, history, last_index=4, last_time=2.0)
 
 
 def sets_result(**changes: Any) -> Callable[[Application], None]:

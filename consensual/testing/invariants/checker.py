@@ -309,7 +309,6 @@ class NodeChecker:
                 committed = max(previous.commit_index, state.snapshot_index)
                 clusters[state.cluster_id].inherit(clusters[old_id], committed)
         return Turn(
-            self.name,
             state,
             effects,
             previous,
@@ -388,9 +387,7 @@ class NodeChecker:
         cluster_id = self.state.cluster_id
         history = self._checker.world_history.clusters[cluster_id]
         applied = Applied(context.term, context.time, key, outcome, state)
-        application = Application(
-            self.name, context.index, applied, history, *self._last_applied_at, inputs
-        )
+        application = Application(context.index, applied, history, *self._last_applied_at, inputs)
         before = history.last_applied(context.index - 1)
         if has_raised and before and before.state != state and not self._checker.broken:
             self._checker.hints[key[0]] = (

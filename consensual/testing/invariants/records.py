@@ -258,13 +258,11 @@ class PreviousTurn(Struct):
 class Application(Struct):
     """Command that a node has just applied.
 
-    name: the node's name.
     last_index, last_time: the index and the time of the command that the node applied before this
         one.
     inputs: the `OutsideInputs` of the command: clocks, random numbers and global variables.
     """
 
-    name: str
     index: int
     applied: Applied
     cluster_history: ClusterHistory
@@ -276,7 +274,6 @@ class Application(Struct):
 class Turn(Struct):
     """One turn of a node: its state after the turn, its effects, and its state before.
 
-    name: the node's name.
     is_first: whether this is the first turn after the node started or erased its data.
     is_new_cluster: whether the node was in another cluster, or in none, before this turn.
     changed_from: the first index at which the log was changed in this turn; None if it was not.
@@ -286,7 +283,6 @@ class Turn(Struct):
     last_replies: when each incarnation last replied to this node, by this node's clock.
     """
 
-    name: str
     state: State
     effects: Effects
     previous: PreviousTurn
