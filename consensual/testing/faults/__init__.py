@@ -20,7 +20,7 @@ from consensual.testing.faults.disk_faults import (
     StallDisk,
     restart_without_disk,
 )
-from consensual.testing.faults.fault import LEADER, Fault, find_running
+from consensual.testing.faults.fault import LEADER, Fault, call_later, find_running
 from consensual.testing.simulation.network import QUIET, Link, LinkConditions
 from consensual.testing.simulation.simulated_node import SimulatedNode
 from consensual.testing.simulation.simulation import Simulation
@@ -29,7 +29,7 @@ from consensual.testing.simulation.simulation import Simulation
 def _cut_for(simulation: Simulation, links: list[Link], seconds: float, is_refusing: bool) -> None:
     """Cut these links now, and mend them after `seconds`."""
     simulation.network.cut(links, is_refusing=is_refusing)
-    simulation.timeline.call_later(seconds, lambda: simulation.network.mend(links))
+    call_later(simulation, seconds, lambda: simulation.network.mend(links))
 
 
 # The network
@@ -50,7 +50,7 @@ class Partition(Fault, frozen=True):
     def inject(self, simulation: Simulation) -> None:
         """See `Fault`."""
         links = simulation.partition(*self.groups, is_refusing=self.is_refusing)
-        simulation.timeline.call_later(self.seconds, lambda: simulation.network.mend(links))
+        call_later(simulation, self.seconds, lambda: simulation.network.mend(links))
 
 
 class Isolate(Fault, frozen=True):
@@ -106,7 +106,7 @@ class Disturb(Fault, frozen=True):
             if simulation.network.noise is self.noise:  # no later `Disturb` has replaced it
                 simulation.network.disturb(QUIET)
 
-        simulation.timeline.call_later(self.seconds, calm)
+        call_later(simulation, self.seconds, calm)
 
 
 # Processes
@@ -138,7 +138,7 @@ class SlowDown(Fault, frozen=True):
         """See `Fault`."""
         if node := find_running(simulation, self.name):
             node.slow_down(self.lag)
-            simulation.timeline.call_later(self.seconds, lambda: node.slow_down(0.0))
+            call_later(simulation, self.seconds, lambda: node.slow_down(0.0))
 
 
 class SetClockRate(Fault, frozen=True):
@@ -184,7 +184,7 @@ def _restart_later(
         else:
             restart_without_disk(simulation, node)
 
-    simulation.timeline.call_later(seconds, restart)
+    call_later(simulation, seconds, restart)
 
 
 class Stop(Fault, frozen=True):
@@ -208,7 +208,7 @@ class Stop(Fault, frozen=True):
             elif node.is_up and not node.is_running:  # it has neither crashed nor started again
                 node.start()
 
-        simulation.timeline.call_later(self.seconds, start)
+        call_later(simulation, self.seconds, start)
 
 
 # Disks
@@ -253,7 +253,7 @@ class FailWrite(Fault, frozen=True):
         """See `Fault`."""
         if node := find_running(simulation, self.name):
             node.fail_next_write(is_written=self.is_written)
-            simulation.timeline.call_later(self.seconds, lambda: _repair_disk(node))
+            call_later(simulation, self.seconds, lambda: _repair_disk(node))
 
 
 class FillDisk(Fault, frozen=True):
@@ -269,7 +269,7 @@ class FillDisk(Fault, frozen=True):
         """See `Fault`."""
         if node := find_running(simulation, self.name):
             node.fill_disk()
-            simulation.timeline.call_later(self.seconds, lambda: _repair_disk(node))
+            call_later(simulation, self.seconds, lambda: _repair_disk(node))
 
 
 def _repair_disk(node: SimulatedNode) -> None:
@@ -335,7 +335,7 @@ class Attach(Fault, frozen=True):
             if host.is_running:
                 host.attach_nodes(self.name)
 
-        simulation.timeline.call_later(0.1, attach)  # by then, the node normally runs and is empty
+        call_later(simulation, 0.1, attach)  # by then, the node is normally running and empty
 
 
 class Detach(Fault, frozen=True):

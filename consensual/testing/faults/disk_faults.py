@@ -15,7 +15,7 @@ from typing import Optional
 from consensual.raft.core.configuration import Incarnation
 from consensual.raft.core.effects import Write
 from consensual.raft.core.roles import Leader
-from consensual.testing.faults.fault import Fault, find_running
+from consensual.testing.faults.fault import Fault, call_later, find_running
 from consensual.testing.simulation.simulated_node import SimulatedNode
 from consensual.testing.simulation.simulation import Simulation
 
@@ -89,7 +89,7 @@ class LoseDiskTemporarily(Fault, frozen=True):
         def start_with_empty_disk() -> None:
             if not node.is_up and node.disk is old_disk:  # no other fault has restarted it
                 restart_without_disk(simulation, node)
-                simulation.timeline.call_later(self.seconds, bring_back)
+                call_later(simulation, self.seconds, bring_back)
 
         def bring_back() -> None:
             if (
@@ -99,7 +99,7 @@ class LoseDiskTemporarily(Fault, frozen=True):
             ):
                 node.restart(disk=old_disk)
 
-        simulation.timeline.call_later(self.seconds, start_with_empty_disk)
+        call_later(simulation, self.seconds, start_with_empty_disk)
 
 
 class LoseDisksInTurn(Fault, frozen=True):
@@ -135,10 +135,10 @@ class LoseDisksInTurn(Fault, frozen=True):
 
         def crash_when_learner(deadline: float) -> None:
             if simulation.now < deadline and not _is_learner(simulation, node.name):
-                return simulation.timeline.call_later(POLL_INTERVAL, crash_when_learner, deadline)
+                return call_later(simulation, POLL_INTERVAL, lambda: crash_when_learner(deadline))
             if node.disk is not old_disk and simulation.heals == heals:
                 node.crash()
-                simulation.timeline.call_later(self.seconds, swap_losses)
+                call_later(simulation, self.seconds, swap_losses)
 
         def swap_losses() -> None:  # step 3
             if node.disk is old_disk or simulation.heals != heals:
@@ -155,7 +155,7 @@ class LoseDisksInTurn(Fault, frozen=True):
                 other.restart(with_disk=False)
             node.restart(disk=old_disk if keeps_majority(simulation, replaced) else None)
 
-        simulation.timeline.call_later(self.seconds, start_with_empty_disk)
+        call_later(simulation, self.seconds, start_with_empty_disk)
 
 
 def _is_learner(simulation: Simulation, name: str) -> bool:
@@ -189,8 +189,8 @@ class LoseEntries(Fault, frozen=True):
         """See `Fault`."""
         if node := find_running(simulation, self.name):
             node.crash()
-            simulation.timeline.call_later(
-                self.seconds, self._restart_without_entries, simulation, node
+            call_later(
+                simulation, self.seconds, lambda: self._restart_without_entries(simulation, node)
             )
 
     def _restart_without_entries(self, simulation: Simulation, node: SimulatedNode) -> None:
@@ -230,7 +230,7 @@ class LoseEntries(Fault, frozen=True):
                         f'{leader.name}, and received it again as if it had never had it',
                     )
                 elif node.is_up and is_cut_off and is_same_leader:
-                    return simulation.timeline.call_later(POLL_INTERVAL, wait_for_detection)
+                    return call_later(simulation, POLL_INTERVAL, wait_for_detection)
                 else:
                     put_back()
             if is_cut_off:

@@ -1,8 +1,9 @@
-"""`Fault`: the base class of all faults, and the look-up of the node that a fault names.
+"""`Fault`: the base class of all faults, and functions that they share.
 
 See the package `consensual.testing.faults` for the faults themselves.
 """
 
+from collections.abc import Callable
 from typing import Optional
 
 from msgspec import Struct
@@ -39,3 +40,8 @@ def find_running(simulation: Simulation, name: str) -> Optional[SimulatedNode]:
     if name == LEADER:
         return simulation.leader
     return next((node for node in simulation.running if node.name == name), None)
+
+
+def call_later(simulation: Simulation, seconds: float, callback: Callable[[], object]) -> None:
+    """Call `callback` after `seconds` of virtual time, and ignore its result."""
+    simulation.timeline.call_later(seconds, callback)
