@@ -12,6 +12,7 @@ import signal
 import sys
 from collections.abc import Coroutine
 from contextlib import suppress
+from os.path import lexists
 from pathlib import Path
 from typing import Any
 
@@ -84,7 +85,8 @@ def find_database(config: Config) -> Path:
     only that file exists, `serve` continues with it.
     """
     file, file_of_program = config.data_dir / DATABASE_NAME, config.data_dir / file_name(config.url)
-    return file_of_program if file_of_program.exists() and not file.exists() else file
+    # A link counts even without its target, whose disk may not be mounted.
+    return file_of_program if lexists(file_of_program) and not lexists(file) else file
 
 
 def run(options: argparse.Namespace) -> int:

@@ -16,6 +16,7 @@ from consensual.raft.driver.validation import id_of
 from consensual.raft.errors import (
     ClusterError,
     ClusterForming,
+    NodeStopped,
     NoLeader,
     NotMember,
     OutcomeUnknown,
@@ -39,7 +40,10 @@ async def keep_prepared(node: Node, machine: object) -> None:
     try:
         async for status in node.watch():
             if status.role != 'detached' and not preparation.is_complete:
-                await wait([preparation.begin()])
+                await wait([task := preparation.begin()])
+                error = None if task.cancelled() else task.exception()
+                if error is not None and not isinstance(error, NotMember | NodeStopped):
+                    logger.error('%s cannot accept commands of the object: %s', status.id, error)
     finally:
         preparation.cancel()
 

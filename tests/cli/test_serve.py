@@ -11,11 +11,14 @@ from consensual.cli.config import Config, Secrets
 from consensual.cli.reminders import remind_while_unavailable
 from consensual.cli.rest_client import RestClient
 from consensual.machines import KeyValueStore
+from consensual.objects.machine import ObjectMachine
+from consensual.objects.preparation import keep_prepared
 from consensual.raft import Node, communication
 from consensual.raft.driver.regular_verification import verify_regularly
 from consensual.storage import MemoryStorage
 from consensual.testing.free_ports import free_url
 from tests.cli.served_cluster import nodes_served
+from tests.objects.stock import Stock
 from tests.support.cluster import Cluster, url_of
 from tests.support.ledger import Ledger
 from tests.support.waiting import until
@@ -162,3 +165,21 @@ async def test_error_of_a_background_task_is_logged_while_the_node_runs(
     await asyncio.wait([serving])
     errors = [record.exc_info[1] for record in caplog.records if record.levelname == 'ERROR']
     assert (was_logged, errors) == (True, [error])
+
+
+async def test_link_of_a_program_is_used_although_its_target_is_missing(tmp_path: Path) -> None:
+    """The disk may not be mounted. The node must not begin with a new file on another disk."""
+    link = tmp_path / '127.0.0.1-7000.db'
+    link.symlink_to(tmp_path / 'disk' / 'raft.db')
+    assert serve.find_database(Config(URL('http://127.0.0.1:7000'), tmp_path)) == link
+
+
+@pytest.mark.looptime(end=900, idle_timeout=2, noop_cycles=0)
+async def test_error_in_the_preparation_of_an_object_is_logged(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    """No caller waits for it. Here the node lacks the command that sets the initial state."""
+    async with Cluster('a') as cluster:
+        with pytest.raises(TimeoutError):  # it goes on until the node stops
+            await asyncio.wait_for(keep_prepared(cluster['a'], ObjectMachine(Stock())), 60)
+    assert "a cannot accept commands of the object: unknown action '@begin'" in caplog.text
