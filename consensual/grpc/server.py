@@ -39,7 +39,7 @@ from consensual.http.etcd.errors import (
 from consensual.http.etcd.streams import MESSAGE_LIMIT, Stream
 from consensual.http.port import count_descriptors
 from consensual.http.receiver import CLOSE_DELAY
-from consensual.machines.key_value import REQUEST_LIMIT
+from consensual.machines.parameters import REQUEST_LIMIT
 from consensual.raft.errors import ConsensualError, Overloaded
 
 PATHS: Mapping[str, str] = {

@@ -4,7 +4,6 @@ Its actions are replicated commands. Its queries only read, on one node. See `st
 data are stored and expire. Clients of etcd use the same data through `consensual.http.etcd`.
 """
 
-from base64 import b64encode
 from collections.abc import Generator, Mapping
 from copy import copy
 from math import inf
@@ -13,7 +12,9 @@ from typing import Annotated, Any, Optional, Union
 import msgspec
 from msgspec import UNSET, Meta, Raw, Struct, UnsetType
 
+from consensual.machines.json_values import decode_value, is_same_json
 from consensual.machines.parameters import (
+    ENCODED_LIMIT,
     KEY_LIMIT,
     Index,
     Seconds,
@@ -32,8 +33,6 @@ from consensual.machines.transactions import (
     from_base64,
 )
 from consensual.machines.watches import Watches
-from consensual.raft.driver.parameters import DEPTH_LIMIT
-from consensual.raft.driver.parameters import check as check_json
 from consensual.raft.driver.ports import Context, Processor
 from consensual.raft.driver.slices import finish
 from consensual.raft.errors import InvalidParameters
@@ -43,12 +42,6 @@ RANGE_DEFAULT, RANGE_LIMIT = 1000, 10_000
 
 RANGE_SIZE = 1 << 20
 """Characters of values after which `range` returns no more items."""
-
-REQUEST_LIMIT = 3 << 19
-"""Bytes of all keys and values for which a `base64_transaction` has room: 1.5 MiB, as in etcd."""
-
-ENCODED_LIMIT = REQUEST_LIMIT * 4 // 3 + (1 << 18)
-"""Bytes of JSON with so many keys and values as base64, and with the names of the fields."""
 
 RESULT_LIMIT, OLD_RESULT_LIMIT = 2 << 20, 1 << 20
 """Characters of all records that a transaction may read if it also writes: enough for the largest
@@ -408,7 +401,7 @@ class KeyValueStore:
                 if change.after is None:
                     item['is_deleted'] = True
                 else:
-                    item['value'] = _decode_value(parse_record(change.after).value)
+                    item['value'] = decode_value(parse_record(change.after).value)
                 items.append(item)
         return {'changes': items, 'revision': revision}
 
@@ -430,25 +423,7 @@ def end_of(prefix: str) -> Optional[str]:
 
 def _view(record: Record) -> dict[str, Any]:
     """Return the value and the version of a record as JSON types."""
-    return {'value': _decode_value(record.value), 'version': int(record.mod_revision)}
-
-
-def _decode_value(characters: str) -> Any:
-    """Return the value that is stored as these characters.
-
-    Clients of etcd can write any bytes. Text that is not JSON is returned as a str, and other bytes
-    as {'base64': text}.
-    """
-    data = characters.encode('latin-1')
-    try:
-        value = msgspec.json.decode(data)
-        if data.count(b'[') + data.count(b'{') > DEPTH_LIMIT:
-            # Whether such a value can be decoded depends on the stack, so nodes could differ.
-            check_json('value', data.decode(), ENCODED_LIMIT)
-    except (msgspec.DecodeError, RecursionError, ValueError):
-        text = from_latin(characters)
-        return {'base64': b64encode(data).decode()} if text is None else text
-    return value
+    return {'value': decode_value(record.value), 'version': int(record.mod_revision)}
 
 
 def _is_as_expected(record: Optional[Record], request: _Cas) -> bool:
@@ -460,23 +435,5 @@ def _is_as_expected(record: Optional[Record], request: _Cas) -> bool:
     if request.expected is UNSET:
         return int(record.mod_revision) == request.version
     return request.expected is not None and is_same_json(
-        _decode_value(record.value), request.expected
+        decode_value(record.value), request.expected
     )
-
-
-def is_same_json(one: Any, other: Any) -> bool:
-    """Return whether two JSON values are equal (RFC 6902 §4.6).
-
-    Numbers are compared by value, so 1 equals 1.0. The order of an object's members is ignored.
-    Unlike in Python, true does not equal 1.
-    """
-    return bool(one == other) and _has_same_booleans(one, other)
-
-
-def _has_same_booleans(one: Any, equal: Any) -> bool:
-    """Return whether two values, for which `==` is true, have booleans in the same places."""
-    if isinstance(one, dict):
-        return all(_has_same_booleans(item, equal[key]) for key, item in one.items())
-    if isinstance(one, list):
-        return all(map(_has_same_booleans, one, equal))
-    return isinstance(one, bool) is isinstance(equal, bool)

@@ -17,7 +17,7 @@ from grpc import aio
 from consensual.grpc.frames import GOAWAY, Frames
 from consensual.http.access import Access
 from consensual.http.unread_answers import UnreadAnswers
-from consensual.machines.key_value import REQUEST_LIMIT
+from consensual.machines.parameters import REQUEST_LIMIT
 from consensual.tls import TLS
 from tests.etcd.grpc_connection import NAMES, OPTIONS, GrpcClient, outcome_of
 from tests.etcd.served import served, served_store

@@ -44,7 +44,8 @@ from consensual.http.public_requests import mark_as_public
 from consensual.http.requests import read_body
 from consensual.http.responses import Handler
 from consensual.http.unread_answers import UnreadAnswers
-from consensual.machines.key_value import ENCODED_LIMIT, LEASE_LIMIT
+from consensual.machines.key_value import LEASE_LIMIT
+from consensual.machines.parameters import ENCODED_LIMIT
 from consensual.machines.transactions import COMPACTED, Operation, Transaction
 from consensual.raft.errors import ConsensualError
 

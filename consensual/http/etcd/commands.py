@@ -12,7 +12,7 @@ from msgspec import Raw, json
 
 from consensual import raft
 from consensual.http.etcd.errors import invalid
-from consensual.machines.key_value import REQUEST_LIMIT
+from consensual.machines.parameters import REQUEST_LIMIT
 from consensual.machines.transactions import TOO_LARGE, Put, Transaction, count_bytes, to_base64
 from consensual.raft.driver.parameters import SIZE_LIMIT
 
