@@ -4,10 +4,12 @@ from tests.mutants.mutant import Edit, Mutant
 
 SQLITE_WRITER = '../storage/sqlite_writer.py'
 SQLITE_READER = '../storage/sqlite_reader.py'
+SQLITE_PATHS = '../storage/sqlite_paths.py'
 DISCARD = '../cli/discard.py'
 
 MISSING_TESTS = 'tests/storage/test_sqlite_missing_wal.py'
 LOG_TESTS = 'tests/storage/test_sqlite_log.py'
+LINK_TESTS = 'tests/storage/test_sqlite_links.py'
 DISCARD_TESTS = 'tests/cli/test_storage_discard.py'
 
 NEEDED = "        _set_meta(connection, 'wal', f'{records.WAL_NEEDED} {name}')"
@@ -20,6 +22,13 @@ FILES = (
         'a file without its write-ahead log is refused',
         0,
         killed_by=(MISSING_TESTS, 'test_file_is_refused_if_its_write_ahead_log_was_deleted'),
+    ),
+    Mutant(
+        'looks_for_the_log_beside_a_link',
+        Edit(SQLITE_PATHS, 'Path(os.path.realpath(path)) if is_followed else path', 'path'),
+        'a damaged log is found, also if the path of the database is a symbolic link',
+        0,
+        killed_by=(LINK_TESTS, 'test_damaged_log_of_a_killed_process_is_refused_and_kept'),
     ),
     Mutant(
         'merged_log_counts_as_missing',
