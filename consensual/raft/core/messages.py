@@ -1,8 +1,16 @@
 """The messages between nodes, as records. See `message_codec` for how they are sent.
 
 A request is sent by a remote call, whose return value is the reply. `raft.REQUEST_RULES` has the
-replies to each type of request, and the functions that handle both. To add a type of request, write
-its class, and add it to `Request` and to that table.
+replies to each type of request, and the functions that handle both. To add a type of request:
+
+1. Write its class like `TimeoutNow`, and add it to `MessageKind`, `Request` and `REQUEST_RULES`.
+2. Send it by `state.durability.send_when_durable(request)`, with `state.route_to(member)` as route.
+3. Write its handlers in the module of its rule. The one for the request must reply exactly once,
+   as in `state.durability.reply_when_durable(call, Accepted(request.route.reply_route()))`.
+   The one for the reply may get `Refused`, or None after a failure. Nothing is sent again for you.
+
+The codec, the transports and the check of the route need no change. A node of an earlier release
+does not know the new type, so the call fails. If that matters, check `state.release` first.
 """
 
 from collections.abc import Mapping

@@ -175,11 +175,8 @@ def send_pending(state: State, leader: Leader) -> None:
 
 def _has_room(state: State, progress: Progress) -> bool:
     """Return whether the peer can be sent more: it replies, and few messages are in flight."""
-    settings = state.settings
-    return (
-        len(progress.in_flight) < settings.in_flight_limit
-        and progress.last_reply_at > state.now - settings.election_timeout
-    )
+    is_below_limit = len(progress.in_flight) < state.settings.in_flight_limit
+    return is_below_limit and not is_unresponsive(state, progress)
 
 
 def is_unresponsive(state: State, progress: Progress) -> bool:
