@@ -25,14 +25,14 @@ from consensual.storage.sqlite_paths import target_of, wal_of
 from consensual.storage.sqlite_schema import PIECE_BYTES
 from consensual.storage.sqlite_writer import Database
 
-PATIENCE = 0.001
+WAIT_LIMIT = 0.001
 """Maximum seconds for which the event loop blocks on a small write, if the last one took less.
 
 Blocking is faster, because waking the loop from the thread takes about as long as a write to a fast
 disk. A slow or stalled disk blocks the loop only once, for this time, so heartbeats go on."""
 
 SMALL_ENTRY = 512
-"""Maximum bytes of an entry on whose write the event loop blocks; see `PATIENCE`.
+"""Maximum bytes of an entry on whose write the event loop blocks; see `WAIT_LIMIT`.
 
 A larger entry is probably a batch of commands, and then the event loop has other work to do."""
 
@@ -56,9 +56,9 @@ class Job:
             self._claim.acquire()
 
     def wait(self) -> None:
-        """Block the event loop until the job has ended, but for `PATIENCE` at most."""
+        """Block the event loop until the job has ended, but for `WAIT_LIMIT` at most."""
         try:
-            self._settle(*self._outcome.get(timeout=PATIENCE))
+            self._settle(*self._outcome.get(timeout=WAIT_LIMIT))
         except Empty:
             if not self._claim.acquire(blocking=False):  # the job has ended just now
                 self._settle(*self._outcome.get())
@@ -146,7 +146,7 @@ class SQLiteStorage:
         the write. The awaitable raises `StorageFull` or `StorageFailed`. After that, every later
         write fails, too, until the storage is closed and loaded again.
 
-        While the disk is fast, this call waits up to `PATIENCE` for a write of one small entry.
+        While the disk is fast, this call waits up to `WAIT_LIMIT` for a write of one small entry.
 
         Raises `StorageFailed` if the storage is not loaded.
         """
@@ -243,7 +243,7 @@ class _Writer:
     ) -> 'Future[Any]':
         """Queue a job and return a future of its result.
 
-        may_wait: block the loop for the job, if the last such job was quick; see `PATIENCE`.
+        may_wait: block the loop for the job, if the last such job was quick; see `WAIT_LIMIT`.
 
         Raises `StorageFailed` in a forked process, where the thread does not exist.
         """
@@ -260,7 +260,7 @@ class _Writer:
     def _measure(self, work: Callable[[], None]) -> None:
         began = monotonic()
         work()
-        self._is_quick = monotonic() - began < PATIENCE
+        self._is_quick = monotonic() - began < WAIT_LIMIT
 
 
 async def _wait_until_closed(closed: 'Future[None]', thread: Thread) -> None:

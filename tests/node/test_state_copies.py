@@ -1,6 +1,6 @@
 """Copies of a large state: in a forked process, or in slices on the event loop.
 
-Here every state counts as large, because `PAUSE` is zero.
+Here every state counts as large, because `SLICE_TIME` is zero.
 """
 
 import asyncio
@@ -31,8 +31,8 @@ needs_fork = pytest.mark.skipif(sys.platform != 'linux', reason='other systems c
 
 @pytest.fixture(autouse=True)
 def every_state_is_large(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(state_copies, 'PAUSE', 0.0)
-    monkeypatch.setattr(slices, 'PAUSE', 0.0)
+    monkeypatch.setattr(state_copies, 'SLICE_TIME', 0.0)
+    monkeypatch.setattr(slices, 'SLICE_TIME', 0.0)
 
 
 class Words:

@@ -94,5 +94,5 @@ async def main(folder: str, way: str, end: str) -> None:
 
 
 if __name__ == '__main__':
-    state_copies.PAUSE = 0.0  # type: ignore[attr-defined]  # the state is large on any machine
+    state_copies.SLICE_TIME = 0.0  # type: ignore[attr-defined]  # the state is large on any machine
     asyncio.run(main(*sys.argv[1:]))

@@ -27,7 +27,7 @@ async def test_small_write_to_a_fast_disk_is_durable_when_the_call_returns(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """If it fails, the error is still that of the awaitable."""
-    monkeypatch.setattr(sqlite, 'PATIENCE', LONG)
+    monkeypatch.setattr(sqlite, 'WAIT_LIMIT', LONG)
     async with loaded(await make(tmp_path / 'node.db')) as (storage, _):
         await storage.write(write_of(9))
         assert storage.write(write_of(10)).done()
@@ -48,13 +48,13 @@ async def test_disk_that_stalls_delays_the_event_loop_only_once(
         assert may_write.wait(LONG / 2)
         write(*arguments)
 
-    monkeypatch.setattr(sqlite, 'PATIENCE', LONG)
+    monkeypatch.setattr(sqlite, 'WAIT_LIMIT', LONG)
     async with loaded(await make(tmp_path / 'node.db')) as (storage, _):
         await storage.write(write_of(9))
         monkeypatch.setattr(Database, 'write', stall)
-        monkeypatch.setattr(sqlite, 'PATIENCE', 0.001)
+        monkeypatch.setattr(sqlite, 'WAIT_LIMIT', 0.001)
         first = storage.write(write_of(10))
-        monkeypatch.setattr(sqlite, 'PATIENCE', LONG)
+        monkeypatch.setattr(sqlite, 'WAIT_LIMIT', LONG)
         second = storage.write(write_of(11))
         assert not first.done()
         may_write.set()

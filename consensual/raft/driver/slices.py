@@ -6,21 +6,21 @@ from typing import TypeVar
 
 Result = TypeVar('Result')
 
-PAUSE = 0.01
+SLICE_TIME = 0.01
 """The length of a slice: seconds of work after which other tasks can run."""
 
 
 def run_in_slices(
     loop: AbstractEventLoop, steps: Generator[None, None, Result]
 ) -> 'Future[Result]':
-    """Run a generator for about `PAUSE` in each iteration of the loop. The first slice runs now.
+    """Run a generator for `SLICE_TIME` in each iteration of the loop. The first slice runs now.
 
     To end it early, cancel the future, or close the generator, which makes the result None.
     """
     future: Future[Result] = loop.create_future()
 
     def run() -> None:
-        end = loop.time() + PAUSE
+        end = loop.time() + SLICE_TIME
         try:
             while not future.done():
                 next(steps)

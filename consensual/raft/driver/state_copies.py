@@ -1,8 +1,8 @@
 """Copies the state of a node at one entry of its log, without a long pause of the event loop.
 
 A state is read as lines of JSON (`snapshot_codec`). Reading begins on the event loop, between two
-commands. After `PAUSE`, a forked process continues, with the memory of that moment. If the node
-cannot fork, the event loop continues in slices: heartbeats are sent in between, but commands wait.
+commands. After `SLICE_TIME`, a forked process continues, with the memory of that moment. Without a
+fork, the event loop continues in slices: heartbeats are sent in between, but commands wait.
 Slices are not needed for a copy that the state machine's `snapshot` has made. Without a fork, a
 thread reads that copy. Then commands go on, although the thread slows the event loop down.
 """
@@ -18,7 +18,7 @@ from consensual.raft.core.sessions import Sessions
 from consensual.raft.driver.forked_job import IS_SUPPORTED, ForkedJob, Job, ProcessEnded
 from consensual.raft.driver.guarded_machine import GuardedMachine
 from consensual.raft.driver.processors import Outcome
-from consensual.raft.driver.slices import PAUSE, run_in_slices
+from consensual.raft.driver.slices import SLICE_TIME, run_in_slices
 from consensual.raft.driver.snapshot_codec import session_lines
 from consensual.raft.driver.threads import own_threads
 from consensual.raft.errors import SnapshotFailed
@@ -39,7 +39,7 @@ class StateCopies:
 
     on_resume: called when commands can be applied again.
     may_fork: whether the system and the program allow forked processes.
-    is_state_large: the latest copy took longer than `PAUSE`.
+    is_state_large: the latest copy took longer than `SLICE_TIME`.
     is_pausing: no command can be applied, because the state is being read in slices.
     """
 
@@ -77,7 +77,7 @@ class StateCopies:
         """Begin to copy the state, and return a future of `job`'s output. Call it between commands.
 
         sessions: the client sessions, if their lines should precede the lines of the state.
-        only_small: raise `SnapshotFailed` if reading the state takes longer than `PAUSE`.
+        only_small: raise `SnapshotFailed` if reading the state takes longer than `SLICE_TIME`.
 
         Raises `SnapshotUnsupported` and `SnapshotFailed`. The future can raise the latter, too.
         """
@@ -85,7 +85,7 @@ class StateCopies:
         current, copied, has_long_lines = self._machine.read_state(can_fork=self._can_fork)
         if sessions is not None:
             current = chain(session_lines(sessions), current)
-        end = loop.time() + PAUSE
+        end = loop.time() + SLICE_TIME
         lines: list[bytes] = []
         for line in () if has_long_lines else chain(current, copied):
             lines.append(line)
