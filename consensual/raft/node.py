@@ -53,8 +53,9 @@ Consistency = Literal['linearizable', 'local']
 class Node:
     """One replica of the state machine: a member of a cluster, or a node that can become one.
 
-    Create it with `from_url`. Methods that "return None or error text" return None only when the
-    operation is complete: committed, and applied on this node.
+    Create it with `from_url`. A *processor* is a function of yours that applies one kind of
+    command; its name is the *action*. Methods that "return None or error text" return None only
+    when the operation is complete: committed, and applied on this node.
 
     A node that was never started starts when it is first used. A call on a node that was stopped
     raises `NodeStopped`, or the error that stopped the node. A call on another event loop raises
@@ -129,8 +130,8 @@ class Node:
         election_timeout: T, in seconds. A follower that receives nothing from the leader for T to
             2 T starts an election. Default: 5 heartbeats.
         snapshot_every: number of commands between two snapshots, if the state machine has
-            `snapshot` and `restore`. The log keeps as many of the latest commands, for slow
-            followers. Large entries make snapshots more frequent, and a large state rarer.
+            `snapshot` and `restore`. The log keeps that many recent commands, for slow followers.
+            Snapshots are more frequent if entries are large, and rarer if the state is large.
         peers: all nodes, with this one, that form a new cluster by themselves when they start. Pass
             the same list on every node. Nodes with data ignore the list. See docs/concepts.md.
         logger: default: `logging.getLogger('consensual')`.
@@ -138,8 +139,9 @@ class Node:
         random: source of randomness, for reproducible tests. Use another seed for each node and
             each restart: a node that lost its data needs a new random id, or it could vote twice.
         recorder: records the run, for replay. See `consensual.testing.TraceRecorder`.
-        changes: names for changes of meaning; see docs/operations.md.
-        hold: bring nothing new into use before `consensual upgrade`.
+        changes: names that you give to changes in what your commands do. Processors find a name in
+            `Context.changes` once all members have it. See docs/how-to/state-machine.md.
+        hold: after an upgrade, keep new commands and changes off until `consensual upgrade` is run.
         may_fork: copy a large state in a forked process, on Linux. Otherwise commands wait for the
             copy. See docs/operations.md.
 
@@ -194,12 +196,12 @@ class Node:
 
     @property
     def operations(self) -> Operations:
-        """`solo`, `attach_nodes` and other operations, which raise errors here."""
+        """Variants of `solo`, `attach_nodes` etc. that raise errors instead of returning text."""
         return self._operations
 
     @property
     def client_sessions(self) -> ClientSessions:
-        """Commands of clients in other processes, which number their commands themselves."""
+        """The interface for servers that pass on the commands of clients in other processes."""
         return self._client_sessions
 
     @property
@@ -320,10 +322,10 @@ class Node:
         return await run.runtime.receive(kind, message)
 
     def receive_directly(self, kind: int, data: bytes, on_reply: Callable[[bytes], None]) -> bool:
-        """Handle an encoded message without a task. See `DirectEndpoint`."""
+        """Handle an encoded message without a task, or return False. See `DirectEndpoint`."""
         run = self._lifecycle.run
         if run is None or not run.home_loop.is_current:
-            return False  # `receive` starts the node, or raises an error
+            return False  # the caller then uses `receive`, which starts the node or raises an error
         run.runtime.receive_directly(kind, data, on_reply)
         return True
 
@@ -376,7 +378,7 @@ class Node:
     async def ensure_linearizable(self, *, timeout: float = 5.0) -> None:
         """Wait until this node's state reflects every command completed before the call.
 
-        Use this before you read the state machine directly. `query` does both (thesis §6.4).
+        Use this before you read the state machine directly. `query` waits and reads (thesis §6.4).
 
         timeout: seconds.
 
@@ -447,7 +449,7 @@ class Node:
         timeout: seconds. Nodes that have not caught up by then are removed again: use a longer
             timeout if the state is large or the network is slow.
 
-        None means that all of them have caught up and are voters. Can be called on any member.
+        None means that all new nodes have caught up and are voters. Can be called on any member.
         """
         return await as_text(self._operations.attach_nodes(urls, timeout=timeout))
 

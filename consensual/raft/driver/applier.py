@@ -2,7 +2,7 @@
 
 A processor is a function of the user that applies a command. If it is asynchronous, it is awaited
 in a task, and nothing else is applied until it returns. After 5 ms of applying, the other tasks of
-the event loop can run, also in the middle of a batch.
+the event loop can run, also in the middle of a batch (an entry with several commands).
 """
 
 import logging
@@ -44,27 +44,27 @@ batches into smaller ones.
 """
 
 AwaitedEntry = tuple[int, Union[EntryCommands, Reconfiguration], Awaitable[Any]]
-"""An entry that takes longer: its index, its content, and what must be awaited.
+"""An entry that is applied asynchronously: its index, its content, and what must be awaited.
 
-The processor of a command can be asynchronous, and so can the state machine, if it has to change
-its state for another program in use.
+Either the processor of a command is asynchronous, or the state machine converts its state because
+a configuration brings a new version of the program into use; see `core.program`.
 """
 
 
 class Applier:
-    """Applies entries, stores their outcomes in the session table, and reports them to the run.
+    """Applies entries, stores their outcomes in the session table, and reports them to `parts`.
 
     A node uses the same Applier after a restart, because the state machine keeps its state.
 
     applied_index: the index of the last entry that was applied.
     restored_index: the index of the last entry in the latest snapshot that was restored.
     resets: how often the state was erased.
-    processors, prepared, machine: those of the node.
-    copies: the copies that are being made of the state.
-    checksums: those of the outcomes.
-    parts: those of the latest run.
+    processors, prepared: the processors by action name, as given and as `PreparedProcessor`.
+    copies: makes copies of the state, for snapshots and for comparisons between members.
+    checksums: checksums of the outcomes, by which the members notice that their states differ.
+    parts: the objects to notify of what is applied. Each start sets new ones; see `lifecycle.Run`.
     fatal_error: set if the state machine may be half changed, ahead of the stored log, or different
-        from the others. Then nothing can be applied to it any more, not even after a restart.
+        from other members'. Then nothing can be applied to it any more, not even after a restart.
     """
 
     def __init__(
@@ -111,7 +111,7 @@ class Applier:
 
     @property
     def batched(self) -> int:
-        """See `Sessions`. An entry counts when it is applied completely."""
+        """How many more commands than entries were applied. Only complete entries count."""
         return self._sessions.batched
 
     def start(self, loop: AbstractEventLoop) -> None:
@@ -145,7 +145,7 @@ class Applier:
         # After a restart, the log is committed again from its beginning, but the state machine
         # still has its state: with entries 1 to 9 applied, skip them and go on with entry 10.
         skipped = max(0, self.begun_index + 1 - first)
-        # Without their indexes, because a million tuples would block the event loop for 0.5 s.
+        # Not (index, entry) pairs: making a million tuples would block the event loop for 0.5 s.
         self._backlog.extend(entries[skipped:])
 
     def reset(self) -> None:
@@ -200,7 +200,7 @@ class Applier:
             self._start_restoring()
 
     def expect_snapshot(self, snapshot: Snapshot) -> None:
-        """Apply nothing until `restore` is called with this snapshot, which the storage had."""
+        """Apply nothing until `restore` is called with this snapshot, loaded from the storage."""
         if snapshot.index > self.applied_index:
             self._restoring = PendingRestore(snapshot)
 
@@ -268,7 +268,7 @@ class Applier:
 
     @property
     def _can_apply(self) -> bool:
-        """Whether there is something to apply, and no snapshot is restored or read in slices."""
+        """Whether there is something to apply, and no restore or copy of the state prevents it."""
         if self._loop is None or self._restoring is not None or self.copies.is_pausing:
             return False
         return bool(self._backlog) or self._commands is not None
@@ -277,7 +277,7 @@ class Applier:
         """Apply added entries for at most `MAX_LOOP_TIME`, and schedule the rest.
 
         Does nothing while an asynchronous processor is awaited, a snapshot is restored, or the
-        state is read in slices: the remaining entries are applied afterwards.
+        state is copied on the event loop (`state_copies`). The entries are applied afterwards.
         """
         if self._drain_task is not None or not self._can_apply:
             return
@@ -425,9 +425,9 @@ class Applier:
                     part.session_opened(index, payload.request_id)
             elif type(payload) is Reconfiguration:
                 changes, converting = self.machine.changes, self.machine.use(payload.program)
-                if changes != self.machine.changes:  # from now on, results can be others
+                if changes != self.machine.changes:  # commands may return other results from now on
                     self.checksums.begin(index)
-                self.checksums.is_watched = False  # the cluster may have other members now
+                self.checksums.is_watched = False  # so `divergence` also checks any new members
                 if converting is not None:
                     return index, payload, converting
                 self._report_configuration(index, payload)
@@ -445,7 +445,7 @@ class Applier:
         return None
 
     def _begin_commands(self, index: int, entry: Entry, batch: Command) -> Optional[EntryCommands]:
-        """Report the commands of an entry that must not be applied; return the others, if any."""
+        """Report the commands that their session rejects. Return the rest; None if none is left."""
         session = self._sessions.find(batch)
         if session is None or batch.sequence < session.lowest_pending:
             for command in unpack(batch):
@@ -458,7 +458,7 @@ class Applier:
         return EntryCommands(index, entry, batch, session, index + self.batched, self.checksums)
 
     def _report(self, index: int, commands: EntryCommands) -> None:
-        """Report the new outcomes. If they are the last ones, the entry is applied."""
+        """Report the new outcomes. After the entry's last command, mark the entry as applied."""
         if (applied := commands.take_applied()).sequences:
             for part in self.parts:
                 part.commands_applied(index, applied)

@@ -50,9 +50,7 @@ class ClientSessions:
         return state.cluster_id if state is not None and state.is_attached else ''
 
     def open_session(self, timeout: float) -> PendingCommand:
-        """Open a session. The future receives the session's id.
-
-        timeout: seconds.
+        """Open a session within `timeout` seconds. The future receives the session's id.
 
         Raises `InvalidParameters`, `Overloaded` and `NodeStopped`. The future receives the errors
         of `Node.execute`.
@@ -96,14 +94,14 @@ class ClientSessions:
     def close_session(self, session: int) -> None:
         """Let all nodes drop the results of a session, because its client has ended.
 
-        This may be lost with a message. The results then stay until they need too much memory; see
-        `RetainedResults`.
+        The request to the leader may be lost. The results then stay until they need too much
+        memory; see `RetainedResults`.
         """
         if (run := self._lifecycle.run) is not None:
             run.retained_results.close(session)
 
     async def begin_read(self, timeout: float) -> int:
-        """Wait as `Node.ensure_linearizable` does. Return the argument for `between_commands`."""
+        """Wait as `Node.ensure_linearizable` does. Return `resets` for `between_commands`."""
         run = await self._lifecycle.running()
         forbid_in_processor('ensure_linearizable')
         return await run.read_requests.ensure_linearizable(check_timeout(timeout))
@@ -111,7 +109,7 @@ class ClientSessions:
     async def between_commands(self, call: Callable[[], Any], resets: int) -> Any:
         """Call a function while no command or snapshot is half applied; return its result.
 
-        resets: from `begin_read`. So the function sees all commands that were completed before.
+        resets: the result of `begin_read`: how often the node's data had been erased by then.
 
         Raises the function's exception, `NodeStopped` if the node stops before the call, and
         `NotMember` if its data are erased before the call.

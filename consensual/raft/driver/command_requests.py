@@ -36,18 +36,18 @@ from consensual.raft.errors import (
 MAX_PENDING_COMMANDS, MAX_PENDING_SIZE = 4096, 1 << 24
 """Maximum number of pending commands (sent, but not applied yet), and of all their characters.
 
-Further ones wait in the backlog."""
+Further commands wait in the backlog."""
 
 MAX_WAITING_SIZE = 1 << 26
 """Maximum size of all commands that callers wait for: characters plus `COMMAND_OVERHEAD` for each.
 
-Further ones are refused."""
+Further commands are refused with `Overloaded`."""
 
 COMMAND_OVERHEAD = 256
 """Approximate bytes of memory that a command needs in addition to its text."""
 
 MAX_MESSAGE_SIZE = 1 << 18
-"""Size, in characters, from which on no command is added to a message to a remote leader."""
+"""A message to a remote leader takes no further command once it has this many characters."""
 
 Payload = Union[Command, OpenSession]
 Key = Union[tuple[int, int], str]
@@ -59,12 +59,12 @@ class PendingCommand(LeaderCall):
 
     owner: sends the command, and completes the call.
     size: the number of characters in its log entry, approximately.
-    is_complete: its text has all fields; see `CheckedText`.
+    is_complete: `text`, the parameters as JSON, needs no defaults filled in; see `CheckedText`.
     payload: the content of its log entry; None until the command has a sequence number.
     key: identifies the payload; None while `payload` is None.
     is_proposed: it was sent to a leader, so it may have been applied.
-    unfit_since: the round of reports in which this node found that the cluster does not understand
-        the command; see `CommandCheck`.
+    unfit_since: `CommandCheck.rounds` when this node first found that not all members may
+        understand the command; None if it has not found that.
     """
 
     owner: 'CommandRequests'
@@ -89,7 +89,7 @@ class PendingCommand(LeaderCall):
 
 
 class CommandRequests(LeaderRequests[PendingCommand]):
-    """The commands of one run of a node.
+    """The commands that callers wait for during one run of a node (from a start to the next stop).
 
     A new command is in `_backlog`, or in `_awaiting_session` while this node has no session. Then
     it is in `_pending` until it is applied. `_unsent` has the pending commands that have to be
@@ -99,8 +99,8 @@ class CommandRequests(LeaderRequests[PendingCommand]):
     10. Entry 40 opens another one, which evicts it. Entry 50 has a command of session 10, so all
     nodes reject it. Then:
 
-    - If this node applied all entries itself, no earlier copy of the command was applied, or the
-      call would be complete. So the command is sent again in a new session.
+    - If this node applied all entries itself, no earlier copy of the command was applied: that
+      would have completed the call. So the command is sent again in a new session.
     - If a snapshot replaced the entries up to 45, one of them may have been such a copy. In a new
       session the command could be applied twice, so its call fails with `OutcomeUnknown`.
     """
@@ -142,7 +142,7 @@ class CommandRequests(LeaderRequests[PendingCommand]):
         return call
 
     def submit_numbered(self, command: Command, timeout: float) -> PendingCommand:
-        """Add a command that a client has numbered. It may be a retry, also of another node.
+        """Add a command that a client has numbered, and may have sent to any node before.
 
         The future receives `SessionLost` if the session is unknown or was evicted.
         """
@@ -188,7 +188,7 @@ class CommandRequests(LeaderRequests[PendingCommand]):
         """
         if not self._backlog:
             return
-        # Most commands are understood as they are, so this is found out once for all of them.
+        # Most commands need no `_fit`. Look up which ones only once, and not for each command.
         as_they_are, has_all = self._check.as_they_are, self._check.has_all
         unfit: list[PendingCommand] = []
         # All nodes drop the outcomes of commands below the lowest pending one.
@@ -229,10 +229,10 @@ class CommandRequests(LeaderRequests[PendingCommand]):
             self._backlog = OrderedDict.fromkeys([*waiting, *self._backlog])
 
     def _fit(self, call: PendingCommand) -> Optional[str]:
-        """Return the parameters as the cluster understands them.
+        """Return the parameters in a form that all members understand; see `CommandCheck.fit`.
 
-        Returns None if the call has to wait, because this node does not know the latest program in
-        use yet, or because the call has failed.
+        Returns None if there is no such form. The call has then failed, unless it has to wait: this
+        node may not know the latest program in use (`core.program`), or an upgrade is imminent.
         """
         if isinstance(call.payload, OpenSession):
             return call.text
@@ -289,7 +289,7 @@ class CommandRequests(LeaderRequests[PendingCommand]):
         for sequence in applied.sequences if pending else ():
             if (call := pending.get((session, sequence))) is not None:
                 self._resolve(call, outcome := outcomes[sequence])
-                # Only where a caller waits: not on the other nodes, and not after a restart.
+                # Log a failure only where a caller waits: not on other nodes, nor after a restart.
                 if outcome.error is not None:
                     summary = summarise_failure(outcome.error)
                     self._runtime.logger.info('entry %d: %s', index, summary)
@@ -297,7 +297,7 @@ class CommandRequests(LeaderRequests[PendingCommand]):
     def command_rejected(self, command: Command) -> None:
         """Handle a command whose session did not accept it; see `Sessions.find`.
 
-        A command in this node's own session is sent again in a new one. For others the call fails.
+        A command of this node is sent again in a new session. A client's gets `SessionLost`.
         """
         call = self._pending.get((command.session, command.sequence))
         if call is None:
@@ -314,8 +314,8 @@ class CommandRequests(LeaderRequests[PendingCommand]):
         """Use the new session, if this node requested it for itself or for a client."""
         if (call := self._pending.get(request_id)) is not None:
             self._resolve(call, Outcome(index))
-        # An earlier run of this node may have used the same id (with a fixed random seed). In its
-        # session, the first sequence numbers are taken.
+        # With a fixed random seed, an earlier run of this node may have used the same request id.
+        # Do not use the session of that run: its first sequence numbers are taken.
         is_new = index > self._runtime.recovered_index
         if request_id == self._session_request_id and is_new and self._session is None:
             self._session = index
@@ -346,8 +346,8 @@ class CommandRequests(LeaderRequests[PendingCommand]):
                         self._resolve(call, Outcome(None, OutcomeUnknown(_FORGOTTEN)))
                 elif (outcome := session.outcomes.get(call.payload.sequence)) is not None:
                     self._resolve(call, outcome)
-        # Send the others again. One may be a client's request for a session: the snapshot may have
-        # replaced the entry that opened it, and does not contain the id of the request.
+        # Send the remaining calls again. A client's request for a session needs that: the snapshot
+        # may have replaced the entry that opened the session, and does not contain the request id.
         self._unsent = deque(self._pending.values())
 
     def _leave_session(self, *, is_all_seen: bool) -> None:
@@ -437,7 +437,7 @@ class CommandRequests(LeaderRequests[PendingCommand]):
         )
 
 
-# The advice is not to read the state first: the command can still be applied after that.
+# Do not advise callers to check the state first: the command can still be applied after the check.
 _ADVICE = 'repeat it only if applying it twice does no harm'
 _FORGOTTEN = (
     'the command may or may not have been applied: its session was evicted or erased before this '

@@ -6,7 +6,7 @@ from math import inf
 from typing import Any, Optional, Protocol, TypeVar
 
 RESOLUTION = 0.05
-"""In seconds. A call may expire this much too late."""
+"""Minimum seconds between two searches for expired calls. A call may expire this much too late."""
 
 
 class Timer:
@@ -14,10 +14,10 @@ class Timer:
 
     callback: called once when the time is reached, but not for a time that was replaced or
         cancelled.
-    time: when the callback is due, in the event loop's time; None if it is not.
+    time: when the callback is due, in the event loop's time; None if the timer is not set.
 
-    A later time does not replace the event loop's own timer. That timer then fires too early, and
-    is started again for the remaining time.
+    Setting a later time leaves the event loop's own timer as it is. That timer then fires too
+    early, and is started again for the remaining time.
     """
 
     def __init__(self, loop: AbstractEventLoop, callback: Callable[[], None]) -> None:

@@ -24,11 +24,11 @@ from consensual.raft.errors import InvariantViolated
 
 
 class AppliedCommands(Struct):
-    """Consecutive commands of one session that have their outcomes.
+    """Consecutive commands of one client session (see `core.sessions`) that have been applied.
 
     sequences: their numbers in the session.
-    lowest_pending: as in their log entry.
-    outcomes: all that the session keeps, by the numbers of the commands.
+    lowest_pending: the lowest number whose outcome the client still needs, from the log entry.
+    outcomes: all outcomes that the session keeps, also of other commands, by sequence number.
     size: characters of the new outcomes as JSON, without those that are numbers or None.
     """
 
@@ -42,12 +42,12 @@ class AppliedCommands(Struct):
 class EntryCommands:
     """The commands of an entry, and how many of them are applied.
 
-    Between two of them, the event loop can run, and the node can be stopped and started again.
+    Between two commands, the event loop can run, and the node can be stopped and started again.
 
     index, entry: the log entry, whose payload is `command`.
-    session: that of the commands. It gets their outcomes.
+    session: the client session of the commands, in which their outcomes are stored.
     first_number: `Context.index` of the first command.
-    position: the commands before this one are applied, or must not be.
+    position: how many commands are done: applied, or skipped as duplicates or as too old.
     """
 
     def __init__(
@@ -88,7 +88,7 @@ class EntryCommands:
 
         If a processor is asynchronous, return what must be awaited. Pass its outcome to `add`.
 
-        call: is active while a processor runs. Its `changes` must be set.
+        call: this method marks it as active while a processor runs. The caller sets its `changes`.
 
         Raises `UnknownAction` before a command that this node cannot apply.
         """
@@ -127,8 +127,8 @@ class EntryCommands:
             kind = type(outcome.value)
             if kind in CONSTANTS and outcome.error is None:
                 self._checksums.results[action].append(value)
-            # Ask the type, as `await` does: `__getattr__` of a result can raise or accept any name.
-            # To ask takes longer than to compute the checksum, so it is not done for common types.
+            # Look for `__await__` on the type, as `await` does: a result's `__getattr__` can raise
+            # or accept any name. Common types skip the lookup, which is slower than the checksum.
             elif kind not in COMMON_TYPES and hasattr(kind, '__await__'):
                 awaitable: Awaitable[Any] = value
                 return awaitable

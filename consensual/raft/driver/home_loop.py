@@ -1,4 +1,4 @@
-"""Whether the present code runs on the event loop of an object, such as a node or a client."""
+"""Checks that a call runs on the event loop that an object, such as a node or client, lives on."""
 
 import os
 from asyncio import get_running_loop
@@ -8,7 +8,7 @@ from typing import Optional
 from consensual.raft.errors import WrongLoop
 
 _process = object()
-"""Stands for this process: a forked child has another one. Cheaper to compare than `getpid()`."""
+"""A token for this process, replaced in a forked child. Cheaper to compare than `getpid()`."""
 
 
 def _replace_process() -> None:
@@ -23,8 +23,8 @@ if hasattr(os, 'register_at_fork'):
 class HomeLoop:
     """The event loop on which this object was created.
 
-    `is_current` is for checks in every call. `get_running_loop` takes 0.5 µs there, because it
-    makes a system call in Python 3.11. Without it, 256 writers do 1.08 times as many commands.
+    Every call checks `is_current`, so it avoids `get_running_loop`, which makes a system call in
+    Python 3.11 and takes 0.5 µs. With 256 concurrent writers, that gives 8 % more commands.
     """
 
     __slots__ = '_process', '_thread', 'loop'
@@ -51,8 +51,8 @@ class HomeLoop:
 def wrong_loop_error(name: str, home: Optional[HomeLoop]) -> WrongLoop:
     """Return the error for a call that does not run on the event loop of a node.
 
-    name: the node.
-    home: its event loop; None if it has not started there yet.
+    name: the node's id.
+    home: the node's event loop; None if the node has not started yet.
     """
     if home is not None and home.is_forked:
         return WrongLoop(

@@ -9,8 +9,8 @@ A call fails at its deadline. It fails earlier if this node can no longer learn 
 the node stops, left its cluster, or joined another one. The subclasses decide what is sent, and
 when a call is complete.
 
-Calls are sent in turns: in each of them, the runtime passes the events of one iteration of the
-event loop to the Raft core; see `runtime`.
+Calls are sent at the start of a *turn*, in which `runtime` passes the events of one iteration of
+the event loop to the Raft core. A *run* of a node lasts from a start to the next stop.
 """
 
 from abc import ABC, abstractmethod
@@ -101,7 +101,7 @@ class LeaderRequests(RunPart, ABC, Generic[AnyCall]):
     def _add(self, call: AnyCall) -> None:
         """Add a call, to be sent in the next turn. If its caller stops waiting, call `abandon`."""
         if not self._calls:
-            self._pause.set(None)  # after a refusal of an earlier call
+            self._pause.set(None)  # a pause that an earlier call caused must not delay this call
         self._calls.add(call)
         self._runtime.schedule()
 
@@ -133,7 +133,7 @@ class LeaderRequests(RunPart, ABC, Generic[AnyCall]):
     def _not_open_error(self, name: str) -> Optional[ClusterForming]:
         """Return the error for a call that the cluster does not accept yet; None if it does.
 
-        name: what was called and did not happen, as the beginning of the error's text.
+        name: the beginning of the error's text, such as "'put' was not applied".
         """
         obstacles = '; '.join(founding.find_obstacles(self._runtime.state))
         if not obstacles:
@@ -164,8 +164,8 @@ class LeaderRequests(RunPart, ABC, Generic[AnyCall]):
             others = [call for call in self._calls if call.cluster_id not in ('', state.cluster_id)]
             error = NotMember(f'{state.id} joined another cluster during the call')
             self._interrupt(others, error)
-            # A cluster that is being founded can still be replaced by another one, for which the
-            # calls then wait.
+            # Bind the calls to the cluster only once it accepts calls (`is_open`). While it is
+            # being founded, another cluster can replace it, and the calls then go to that cluster.
             for call in self._calls if state.is_open else ():
                 call.cluster_id = state.cluster_id
         leader = self._runtime.find_leader()

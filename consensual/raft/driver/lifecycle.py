@@ -7,7 +7,7 @@
 3. Messages to other nodes are cancelled. The write in progress completes, and the rest of the
    log is written.
 4. The node waits until the command that is being applied has returned.
-5. The storage is closed. The iterations of `Node.watch` end.
+5. The storage is closed. All loops over `Node.watch` end.
 
 See `RaftRuntime.stop` for the details of steps 2 to 5. An error that stops the node causes the same
 steps, but without step 1, and no further write begins.
@@ -132,8 +132,8 @@ class Lifecycle:
                 self._start_task = None if task.done() else task
             else:
                 task = self._start_task
-            # A caller that is cancelled must not cancel the start. With `shield`, Python 3.14 would
-            # then log the error of a start that fails.
+            # `wait`, so that a cancelled caller does not cancel the start. Not `shield`: if the
+            # start fails after the caller was cancelled, Python 3.14 would log the error.
             await wait([task])
             task.result()
 
@@ -266,6 +266,6 @@ class Lifecycle:
 
 
 def _retrieve_exception(task: 'Task[None]') -> None:
-    """Mark the task's exception as retrieved, or asyncio logs it if no caller awaits the task."""
+    """Mark the task's exception as retrieved. Else asyncio logs it if no caller awaits the task."""
     if not task.cancelled():
         task.exception()

@@ -1,18 +1,18 @@
-"""Checksums of what commands returned, so that copies which differ are noticed within seconds.
+"""Checksums of what commands returned, so that replicas which differ are noticed within seconds.
 
-Raft gives all nodes the same commands. If one of them returns something else on one node, that
-node's state probably differs, too. Two commands in session 0, which no node applies (see
-`verification`), divide the log and carry the checksums. Example:
+Raft gives all nodes the same commands. If a command returns another result on one node, that
+node's state probably differs, too. `divergence` adds `@outcomes` entries, which no node applies
+(see `verification`). They divide the log into *intervals*, and carry the checksums. Example:
 
-    40  @outcomes  null          ends the interval that the last such entry began
+    40  @outcomes  null          ends the interval that began at the last such entry, say 10
     41  put                      belongs to the next interval
     42  @outcomes  [10, 40, …]   the checksums of entries 10 to 40 on the node that wrote this
 
 Each node computes the same checksums while it applies the log, also after a restart. A node that
 has received a snapshot since entry 10 has no checksums of that interval, and compares none.
 
-This must cost less than a hundredth of a command. So results that are numbers are only collected,
-and many of them are encoded at once.
+This runs for every command, so it must be cheap. Numbers and None are only collected, and encoded
+many at a time. Any other result is encoded at once, which costs about a tenth of a command's time.
 """
 
 from collections import defaultdict, deque
@@ -28,13 +28,13 @@ CONSTANTS = frozenset({type(None), bool, int, float})
 """Types of results that cannot change later, and that need little memory."""
 
 COMMON_TYPES = frozenset({str, dict, list, tuple})
-"""Other types of results that cannot be awaited."""
+"""Further frequent types of results. They are known not to be awaitable, which saves a check."""
 
 BATCH_SIZE = 256
 """Number of commands after which the collected results are encoded."""
 
 INTERVALS_KEPT = 4
-"""Number of intervals whose checksums a node keeps, until it reaches the entry with the others."""
+"""Number of ended intervals that a node keeps, to compare them when another node's sums arrive."""
 
 _encode = json.Encoder(order='deterministic').encode  # equal sets and dicts have the same text
 
@@ -43,7 +43,7 @@ class Interval(Struct, frozen=True, array_like=True):
     """The checksums of the outcomes in a part of the log.
 
     start, end: the indexes of the entries that begin and end it.
-    sums: by the name of the command.
+    sums: for each action (the name of a command), the CRC-32 of its outcomes.
     """
 
     start: int
@@ -54,10 +54,10 @@ class Interval(Struct, frozen=True, array_like=True):
 class OutcomeChecksums:
     """The checksums of one node.
 
-    results: the results since the last batch, by the name of the command. Only those with a type in
-        `CONSTANTS` may be added here; `add` is for all others.
-    on_outcome: called with the first outcome after `is_watched` was set to False.
-    on_process_error: called when a command has failed for a reason that lies in the process.
+    results: the results that are not in a checksum yet, by action. Callers may append a result
+        directly if its type is in `CONSTANTS`; they must call `add` for any other.
+    on_outcome: called once there are new results and `is_watched` is False, which then turns True.
+    on_process_error: called when a command raised an error that may be local, like `MemoryError`.
     """
 
     def __init__(self) -> None:
@@ -78,7 +78,8 @@ class OutcomeChecksums:
     def add(self, action: str, outcome: Outcome) -> int:
         """Add the outcome of a command that was applied just now.
 
-        Returns its length as JSON; 0 for a number or None, and if JSON cannot represent it.
+        Returns the length of the error text, or of the result as JSON. That is 0 for a number or
+        None, and for a result that JSON cannot represent.
         """
         if outcome.error is not None:
             cause = outcome.error.__cause__ or outcome.error
@@ -98,7 +99,10 @@ class OutcomeChecksums:
         return len(text)
 
     def end_slice(self, count: int) -> None:
-        """Encode the results if there are many. `count` is `Applier.applied_count`."""
+        """Call `on_outcome` if it is due, and encode the results if there are many.
+
+        count: `Applier.applied_count`. The applier calls this whenever it pauses or is done.
+        """
         if not self.is_watched and self.results:
             self.is_watched = True
             self.on_outcome()
@@ -117,7 +121,7 @@ class OutcomeChecksums:
         self.results.clear()
 
     def begin(self, index: Optional[int]) -> None:
-        """Begin the first interval after an entry; None if the next entries may be missing here."""
+        """Drop all checksums and begin an interval at `index`. With None, it is never compared."""
         self._start, self._batch_end, self.is_watched = index, 0, False
         self._sums, self.results = {}, defaultdict(list)
         self._ended.clear()
@@ -132,7 +136,7 @@ class OutcomeChecksums:
 
     @property
     def latest(self) -> Optional[Interval]:
-        """The last interval with a command that has ended, and is complete here; None without one.
+        """The last ended interval that has a command and that this node applied whole, or None.
 
         Two nodes can end intervals at the same time. Then the second one is empty, and both nodes
         write the checksums of the first one.
@@ -140,7 +144,7 @@ class OutcomeChecksums:
         return self._ended[-1] if self._ended else None
 
     def compare(self, other: Interval) -> list[str]:
-        """Return the commands whose outcomes differ from those of another node."""
+        """Return the actions whose checksums differ in `other`; [] if this node lacks its range."""
         for own in self._ended:
             if (own.start, own.end) == (other.start, other.end):
                 names = own.sums.keys() | other.sums.keys()
@@ -156,9 +160,9 @@ def _encode_number(number: Any) -> bytes:
 
 
 def _is_of_process(error: BaseException) -> bool:
-    """Return whether an exception was probably raised by this process, and not by all nodes.
+    """Return whether an exception was probably raised only in this process, and not on all nodes.
 
-    Programs raise errors such as `PermissionError` themselves; those have no number.
+    An `OSError` without `errno`, such as `PermissionError('no')`, comes from the processor's code.
     """
     if isinstance(error, OSError):
         return error.errno is not None
@@ -171,5 +175,5 @@ def decode_interval(text: str) -> Optional[Interval]:
 
 
 def encode_interval(interval: Optional[Interval]) -> str:
-    """Return the text for an entry."""
+    """Return the parameters of an `@outcomes` entry. With None, the entry only ends an interval."""
     return json.encode(interval).decode()

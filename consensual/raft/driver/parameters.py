@@ -19,15 +19,15 @@ DEPTH_LIMIT = 100
 _encode = msgspec.json.Encoder().encode
 decode = msgspec.json.Decoder().decode
 
-_ALWAYS_WITHIN_BOUNDS = 2 * DEPTH_LIMIT  # bytes; each array and object has two brackets
+_ALWAYS_WITHIN_BOUNDS = 2 * DEPTH_LIMIT  # bytes; too short to be too deep, at two brackets a level
 _NOT_STRUCTURE = bytes(set(range(256)) - set(b'"[]{}'))
 _SQUARE = bytes.maketrans(b'{}', b'[]')
 
 
 class CheckedText(bytes):
-    """Parameters as JSON text, which the types of their processor have just decoded.
+    """Parameters as JSON text that is known to fit the parameter types of its processor.
 
-    The text has all fields, so no node fills in a default. Only its size and depth are not checked.
+    The text has all fields, so no node fills in a default. Only size and depth remain to check.
     """
 
     __slots__ = ()
@@ -40,7 +40,7 @@ def encode(action: str, parameters: Any, size_limit: int = SIZE_LIMIT) -> str:
     infinity, keys other than strings, sets, bytes, dates, …) or that are nested deeper than
     `DEPTH_LIMIT`, and `TooLarge` above `size_limit`.
 
-    parameters: they can also be JSON text already, as a `msgspec.Raw` or a `CheckedText`.
+    parameters: a value to encode, or JSON text as a `msgspec.Raw` or a `CheckedText`.
     """
     if type(parameters) is CheckedText:
         if len(parameters) + len(action) > _ALWAYS_WITHIN_BOUNDS:
@@ -96,7 +96,7 @@ def _is_too_deep(data: bytes) -> bool:
 
     Only methods of `bytes` read the text, because a loop over the values takes ten times as long.
     """
-    # After this, each quote begins or ends a string, and each container has a value.
+    # Drop whitespace and escaped quotes, and replace empty containers by 0: they add no depth.
     data = data.translate(None, b' \t\r\n').replace(b'\\\\', b'').replace(b'\\"', b'')
     data = data.replace(b'[]', b'0').replace(b'{}', b'0')
     outside_strings = data.translate(_SQUARE, _NOT_STRUCTURE).replace(b'""', b'').split(b'"')[::2]

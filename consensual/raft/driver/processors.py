@@ -1,4 +1,4 @@
-"""The processors of a node, and the outcomes of the commands that they apply."""
+"""Processors, the user's functions that apply commands, and their outcomes; see `Processor`."""
 
 import inspect
 import signal
@@ -28,7 +28,7 @@ from consensual.raft.errors import (
 )
 
 SUMMARY_LIMIT = 200
-"""Characters of an exception that are logged at most."""
+"""Maximum number of characters of an exception's text that are logged."""
 
 
 def collect_processors(
@@ -71,7 +71,7 @@ def describe(
 ) -> Program:
     """Return what a node with these processors understands; see `core.program`.
 
-    Raises `InvalidParameters` for names of changes that are not texts, or that are reserved.
+    Raises `InvalidParameters` unless `changes` contains only non-empty, unreserved strings.
     """
     if isinstance(changes, str) or not all(
         isinstance(name, str) and name and not name.startswith('consensual ') for name in changes
@@ -91,12 +91,12 @@ def describe(
 
 
 class PreparedProcessor(Struct, frozen=True):
-    """What has to be known about a processor to call it.
+    """A processor with its optional attributes, looked up once instead of for each command.
 
     decode: decodes the parameters of a command from JSON text. Raises `ValueError` if it cannot.
-    takes_context: see `takes_context`.
+    takes_context: the function has a keyword-only parameter `context`.
     check, size_limit: see `Processor`.
-    takes_any_json: `text_for_log` has nothing to do.
+    takes_any_json: any JSON text can enter the log unchanged, so `admit` skips `text_for_log`.
     """
 
     function: Processor
@@ -108,7 +108,7 @@ class PreparedProcessor(Struct, frozen=True):
 
 
 def prepare(processor: Processor) -> PreparedProcessor:
-    """Look up once what is the same for all commands."""
+    """Look up a processor's attributes, and keep errors of `print` from failing its commands."""
     guard_output(is_in_processor)
     decode = getattr(processor, 'decode', parameters.decode)
     return PreparedProcessor(
@@ -155,12 +155,12 @@ def admit(
     node_id: str,
     encode: Callable[[str, Any, int], str] = parameters.encode,
 ) -> str:
-    """Check a command, and return its parameters as the log is to have them.
+    """Check a command, and return its parameters (`value`) as JSON text for the log.
 
-    encode: makes JSON text of the value; `parameters.check` if it is text from another process.
+    encode: converts `value` to JSON text. Pass `parameters.check` if `value` is such text already.
 
-    Raises `UnknownAction` if the node has no processor with that name, the error of its function
-    `check`, and the errors of `encode` and `text_for_log`.
+    Raises `UnknownAction` if the node has no processor for `action`. Also raises the errors of the
+    processor's `check`, of `encode` and of `text_for_log`.
     """
     processor = processors.get(action) if isinstance(action, str) else None
     if processor is None:
@@ -176,10 +176,10 @@ def admit(
 
 
 def text_for_log(action: str, text: str, processor: Processor) -> str:
-    """Return the parameters as the log is to have them.
+    """Check that the processor can decode the parameters, and return their JSON text for the log.
 
     If the processor has an attribute `empty`, that text replaces `null`, which is what a caller
-    without parameters sends. Nodes of earlier releases would refuse `null` for an object's command.
+    without parameters sends. Earlier releases refuse `null` for a command of `consensual.objects`.
 
     Raises `InvalidParameters` if the processor cannot decode the parameters. In the log, they would
     stop every node.
@@ -247,7 +247,7 @@ class Outcome(Struct):
 def failure_of(action: str, error: BaseException) -> Outcome:
     """Return the outcome of a command whose processor raised an exception.
 
-    Raises a `SystemExit` of a signal handler, because it ends this process, and is not an outcome.
+    Re-raises a `SystemExit` from a signal handler: it ends only this process, so is not an outcome.
     """
     if isinstance(error, SystemExit) and _is_from_signal_handler(error):
         raise error
@@ -260,7 +260,7 @@ def summarise_failure(failure: ConsensualError) -> str:
     """Return one short line for the log: what a processor raised, and where."""
     text = str(failure)
     text = text if len(text) <= SUMMARY_LIMIT else f'{text[:SUMMARY_LIMIT]}…'
-    text = escape(text)  # also for loggers of programs that `log_text` cannot protect
+    text = escape(text)  # `log_text.protect` cannot make every logger escape its messages
     trace = None if failure.__cause__ is None else failure.__cause__.__traceback__
     if trace is None:
         return text
@@ -272,10 +272,10 @@ def summarise_failure(failure: ConsensualError) -> str:
 def is_interruption(error: BaseException) -> bool:
     """Return whether an exception in an asynchronous processor was not raised by the processor.
 
-    It comes from outside if the task is cancelled, or the program is interrupted or ends. Then the
-    command is half applied, and the node must stop. Any other exception, even `SystemExit`, is the
-    command's outcome, because it is raised on every node. But if a signal handler has called
-    `sys.exit`, this happens on one node only.
+    That is so if the task is cancelled, memory runs out, or the program is interrupted or ends.
+    Then the command is half applied, and the node must stop. Any other exception is the command's
+    outcome, because it is raised on every node. That includes `SystemExit`, unless a signal handler
+    has called `sys.exit`, which happens on one node only.
     """
     if isinstance(error, CancelledError):
         return is_being_cancelled()

@@ -40,7 +40,7 @@ _Batch = dict[_Read, None]
 
 
 class ReadRequests(LeaderRequests[_Read]):
-    """The linearizable reads of one run of a node.
+    """The linearizable reads of one run of a node (from a start to the next stop).
 
     A read is first in `_new_reads`, then in `_requested_reads` while the leader is asked for an
     index, then in `_applying` until this node has applied the entry with that index.
@@ -59,7 +59,7 @@ class ReadRequests(LeaderRequests[_Read]):
     async def ensure_linearizable(self, timeout: float) -> int:
         """Wait until this node's state reflects every command completed before the call.
 
-        Return `Applier.resets` of that moment. If it has increased since then, the state is gone.
+        Return how often the state was erased so far (`Applier.resets`), to detect a later reset.
 
         timeout: seconds. See `Node.ensure_linearizable` for the errors.
         """
@@ -124,7 +124,7 @@ class ReadRequests(LeaderRequests[_Read]):
             read.index = index
         # Drop batches whose reads have all failed. Example: they waited for entry 900, and then
         # this node was reset and joined another cluster, whose log has 20 entries. The new reads
-        # are behind them in the queue, and would wait for entry 900, too.
+        # are behind the failed ones in the queue, and would wait for entry 900, too.
         while self._applying and all(read.future.done() for read in self._applying[0][1]):
             self._applying.popleft()
         self._applying.append((index, batch))
@@ -140,7 +140,7 @@ class ReadRequests(LeaderRequests[_Read]):
     # Errors.
 
     def _timeout_error(self, call: _Read) -> ConsensualError:
-        # A command can need such a call first, so the texts do not speak of a read.
+        # The texts avoid the word "read": sending a command can also begin with such a call.
         seconds = f'{call.timeout:g} s'
         if call.index is not None:
             return Overloaded(

@@ -1,4 +1,4 @@
-"""Limits how much the nodes keep of what commands have returned.
+"""Limits the memory that the stored results of commands take on all nodes.
 
 Every node keeps the result of a command until its client acknowledges it, which the client's next
 command does; see `core.sessions`. So the last results of clients that have left would stay, also in
@@ -9,7 +9,7 @@ Example, with the session 10::
     95  command 7, lowest pending is 8     this is not applied, and all nodes drop the result
 
 If the command is sent again after that, it is not applied, and its caller gets `OutcomeUnknown`.
-All releases drop the results, but the leader acknowledges them only while `consensual 2` is in use.
+Nodes of any release obey such an entry. It is not sent until release 2 is in use (`core.program`).
 """
 
 from collections import OrderedDict
@@ -29,16 +29,16 @@ from consensual.raft.driver.run_part import RunPart
 from consensual.raft.driver.runtime import RaftRuntime
 
 LIMIT = 1 << 24
-"""Characters of all results as JSON from which on the leader acknowledges some of them."""
+"""If all results together have more characters as JSON, the leader acknowledges some of them."""
 
 OVERHEAD = 64
 """Characters that a result needs in addition to its text."""
 
 SMALL = 1024
-"""A session with fewer characters is not worth an entry in the log when its client leaves."""
+"""When a client leaves, results of up to this many characters are not worth a log entry to drop."""
 
 COUNTED_SIZE = 1
-"""A session is counted from its first results of this size on. Numbers and None have the size 0."""
+"""Counting of a session begins with results of this many characters. Numbers and None have 0."""
 
 RETRY_DELAY = 1.0
 """Seconds after which acknowledgements that were not applied are sent again."""
@@ -49,11 +49,11 @@ _encode = json.Encoder().encode
 class KeptSize:
     """An estimate of the size of one session's results. It is never too small.
 
-    An item for each result would need more time and memory. Instead there are two groups of
-    results, and each is dropped as a whole.
+    Tracking each result would need more time and memory. Instead the results form an older and a
+    newer group, and a group is subtracted only when all its results are acknowledged.
 
-    size: that of all results.
-    newest: the highest number of a command.
+    size: characters of the results in both groups.
+    newest: the highest sequence number of a command that was counted.
     """
 
     __slots__ = '_boundary', '_newer', 'newest', 'size'
@@ -63,7 +63,7 @@ class KeptSize:
         self.newest = self._boundary = -1  # the newer group has all numbers above `_boundary`
 
     def add(self, sequence: int, lowest: int, size: int) -> int:
-        """Add results up to `sequence`, after `forget_below`. Return by how much the size grows."""
+        """Call `forget_below(lowest)`, add results up to `sequence`; return the change of size."""
         change = size + (self.forget_below(lowest) if lowest > self._boundary else 0)
         self.size += size
         self._newer += size
@@ -71,10 +71,7 @@ class KeptSize:
         return change
 
     def forget_below(self, lowest: int) -> int:
-        """Drop the groups that have only results of commands below that number.
-
-        Returns by how much the size grows: 0 or less.
-        """
+        """Drop groups with only results below number `lowest`. Return the change of size (<= 0)."""
         if lowest <= self._boundary:
             return 0
         before, self.size = self.size, 0 if lowest > self.newest else self._newer
@@ -83,7 +80,7 @@ class KeptSize:
 
 
 class RetainedResults(RunPart):
-    """What this node estimates about the results in the session table, during one run.
+    """Estimates the size of the results in the session table, and acknowledges the excess.
 
     A node that is started again in the same process does not count the results from its earlier
     run. They stay until their sessions are used again or evicted, or until another node leads.
@@ -91,8 +88,8 @@ class RetainedResults(RunPart):
 
     def __init__(self, runtime: RaftRuntime) -> None:
         self._runtime = runtime
-        # The least recently used first. Those that were evicted from the table count until there
-        # are too many here, too.
+        # By session id, the least recently used first. A session that the session table has evicted
+        # is still counted here, until this dict also exceeds `CAPACITY`.
         self._sessions: OrderedDict[int, KeptSize] = OrderedDict()
         self._size = 0
         self._closed: set[int] = set()  # sessions whose clients have ended
@@ -141,7 +138,7 @@ class RetainedResults(RunPart):
     # What the nodes no longer keep.
 
     def before_step(self) -> None:
-        """Acknowledge results of ended clients, and as the leader others if there are too many."""
+        """Acknowledge the results of ended clients. Above `LIMIT`, the leader acknowledges more."""
         state = self._runtime.state
         is_full = self._size > LIMIT and state.leader == state.id
         if not self._closed and not is_full:
@@ -162,8 +159,8 @@ class RetainedResults(RunPart):
     def _find_excess(self, limit: float) -> list[Command | OpenSession]:
         """Return acknowledgements for ended clients, and for others until the limit is respected.
 
-        The clients that were not active for the longest time come first. A session that has less
-        than its share of the limit keeps its results: if none had more, there would be no excess.
+        The least recently used sessions come first. A session within its share of the limit keeps
+        its results: if all sessions were within their shares, the limit would not be exceeded.
         """
         excess: list[Command | OpenSession] = []
         size = self._size
@@ -183,9 +180,9 @@ class RetainedResults(RunPart):
 
 
 def _measure(outcome: Outcome) -> int:
-    """Return the length of a result as JSON; 0 if JSON cannot represent it.
+    """Return the length of an outcome's error text, or of its result as JSON.
 
-    Then snapshots do not have it either.
+    Returns 0 for numbers and None, and for a result that JSON cannot represent: snapshots omit it.
     """
     if outcome.error is not None:
         return len(str(outcome.error))

@@ -66,10 +66,10 @@ from consensual.raft.errors import (
 class RaftRuntime:
     """Runs the Raft core of a node from one start to the next stop.
 
-    state: that of the Raft core, from the start on. Do not modify it.
+    state: the state of the Raft core; set by `start`. Do not modify it.
     recovered_index: the entries up to this one were loaded from the storage, so they are from
         before this start. It decreases if a leader replaces some of them, or the log is erased.
-    parts: are called in each turn. Must be set before the start.
+    parts: the other parts of the driver, called in each turn. Must be set before the start.
     make_report: returns this node's `MemberReport` as JSON text. Must be set before the start.
     on_change: called after a turn that changed role, term, leader or membership.
     on_failure: called once, if an error stops the node.
@@ -114,7 +114,7 @@ class RaftRuntime:
         self._inbox: list[Event] = []
         self._reply_callbacks: dict[int, Callable[[Reply], None]] = {}
         self._last_request_id = 0
-        self._until_durable: list[tuple[int, Future[None]]] = []  # with numbers of writes
+        self._until_durable: list[tuple[int, Future[None]]] = []  # (write number, its waiter)
         self._is_scheduled = False
         self._timer = Timer(loop, partial(self.add_event, DeadlineReached()))
         self._writing: Optional[Future[None]] = None
@@ -127,7 +127,7 @@ class RaftRuntime:
 
     async def start(self) -> None:
         """Load the data from the storage, create the core, and schedule the first turn."""
-        try:  # wait while a process that is ending still has the storage
+        try:  # retry while another process, which may be shutting down, has locked the storage
             stored = await take_over(
                 lambda: result_of(self._storage.load()), lambda it: isinstance(it, StorageLocked)
             )
@@ -307,7 +307,7 @@ class RaftRuntime:
         )
 
     def _handle_request(self, request: Request, on_reply: Callable[[Reply], None]) -> None:
-        if isinstance(request, GetReport):  # the core needs to know nothing about these
+        if isinstance(request, GetReport):  # answered by the driver, without the core
             refusal = routing.check_route(self.state, request)
             return on_reply(refusal or ReportReply(request.route.reply_route(), self.make_report()))
         self._last_request_id += 1
@@ -335,7 +335,7 @@ class RaftRuntime:
         """Wait until the current log, term and vote are durable, or raise if the node stops."""
         self.raise_if_stopped()
         durability = self.state.durability
-        # Writes are numbered. `barrier` is the number of the one that has the latest change.
+        # Writes are numbered. `barrier` is the number of the write that has the latest change.
         if durability.barrier > durability.durable_number:
             future: Future[None] = self.loop.create_future()
             self._until_durable.append((durability.barrier, future))
@@ -459,7 +459,7 @@ class RaftRuntime:
         self.fail(_storage_error(error))
 
     async def stage_snapshot(self, data: bytes) -> None:
-        """Store a snapshot's data beside the log, if the storage can do that."""
+        """Store a snapshot's data before the write that refers to them; see `SnapshotStaging`."""
         if not isinstance(self._storage, SnapshotStaging):
             return
         try:

@@ -22,7 +22,7 @@ CHANGE_TIMEOUT = 30.0
 VERIFICATION_TIMEOUT = 300.0
 """Default timeout for the comparison of the states of all members, in seconds.
 
-A million objects can take a minute. Members that do not reply are given up much earlier.
+A state with a million objects can take a minute. The wait for a silent member ends much earlier.
 """
 
 
@@ -79,8 +79,7 @@ def peers_of(urls: Collection[AnyURL], me: Address) -> tuple[Address, ...]:
     urls: the argument `peers` of `Node.from_url`; it may be empty.
     me: the address of this node.
 
-    Raises `InvalidAddress`, and `InvalidParameters` if there are nodes and this one is not among
-    them.
+    Raises `InvalidAddress`, and `InvalidParameters` if `urls` is not empty and lacks this node.
     """
     peers = {address.id: address for address in map(address_of, urls)}
     if peers and me.id not in peers:
@@ -121,7 +120,7 @@ def id_of(url: URL) -> str:
 
 
 def hide_credentials(text: str) -> str:
-    """Replace each URL up to its `@` by `…`, as in `'http://user:password@host'` to `'…@host'`."""
+    """Replace each URL up to its `@` by `…`: `http://user:password@host` becomes `…@host`."""
     return re.sub(r"""(['"]?)\S*@""", r'\1…@', text)
 
 
@@ -145,7 +144,7 @@ def address_of(url: AnyURL) -> Address:
         raise InvalidAddress(f'invalid node address at {url.host}: it must not contain credentials')
     if url.query_string or url.fragment:
         raise InvalidAddress(f'invalid node address {url}: it must not have a query or fragment')
-    # Not str(url): it drops the port of http://a:80, and yarl takes http://a for another URL. Other
+    # Not str(url): it turns http://a:80 into http://a, and for yarl these two are not equal. Other
     # nodes must get a URL that is equal to this one.
     return Address(id_of(url), f'{url.scheme}://{url.raw_authority}{url.raw_path}')
 
@@ -153,8 +152,8 @@ def address_of(url: AnyURL) -> Address:
 def url_of(address: str, own: URL) -> URL:
     """Return the URL of a peer for the Sender, in the form of this node's own URL.
 
-    The address of a member always has a path, as in http://a:1/. The URL is equal without it, but
-    the text is not, and transports use it as a key. So use the path '/' only if `own` has it.
+    A member's address always has a path, as in http://a:1/. That equals http://a:1 as a URL, but
+    not as text, and transports use the text as a key. So keep the path '/' only if `own` has it.
     """
     url = URL(address)
     return url.with_path('') if url.path == '/' and not str(own).endswith('/') else url
