@@ -30,12 +30,16 @@ class Counter:
         self.snapshots = self.restores = 0
         self.bias = 0
         self.fault: Callable[[], Any] = lambda: None
-        self.processors = {'count': self.count, 'list': self.list}
+        self.processors = {'count': self.count, 'list': self.list, 'slow': self.count_slowly}
 
     def count(self, _: Any) -> int:
         self.fault()
         self.value += 1
         return self.value + self.bias
+
+    async def count_slowly(self, _: Any) -> int:
+        await asyncio.sleep(0.1)
+        return self.count(None)
 
     def list(self, _: Any) -> Any:
         return {self.value, 'a', 'b'}
@@ -98,6 +102,24 @@ async def test_node_with_another_state_than_the_majority_stops(name: str, others
         assert f'majority: {others}' in str(caught.value)
         with pytest.raises(InvariantViolated):  # its state is still the wrong one
             await cluster[name].start()
+
+
+async def test_difference_is_noticed_although_async_commands_never_pause() -> None:
+    """With 20 callers, the next command is always committed before the present one returns."""
+
+    async def call_for_ever() -> None:
+        while True:
+            await cluster['a'].execute('slow', timeout=60)
+
+    async with Counters() as cluster:
+        cluster.counters['c'].value = 7
+        callers = [asyncio.create_task(call_for_ever()) for _ in range(20)]
+        await asyncio.sleep(3 * NOTICED)
+        failed = cluster.failed
+        for caller in callers:
+            caller.cancel()
+        await asyncio.wait(callers)
+        assert failed == 'c'
 
 
 async def test_nodes_that_join_are_compared() -> None:

@@ -302,6 +302,7 @@ class Applier:
     def _apply_slice(self, loop: AbstractEventLoop) -> Optional[AwaitedEntry]:
         """Apply entries until the time is up, or return a command that must be awaited."""
         end = loop.time() + MAX_LOOP_TIME
+        awaited = None
         while self._can_apply:
             index = self.applied_index + 1
             try:
@@ -319,13 +320,11 @@ class Applier:
                 raise
             if awaited is not None:
                 self._is_awaiting = True  # now, because the task that awaits it starts later
-                self._report_index()  # reads of earlier entries do not wait for it
-                return awaited
-            if loop.time() > end:
+            if awaited is not None or loop.time() > end:
                 break
         self.checksums.end_slice(self.applied_count)
-        self._report_index()
-        return None
+        self._report_index()  # reads of earlier entries do not wait for an awaited command
+        return awaited
 
     async def _drain(
         self,
