@@ -55,7 +55,7 @@ def settings_of(
         )
     if not isinstance(snapshot_every, int) or snapshot_every < 1:
         raise InvalidParameters(
-            f'invalid snapshot_every {snapshot_every!r}: pass a number of log entries, at least 1'
+            f'invalid snapshot_every {snapshot_every!r}: pass a number of commands, at least 1'
         )
     # The leader drops a new node that has not replied for `attach_timeout` seconds. If the call
     # that attaches the node has the default timeout, this happens about four election timeouts

@@ -67,7 +67,7 @@ class Simulation(Generic[Made]):
         by name, or an object with methods that are marked with `command` and `query`.
     seed: determines all random choices.
     heartbeat, election_timeout: seconds; see `Node.from_url`.
-    snapshot_every: entries between snapshots; see `Node.from_url`. A state machine without
+    snapshot_every: commands between snapshots; see `Node.from_url`. A state machine without
         `snapshot` and `restore` keeps its whole log.
     write_time: the longest time that a disk write takes, in seconds; 0 for immediate writes.
     timeout: seconds of virtual time to wait for a `command` or `query` method; see `Cluster`. If
