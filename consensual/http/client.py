@@ -111,12 +111,12 @@ class Client(Locks):
         )
         self._home_loop: Optional[HomeLoop] = None
         self._tracking_task: Optional[Task[None]] = None
-        self._last_number = 0
+        self._last_number = 0  # of the latest request; see `PendingCall.number`
         self._session: Optional[Session] = None
-        self._opening_call: Optional[PendingCall] = None
+        self._opening_call: Optional[PendingCall] = None  # the request for a session, if any
         self._calls: Optional[OpenCalls[PendingCall]] = None  # None unless the client is open
-        # An open call is also in `_waiting` until it can be sent, and in `_sent` until it is
-        # answered. It is in neither while it needs a session, or waits for its next attempt.
+        # A call in `_calls` is also in `_waiting` until it is sent, and then in `_sent` until it is
+        # answered. It is in neither while it waits for a session, or for its next attempt.
         self._waiting: deque[PendingCall] = deque()
         self._sent = CallsInFlight()
         self._is_flush_due = False
@@ -225,18 +225,18 @@ class Client(Locks):
     def object(self, type_: type[S]) -> S:
         """Return a proxy for the replicated object, with its commands and queries.
 
-        type_: its class, the same as on the nodes.
+        type_: the class of the object, the same as on the nodes.
 
-        Use it like `Cluster.state`: `await client.object(Counter).add(1)`. It has no attributes and
-        no unmarked methods, because the client has no copy of the object.
+        Use it like `Cluster.state`: `await client.object(Counter).add(1)`. The proxy has only the
+        methods with `@command` or `@query`, and no data: the client has no copy of the object.
 
         The methods raise the errors of `execute` and `query`, and `InvalidParameters` and
-        `TypeError` for arguments that do not fit. Raises `TypeError` for other classes.
+        `TypeError` for invalid arguments. Raises `TypeError` if neither the class nor its annotated
+        attributes have such methods.
         """
         return cast(S, RemoteObject(type_, partial(send, self)))
 
     async def _call(self, kind: Kind, name: str, parameters: Any, timeout: Optional[float]) -> Any:
-        """Start a call, and return its result."""
         if len(name) > NAME_LIMIT or not name.isascii():
             _check_name(name)
         text = codec.encode(name, parameters)
@@ -274,12 +274,12 @@ class Client(Locks):
             session.next_sequence += 1
             session.unfinished.add(call.sequence)
         self._waiting.append(call)
-        if len(self._waiting) == MESSAGE_LENGTH:  # the node works on these while others are made
+        if len(self._waiting) == MESSAGE_LENGTH:  # let the node begin with this full batch
             return self._flush()
         return None if self._is_flush_due else self._flush_soon(call)
 
     def _open_session(self, timeout: float) -> None:
-        """Request a session, unless one is requested already. Commands wait for it."""
+        """Request a session for the waiting commands, unless a request is in progress."""
         if self._opening_call is None:
             call = self._start_call('open session', 'opening a session', '', timeout)
             self._opening_call = call
@@ -301,12 +301,12 @@ class Client(Locks):
                 self._submit(call)
 
     def _flush_soon(self, call: PendingCall) -> None:
-        """Send all calls of this iteration of the event loop together. `call` is one of them."""
+        """Schedule one `_flush` for all calls of this loop iteration. `call` supplies the loop."""
         self._is_flush_due = True
         call.future.get_loop().call_soon(self._flush)
 
     def _flush(self) -> None:
-        """Send queued calls while the connection has room for more. Drop those that have ended."""
+        """Send queued calls until `_sent` is full. Drop the calls that have ended."""
         self._is_flush_due = False
         while self._waiting and self._waiting[0].future.done():
             self._waiting.popleft()
@@ -377,7 +377,7 @@ class Client(Locks):
         if isinstance(error, (ClusterError, NodeStopped, OutcomeUnknown)):
             if isinstance(error, (NodeStopped, NotMember)):
                 self._leader_tracker.switch_node()
-            if isinstance(error, NodeStopped):  # an error of the caller, but only on that node
+            if isinstance(error, NodeStopped):  # not the caller's error: other nodes may run
                 error = NoLeader(str(error))
             call.error = error
             call.may_have_been_applied |= isinstance(error, OutcomeUnknown)
@@ -402,7 +402,7 @@ class Client(Locks):
         return self._submit(call)
 
     def _expire(self, call: PendingCall) -> None:
-        """Fail a call that has timed out."""
+        """Fail a call that has timed out, and perhaps allow nodes of any cluster again."""
         self._fail(call, self._timeout_error(call))
         # The client may switch to another cluster only after it has tried all known nodes for a
         # whole timeout. Otherwise it could send commands to a seed that has left the cluster. It
@@ -429,7 +429,6 @@ class Client(Locks):
         )
 
     def _may_be_applied(self, call: PendingCall) -> bool:
-        """Return whether a call is a command that a node may have applied."""
         return call.kind == 'command' and (call.may_have_been_applied or call in self._sent)
 
     def _fail(self, call: PendingCall, error: ConsensualError) -> None:
@@ -447,7 +446,8 @@ class Client(Locks):
         """Stop tracking a call that has ended. `_flush` skips it later, as its future is done."""
         if self._calls is not None:
             self._calls.pop(call, None)
-            # Without a connection, `_flush` skips none behind a call that still waits.
+            # Without a connection, `_flush` drops ended calls only from the front of the queue.
+            # Drop the other ended calls here, or the queue could grow without limit.
             if len(self._waiting) > 2 * len(self._calls) + 100:
                 self._waiting = deque(each for each in self._waiting if not each.future.done())
         self._sent.pop(call.number)

@@ -32,16 +32,16 @@ from consensual.raft.driver.validation import hide_credentials
 CONNECT_TIMEOUT = 10.0
 """Seconds in which the host of a node must accept the connection, even if the node is busy.
 
-The system repeats the first packet after 1, 3, 7 and 15 s. With a new attempt after 10 s, a client
-is connected soon after an interruption of the network has ended."""
+The kernel sends the TCP SYN again after 1, 3, 7 and 15 s. A new attempt after 10 s avoids the long
+gaps, so a client is connected soon after an interruption of the network has ended."""
 
 OPEN_TIMEOUT = 30.0
 """Seconds in which a node must send its first message. A busy node needs seconds if many clients
 connect at once. The client tries other nodes meanwhile: see `leader_tracker.PATIENCE`."""
 
 SILENCE_LIMIT, LOSS_LIMIT = 1.5, 7.5
-"""Seconds without any data from the node, until the client looks for another node, and until the
-connection counts as lost. A node that is busy with many clients may answer in between."""
+"""Seconds without any data from the node. After `SILENCE_LIMIT`, the client looks for another node.
+After `LOSS_LIMIT`, the connection counts as lost. A busy node may still answer in between."""
 
 DISCONNECT_TIMEOUT = 0.3
 """Seconds that `disconnect` waits until the node has reported which commands it did not apply."""
@@ -55,12 +55,12 @@ class ClientConnection:
     """A connection to one node.
 
     on_answer: called with each answer.
-    on_update: called when the node reports another leader, when it is silent, and when the
+    on_update: called when the node reports another leader, when the node is silent, and when the
         connection has ended.
 
-    leader: the URL of the leader, as the node has reported it; None if it knows no leader.
-    cluster: the id of the node's cluster; empty if it is in none. The first message sets it, and it
-        never changes: a node that changes its cluster closes the connection.
+    leader: the URL of the leader, as the node has reported it; None if no leader is known.
+    cluster: the id of the node's cluster; empty if the node is not in one. Set by the first message
+        and never changed: a node that changes its cluster closes the connection.
     """
 
     def __init__(
@@ -100,7 +100,7 @@ class ClientConnection:
     async def open(self, context: Optional[ssl.SSLContext], headers: Mapping[str, str]) -> None:
         """Connect, and wait for the first message, which reports the node's cluster.
 
-        context: for an `https` URL; None trusts the usual authorities.
+        context: for an `https` URL; None trusts the default certificate authorities.
         headers: sent with the request that opens the connection.
 
         Raises `Unreachable`.
@@ -108,13 +108,13 @@ class ClientConnection:
         try:
             if (credentials := BasicAuth.from_url(self.url)) is not None:  # for example, of a proxy
                 headers = {'Authorization': credentials.encode(), **headers}
-            is_tls = self.url.scheme == 'https'  # then the node has work to do before this ends
+            is_tls = self.url.scheme == 'https'  # a busy node delays the TLS handshake
             async with timeout(OPEN_TIMEOUT if is_tls else CONNECT_TIMEOUT) as limit:
                 http = await open_http(self.url / CLIENT_PATH, context)
                 limit.reschedule(self._loop.time() + OPEN_TIMEOUT)
                 try:
                     await http.upgrade(await http.request({**headers, **UPGRADE}), self._connection)
-                    self._send([])
+                    self._send([])  # the node answers with its first message
                     await self._is_ready.wait()
                 except BaseException:
                     http.abort()
@@ -126,7 +126,7 @@ class ClientConnection:
             raise Unreachable(f'{self.url} closed the connection: {reason}')
 
     def put(self, request: Request, size: int) -> None:
-        """Add a request to the next message, which `flush` sends unless it is full before.
+        """Queue a request for `flush`. A large request or a full message is sent at once.
 
         size: the total length of the strings in the request, in characters.
         """
@@ -138,7 +138,7 @@ class ClientConnection:
         return None
 
     def flush(self) -> None:
-        """Send the requests that were added."""
+        """Send the requests that `put` has queued."""
         requests, self._requests = self._requests, []
         if requests:
             self._send(requests)
@@ -151,7 +151,7 @@ class ClientConnection:
 
         The node cancels these commands, so the client can safely send them to another node.
 
-        session: that of a client that is closed, so that no node keeps its results any more.
+        session: the session of a closed client, so that the nodes drop its results; otherwise 0.
         """
         try:
             if self.is_open and not self.is_silent:

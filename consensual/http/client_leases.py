@@ -1,4 +1,4 @@
-"""The leases of clients, for each kind of cluster that has locks.
+"""The commands with which a client holds a lock; see `consensual.leases` for the base classes.
 
 `ClientLease` is for nodes of a `Cluster`, and for nodes with the state machine `Lock`, because both
 have the same commands. `KeyValueLease` is for nodes with a `KeyValueStore`.
@@ -33,11 +33,11 @@ QUEUE_PREFIX = '@waiting/'
 """Precedes the keys of clients that wait for a lock."""
 
 PLACE_TTL = 3600.0
-"""Seconds after which the key of a client that waits is deleted. The client then gets a new one."""
+"""Seconds after which a waiting client's key (its place) expires. The client then queues again."""
 
 
 class ClientLease(LockLease):
-    """A lease of a lock that a `Lock` keeps, for a client."""
+    """A client's lease of a lock in the state machine `Lock`."""
 
     poll_interval = POLL_INTERVAL
 
@@ -48,11 +48,11 @@ class ClientLease(LockLease):
         self._client = client
 
     async def read(self) -> Optional[tuple[float, float]]:
-        """Ask the connected node."""
+        """See `LockLease`. Reads the connected node's copy of the lock."""
         request = {'name': self.name} | ({'owner': self.place} if self.place else {})
         try:
             lease = await self._client.query(f'{self.prefix}lease', request, consistency='local')
-        except UnknownQuery:  # an earlier version: try again when the lease ends if not renewed
+        except UnknownQuery:  # the node is of an earlier release: wait until the lease may end
             await sleep(self.remaining)
             return None
         except (ClusterError, OutcomeUnknown):  # the next command waits for the cluster
@@ -64,8 +64,8 @@ class ClientLease(LockLease):
         return (await self._client.status(timeout=self.timeout)).in_use
 
     async def alternative(self, error: UnknownAction) -> Lease:
-        """Find out by queries, which change nothing, what the cluster has instead."""
-        if self.prefix:
+        """Return a lease for the state machine that the cluster has. Probes only with queries."""
+        if self.prefix:  # only the first attempt, which assumes a `Cluster`, has a prefix
             if await self._has_key_value_store():
                 return KeyValueLease(self._client, self.timeout, self.name, self.ttl)
             if await self._has_lock():
@@ -76,7 +76,7 @@ class ClientLease(LockLease):
         ) from error
 
     async def _has_key_value_store(self) -> bool:
-        """Return whether the cluster can run transactions. This one is empty."""
+        """Return whether the cluster answers an empty transaction like a `KeyValueStore`."""
         try:
             result = await self._client.query('read', {}, consistency='local')
         except (UnknownQuery, ProcessorFailed, InvalidParameters):
@@ -84,7 +84,7 @@ class ClientLease(LockLease):
         return isinstance(result, dict) and result.keys() == {'revision', 'succeeded', 'responses'}
 
     async def _has_lock(self) -> bool:
-        """Return whether the cluster has the query of `Lock`, which refuses these parameters."""
+        """Return whether the cluster refuses an empty query `holder` with the error of `Lock`."""
         try:
             await self._client.query('holder', {}, consistency='local')
         except InvalidParameters as error:
@@ -97,19 +97,19 @@ class ClientLease(LockLease):
 class KeyValueLease(Lease):
     """A lease of a key in a `KeyValueStore`. The key exists while the lock is held.
 
-    Clients that wait have a key each, and take the lock in the order of these keys. They follow the
-    rules of `machines.queues` by themselves, because the store knows no locks.
+    Each waiting client creates a key, its place in the queue; the oldest place is first. Clients
+    follow the rules of `machines.queues` by themselves, because the store has no locks.
     """
 
     def __init__(self, client: 'Client', timeout: float, name: str, ttl: float) -> None:
         super().__init__(name, ttl, timeout)
         self._client = client
         self._key = to_latin(f'{KEY_PREFIX}{name}')
-        self._id = self.owner.int >> 66  # the store chooses ids from 2 ** 62 on
+        self._id = self.owner.int >> 66  # 62 bits: the store's own lease ids begin at 2 ** 62
         queue = f'{QUEUE_PREFIX}{sha256(name.encode()).hexdigest()}'
         self._place = f'{queue}/{self.owner.hex}'
         self._places = {'key': f'{queue}/', 'end': f'{queue}0'}  # '0' is the character after '/'
-        self._passed: list[str] = []  # this client's place and all earlier ones, if it is its turn
+        self._passed: list[str] = []  # on this client's turn: its place and all earlier places
 
     async def acquire(self) -> bool:
         """See `Lease`. The token is the revision in which the key was created."""
@@ -120,7 +120,7 @@ class KeyValueLease(Lease):
         put = {'op': 'put', 'key': self._key, 'value': f'"{self.owner}"', 'lease': self._id}
         passed, self._passed = self._passed, []
         create = {
-            # The lock is free. Unless it is this client's turn, no other one waits.
+            # Conditions: the lock's key is absent. So are all places, unless it is our turn.
             'compare': [{'key': self._key}, *([] if passed else [self._places])],
             'success': [put, *({'op': 'delete', 'key': place} for place in passed)],
             'failure': [{'op': 'range', 'key': self._key}],
@@ -133,7 +133,7 @@ class KeyValueLease(Lease):
             return True
         if (text := reply['responses'][0]['records'].get(self._key)) is not None:
             record = parse_record(text)
-            if record.lease == str(self._id):
+            if record.lease == str(self._id):  # an earlier attempt got the lock
                 self.token = int(record.create_revision)
                 return True
         place = {'key': self._place, 'value': None, 'ttl': PLACE_TTL}
@@ -152,15 +152,15 @@ class KeyValueLease(Lease):
                 reply = await self._client.query('read', query, consistency='local')
             except (ClusterError, OutcomeUnknown):
                 continue
-            if not reply['succeeded']:
+            if not reply['succeeded']:  # the lock is held
                 free_at = None
                 continue
             waiting = [*reply['responses'][0]['records']]
-            if self._place not in waiting:  # it has expired, or a later one took the lock
+            if self._place not in waiting:  # expired, or deleted by a later client on its turn
                 return
             number = waiting.index(self._place)
             free_at = clock() if free_at is None else free_at
-            if clock() >= free_at + TURN * number.bit_length():
+            if clock() >= free_at + TURN * number.bit_length():  # see `machines.queues`
                 self._passed = waiting[: number + 1]
                 return
 

@@ -1,9 +1,9 @@
 """The protocol between clients and nodes: requests and answers, and the messages that carry them.
 
-A message of a client is a list of requests, and one of a node is an `Answers`; see `connection` for
-how they are sent. Requests that are made in the same iteration of the event loop share messages of
-up to `MESSAGE_LENGTH`, and so do answers. An answer has the number of its request. Parameters and
-results are JSON text.
+A client's message is a list of requests, and a node's message is an `Answers`; see `connection` for
+how they are sent. Requests that are made in the same iteration of the event loop are batched, up to
+`MESSAGE_LENGTH` in a message. So are answers. An answer has the `number` of its request. Parameters
+and results are JSON text, and timeouts are in seconds.
 
 Requests and answers are encoded as arrays: the tag of the class, then the fields in their order. So
 tags and the order of fields are part of the protocol.
@@ -31,12 +31,12 @@ REQUEST_LIMIT = 8 * COMMAND_SIZE_LIMIT
 `LARGE_TEXT` characters each, and a character takes up to 4 bytes."""
 
 LARGE_TEXT = 14 << 10
-"""A request or an answer with more characters gets a message of its own, which others overtake."""
+"""A request or answer with more characters is sent alone, so that small messages can overtake."""
 
 MESSAGE_LENGTH = 128
 """A message with this many requests or answers is sent at once, although more may follow.
 
-So both sides work at the same time: 256 readers do 1.8 times as many queries."""
+Client and node then work at the same time: 256 concurrent readers do 1.8 times as many queries."""
 
 RESULT_LIMIT = 16 << 20
 """Largest result, in characters."""
@@ -102,7 +102,7 @@ class Status(Struct, array_like=True, frozen=True, gc=False, tag=4):
 class Disconnect(Struct, array_like=True, frozen=True, gc=False, tag=5):
     """Cancel all commands, report for each whether it may have been applied, and disconnect.
 
-    The client then sends to another node those commands that were not applied.
+    The client then sends the commands that were not applied to another node.
 
     session: the session that ends, because the client is closed; 0 if the client goes on.
     """
@@ -139,8 +139,8 @@ class Answers(Struct, array_like=True, frozen=True, gc=False):
     leader: the URL of the leader, empty if the node knows none.
     cluster: the id of the node's cluster, empty if the node is not in one. It is the same in all
         messages of a connection: the node closes the connection when it changes its cluster.
-    version: which kinds of requests the node knows: 1 for the tags 1 to 5. Earlier releases do not
-        send it. A release that adds a kind sends 2. Its clients use that kind only if a node does.
+    version: the kinds of requests that the node knows: 1 for the tags 1 to 5. Earlier releases omit
+        it. A release that adds a kind must send 2, and use that kind only with nodes that send 2.
     """
 
     leader: str

@@ -66,7 +66,7 @@ UNSENT_LIMIT = 1 << 22
 from this client."""
 
 REPORTS = 50
-"""So many clients get the name of a new leader at once. Then other tasks can run."""
+"""Number of clients that are told about a new leader before other tasks get a chance to run."""
 
 
 class ClientServer:
@@ -96,9 +96,9 @@ class ClientServer:
         app.on_shutdown.append(self._shut_down)
 
     async def drain(self, timeout: float) -> None:
-        """Refuse new calls, finish those in progress, and close connections that have none.
+        """Refuse new calls, and close each connection when its calls in progress are finished.
 
-        Refused calls are not done, so the clients can safely send them to another node.
+        Refused calls have no effect, so the clients can safely send them to another node.
         timeout: seconds to wait until all connections are closed.
         """
         self._is_draining = True
@@ -133,7 +133,7 @@ class ClientServer:
             self._clients.discard(client)
             cancelling = get_running_loop().create_task(client.cancel())
             while not cancelling.done():
-                with suppress(CancelledError):  # aiohttp may do so twice
+                with suppress(CancelledError):  # aiohttp may cancel the handler a second time
                     await wait([cancelling])
 
     async def _watch(self) -> None:
@@ -170,8 +170,8 @@ class _Client:
         self._cluster = node.client_sessions.cluster_id
         self._answers: list[Result | Failure] = []  # sent by `_flush`
         self._is_draining = False
-        # The requests without an answer, by number: the call, except for a query, and the number of
-        # characters of the parameters.
+        # The requests without an answer, by number. Each value is a pair: the pending command (None
+        # for a query), and the number of characters of the parameters.
         self._in_flight: dict[int, tuple[Optional[PendingCommand], int]] = {}
         self._size = 0  # characters of all parameters in `_in_flight`
         self._tasks: set[Future[Any]] = set()
@@ -259,7 +259,7 @@ class _Client:
         return None
 
     def _handle_request(self, request: Request, linearizable: list[Query]) -> None:
-        """Start a call, or add it to the linearizable queries of its message.
+        """Start a call. A linearizable query is only appended to `linearizable`.
 
         Raises `ConsensualError` if the call is refused.
         """
@@ -292,7 +292,7 @@ class _Client:
             if request.session:
                 self._sessions.close_session(request.session)
             return self._cancel_all()
-        else:
+        else:  # `Status`
             return self._answer(number, self._node.status)
         self._in_flight[number] = call, size
         self._size += size
@@ -336,7 +336,6 @@ class _Client:
         self._close_when_idle()
 
     def _close_when_idle(self) -> None:
-        """Close the connection if it is draining and no call is in progress."""
         if self._is_draining and not self._in_flight:
             self.close('the node is shutting down')
 
@@ -349,10 +348,10 @@ class _Client:
     # answers
 
     def _answer_when_done(self, number: int, name: str, future: 'Future[Any]') -> None:
-        """Answer a request when its future is done. `name` is that of the query, if it is one."""
+        """Answer a request whose future is done. `name` is the query's name; '' for a command."""
         if future.cancelled():
-            # For a command, `abandon` did this: `_cancel_all` answers, or the client is gone. For a
-            # query, its function raised `CancelledError`, or the client is gone.
+            # A command was cancelled by `abandon`: `_cancel_all` answers it, or the client is gone.
+            # For a query, either its function raised `CancelledError`, or the client is gone.
             if name:
                 self._fail(number, _error_of(name, CancelledError()))
             return
@@ -366,8 +365,10 @@ class _Client:
         """Queue the result of a call for sending, or an error if it cannot be sent."""
         try:
             result = encode_result(value).decode()
+            # Only a query (None in `_in_flight`) may be refused now, because it changed nothing.
+            # The default `(True,)` is for `Status`, which is never in `_in_flight`.
             if len(result) > PIECE and self._in_flight.get(number, (True,))[0] is None:
-                self._unread.check_room(len(result))  # a query changes nothing: refuse it
+                self._unread.check_room(len(result))
         except ConsensualError as error:
             return self._fail(number, error)
         if len(result) > RESULT_LIMIT:
@@ -379,17 +380,13 @@ class _Client:
         return self._queue(Result(number, result), len(result))
 
     def _fail(self, number: int, error: Exception) -> None:
-        """Queue the error of a call for sending."""
         if isinstance(error, ConsensualError):
             error = hide_node_failure(self._node, error)
         failure = failure_of(number, error)
         self._queue(failure, len(failure.text))
 
     def _queue(self, answer: Result | Failure, size: int) -> None:
-        """Send an answer, together with others of this iteration of the event loop.
-
-        size: the number of characters of its text.
-        """
+        """Batch an answer of `size` characters with the other answers of this loop iteration."""
         if (ended := self._in_flight.pop(answer.number, None)) is not None:
             self._size -= ended[1]
         if size > LARGE_TEXT:
@@ -419,7 +416,7 @@ class _Client:
                 await self._sessions.between_commands(lambda: self._run_some(remaining), resets)
         except ConsensualError as error:
             for query in queries:
-                if query.number in self._in_flight:  # others were answered already
+                if query.number in self._in_flight:  # not answered yet
                     self._fail(query.number, error)
 
     def _run_some(self, remaining: list[Query]) -> None:
@@ -431,7 +428,7 @@ class _Client:
             query, is_first = remaining.pop(), False
             try:
                 value = functions[query.name](_parameters_of(query))
-            except (Exception, CancelledError, SystemExit) as error:  # noqa: BLE001 - of the query
+            except (Exception, CancelledError, SystemExit) as error:  # noqa: BLE001 - user's code
                 self._fail(query.number, _error_of(query.name, error))
             else:
                 if hasattr(type(value), '__await__'):  # the query is an async function
@@ -452,13 +449,13 @@ class _Client:
         """Answer a query when its result is ready."""
         answer = partial(self._answer_when_done, query.number, query.name)
         task = self._start_task(_without_exit(query.name, result))
-        if iscoroutine(result):  # a task that is cancelled before its first step does not await it
+        if iscoroutine(result):  # never awaited if the task is cancelled before its first step
             task.add_done_callback(lambda _: result.close())
         task.add_done_callback(answer)
 
 
 async def _without_exit(name: str, result: Awaitable[Any]) -> Any:
-    """Await the result of a query. If its function exits, the process of the node goes on."""
+    """Await a query's result. Turn `SystemExit` into an error, or it would end the process."""
     try:
         return await result
     except SystemExit as error:

@@ -7,9 +7,9 @@ See `upgrade` for how a connection is opened. A message is one frame::
     1 byte     the kind of the message
     …          the data
 
-If the frame would be larger than `FRAME_SIZE`, it is cut into parts. Each part is sent as the data
-of a frame of the kind `PART`. Small messages are sent between these frames, so a heartbeat does not
-wait until a snapshot has been sent.
+A message is "large" if its data exceed `FRAME_SIZE`. Its frame is then cut into parts, and each
+part is sent as the data of a frame of the kind `PART`. Small messages are sent between these
+frames, so a heartbeat does not wait until a snapshot has been sent.
 """
 
 import asyncio
@@ -36,16 +36,16 @@ FRAME_SIZE = 28 << 10
 of milliseconds."""
 
 KERNEL_LIMIT = 1 << 16
-"""Bytes that the system may accept for a socket before it sends them.
+"""Unsent bytes that the kernel may buffer for a socket.
 
-Small messages cannot overtake these bytes. Without this limit, the system accepts megabytes, and a
+Small messages cannot overtake these bytes. Without this limit, the kernel buffers megabytes, and a
 heartbeat would wait for seconds behind them on a slow network."""
 
 READ_SIZE = 1 << 16
 """Bytes that asyncio reads from a socket at once.
 
-It allocates that much for each read. For its default of 256 KiB, the C library maps new memory each
-time, which costs more than the rest of a small read."""
+asyncio allocates that much for each read. For its default of 256 KiB, the C library maps new memory
+each time, which costs more than the rest of a small read."""
 
 CLOSE_TIMEOUT = 1.0
 """Seconds in which the other end must close the connection after it was asked to."""
@@ -66,9 +66,9 @@ class Connection(asyncio.Protocol):
     message_limit: the size of the largest message that is accepted, in bytes.
     silence_limit: seconds after which a connection is aborted if nothing arrives. The other end
         gets a ping before that.
-    on_silence: called then instead, with the seconds since the last data. It is called again every
-        third of `silence_limit` until something arrives.
-    unsent_limit: if more bytes wait to be sent, no further messages are read. So a program that
+    on_silence: if given, it is called instead of the abort, with the seconds since the last data.
+        It is called again every third of `silence_limit` until something arrives.
+    unsent_limit: while more bytes than this are unsent, no messages are read. So a program that
         does not read the replies cannot send more requests.
 
     ended: a future that is done when the connection has been closed or lost.
@@ -96,19 +96,19 @@ class Connection(asyncio.Protocol):
         self._received_parts = bytearray()  # the beginning of a large message
         # Large messages that are not sent yet, with their numbers.
         self._large: deque[tuple[int, memoryview]] = deque()
-        self._large_size = 0
+        self._large_size = 0  # unsent bytes in `_large`
         self._is_first_begun = False  # whether a part of the first large message was sent
         self._is_part_scheduled = False
         self._is_writable = True  # False while the transport stores data that the socket refuses
-        self._has_room = Event()
+        self._has_room = Event()  # set while `unsent` is within `unsent_limit`
         self._has_room.set()
         self._ping_interval = silence_limit / 3
         self._on_silence = on_silence
-        self._is_alive = False  # since the last `_check_alive`
-        self._silent_intervals = 0  # before it
-        self._last_buffered = 0  # bytes in the transport at that time
+        self._is_alive = False  # the other end has shown life since the last `_check_alive`
+        self._silent_intervals = 0  # consecutive calls of `_check_alive` that found no sign of life
+        self._last_buffered = 0  # bytes in the transport at the last `_check_alive`
         self._timer: TimerHandle  # set by `connection_made`
-        self._own_close_reason: Optional[str] = None
+        self._own_close_reason: Optional[str] = None  # None until `close` is called
         self.ended: Future[None] = self._loop.create_future()
         self.close_reason = ''
 
@@ -193,7 +193,7 @@ class Connection(asyncio.Protocol):
         await self._has_room.wait()
 
     def _update_room(self) -> None:
-        """Stop reading, or begin again, when `unsent` passes its limit."""
+        """Pause reading while `unsent` is above its limit, and resume afterwards."""
         has_room = self.unsent <= self._unsent_limit
         if has_room and not self._has_room.is_set():
             self._has_room.set()
@@ -203,11 +203,11 @@ class Connection(asyncio.Protocol):
             self._transport.pause_reading()
 
     def pause_writing(self) -> None:
-        """The transport has stored much data that the socket does not take."""
+        """Stop sending parts. Called by asyncio when the transport's buffer is full."""
         self._is_writable = False
 
     def resume_writing(self) -> None:
-        """The socket takes data again."""
+        """Send parts again. The buffer has drained, so the other end reads and is alive."""
         self._is_writable = self._is_alive = True
         self._update_room()
         self._schedule_part()
@@ -215,8 +215,8 @@ class Connection(asyncio.Protocol):
     # Receiving.
 
     def data_received(self, data: bytes) -> None:
-        """Handle all messages that are complete with these data."""
-        if self._own_close_reason is None:  # after `close`, the other end has to read what is left
+        """Handle each complete frame, and keep the remaining bytes for the next call."""
+        if self._own_close_reason is None:  # after `close`, the other end is alive only if it reads
             self._is_alive = True
         if self._has_failed:
             return
@@ -239,13 +239,13 @@ class Connection(asyncio.Protocol):
         self._received = data[start:]
 
     def _handle_frame(self, kind: int, number: int, data: bytes) -> None:
-        if kind >= FAILURE:
+        if kind >= FAILURE:  # a request, a reply or a failure
             if self._own_close_reason is None:
                 self._on_message(kind, number, data)
         elif kind == PART:
             self._add_part(data)
-            # The rest of the message may be on its way for a long time, in the buffers of a slow
-            # network or of a proxy. A ping would arrive after it, too late.
+            # Send a pong without a ping: the sender's ping would arrive too late, behind the rest
+            # of the message, which may stay long in the buffers of a slow network or of a proxy.
             if self._received_parts:
                 self._send_pong()
         elif kind == PING:
@@ -259,8 +259,8 @@ class Connection(asyncio.Protocol):
 
     def _send_pong(self) -> None:
         """Show that this end is alive."""
-        # While other data wait to be sent, they will show it. So pings from a program that does not
-        # read cannot fill the memory.
+        # No pong is needed while the buffer is full: the data in it serve the same purpose. So
+        # pings from a program that does not read cannot fill the memory.
         if self._is_writable and self.is_open:
             self._transport.write(HEAD.pack(0, 0, PONG))
 
@@ -296,7 +296,7 @@ class Connection(asyncio.Protocol):
     def _check_alive(self) -> None:
         """Send a ping if nothing has arrived in the last interval. Abort if there is no answer."""
         # On a slow network, the ping may wait behind megabytes of other data. The other end is
-        # alive as long as it reads them. Do not use `unsent`, because `cancel` reduces it, too.
+        # alive as long as the buffer shrinks. Do not use `unsent`: `cancel` reduces that, too.
         buffered = self._transport.get_write_buffer_size()
         is_alive = self._is_alive or buffered < self._last_buffered
         self._last_buffered = buffered
@@ -314,7 +314,7 @@ class Connection(asyncio.Protocol):
     def close(self, reason: str) -> None:
         """Send what is unsent, then let the other end close the connection.
 
-        If this end closed the socket while data arrive, the system would reset the connection. The
+        If this end closed the socket while data arrive, the kernel would reset the connection. The
         other end could then lose data that it has not read yet.
 
         reason: the other end gets this text, and knows that the connection was not lost.

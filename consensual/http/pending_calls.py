@@ -23,14 +23,14 @@ from consensual.http.client_protocol import (
 from consensual.raft.errors import ConsensualError, OutcomeUnknown
 
 WINDOW, WINDOW_SIZE = CALL_LIMIT // 2, SIZE_LIMIT // 2
-"""Largest number of calls in progress on a connection, and of characters of their texts. Further
-calls are queued. This is half of what a node allows, because the node also counts calls that the
-client has cancelled."""
+"""Limits for the calls in flight on a connection: their number, and their total size in characters.
+Further calls are queued. Both limits are half of what a node allows, because the node also counts
+calls that the client has cancelled."""
 
 NODE_TIMEOUT_SHARE, MIN_MARGIN = 0.95, 0.1
-"""A node gets a shorter timeout than the call has left, so that its error arrives in time: at most
-this share. The difference is at least `MIN_MARGIN` seconds, or a quarter of the remaining time if
-that is less. Examples: of 5 s a node gets 4.75 s, of 1 s 0.9 s, and of 0.2 s 0.15 s."""
+"""A node's timeout is at most this share of the call's remaining time, so that its error arrives in
+time. The margin is at least `MIN_MARGIN` seconds, or a quarter of the remaining time if that is
+less. Examples: 5 s become 4.75 s, 1 s becomes 0.9 s, and 0.2 s become 0.15 s."""
 
 Kind = Literal['open session', 'command', 'linearizable query', 'local query', 'status']
 
@@ -63,8 +63,8 @@ class PendingCall(Struct, eq=False):
 
     text: the parameters, as JSON text.
     size: the number of characters of the name and the text.
-    timeout, deadline: in seconds, and in the time of the event loop.
-    number: connects an answer with the call. Each attempt gets a new one; 0 before the first.
+    timeout, deadline: the seconds that the call may take, and the `loop.time()` when they end.
+    number: matches an answer to the call. Each attempt gets a new number; 0 before the first.
     session, sequence: identify a command in the cluster, and stay the same in all attempts. Other
         calls have no session.
     cluster: the id of the cluster to which the call was sent last.
@@ -107,7 +107,7 @@ class CallsInFlight:
 
     @property
     def is_full(self) -> bool:
-        """Whether the limit is reached, so that calls must wait for an answer."""
+        """Whether `WINDOW` or `WINDOW_SIZE` is reached, so that further calls must wait."""
         return len(self._calls) >= WINDOW or self._size >= WINDOW_SIZE
 
     def add(self, call: PendingCall) -> None:
@@ -126,7 +126,7 @@ class CallsInFlight:
 def request_of(call: PendingCall, now: float) -> Request:
     """Return the request for a call, with a shorter timeout; see `NODE_TIMEOUT_SHARE`."""
     remaining = call.deadline - now
-    if remaining > 2:
+    if remaining > 2:  # seconds; above this, the share leaves more than `MIN_MARGIN`
         timeout = min(remaining * NODE_TIMEOUT_SHARE, TIMEOUT_LIMIT)
     else:
         timeout = max(remaining - min(MIN_MARGIN, remaining / 4), 0.001)

@@ -1,7 +1,7 @@
 """Shares the time of the event loop between the queries of all clients of a node.
 
-The loop runs everything that is ready in one turn. If 200 clients send 50 queries each, the node
-could otherwise send no heartbeat until all of them are done.
+A turn is one iteration of the loop, which runs everything that is ready. Without a limit, if 200
+clients send 50 queries each, the node could send no heartbeat until all queries are done.
 """
 
 from asyncio import Future, get_running_loop
@@ -13,19 +13,17 @@ MAX_LOOP_TIME = 0.005
 """Seconds for which queries may block the event loop at a time."""
 
 TASK_LIMIT = 50
-"""Number of tasks that queries may start or cancel in one turn. Their time is known only later."""
+"""Tasks that queries may start or cancel in one turn. They run later, so they cannot be timed."""
 
 
 class QueryTurns:
-    """Says which queries may begin in the present turn of the event loop.
-
-    `_again`: those that were woken in this turn, although its time is over.
-    """
+    """Decides which queries may begin in the present turn of the event loop."""
 
     def __init__(self) -> None:
-        self._end: Optional[float] = None  # None until the first query of a turn
+        self._end: Optional[float] = None  # when the turn's time is up; None until its first query
         self._tasks = 0
         self._waiting: deque[Future[None]] = deque()
+        # Queries that were woken, but found the turn full. They come first in the next turn.
         self._again: list[Future[None]] = []
         self._is_scheduled = False
 
@@ -42,7 +40,7 @@ class QueryTurns:
         self._tasks += 1
 
     async def wait(self) -> None:
-        """Wait until a query may begin, after those that have waited longer."""
+        """Wait until a query may begin. Queries that have waited longer begin first."""
         if not self._waiting and self.has_room():
             return
         future: Future[None] = get_running_loop().create_future()

@@ -1,6 +1,6 @@
-"""Answers that wait until their clients read them, with a limit for all answers of a node together.
+"""Limits the total size of the answers that a node keeps until their clients have read them.
 
-Without it, a few clients that request much data and never read it could fill the memory of a node.
+Otherwise a few clients that request much data and never read it could fill the memory of a node.
 """
 
 from asyncio import sleep
@@ -19,23 +19,22 @@ from msgspec import Struct
 from consensual.raft.errors import Overloaded
 
 TOTAL_LIMIT = 256 << 20
-"""Bytes of all answers that wait. A single answer counts for half of this at most, so that one that
-is larger can be sent, too."""
+"""Largest total size of unread answers, in bytes. A single answer counts as at most half of the
+limit, so that even an answer above the limit can be sent."""
 
 STALL_TIMEOUT = 5.0
 """Seconds without any progress after which a client is disconnected, if other answers need room."""
 
 MEASURE_INTERVAL = 0.1
-"""Shortest time between two measurements, in seconds: they take a while if there are many
-clients."""
+"""Minimum seconds between two measurements of the unsent bytes, which are slow for many clients."""
 
 PIECE = 1 << 16
-"""A larger body is sent in pieces of this size, and counted. A smaller one fits into the buffers of
-the connection."""
+"""Bytes. A larger HTTP body is sent in pieces of this size, and counts towards the limit. A smaller
+body fits into the buffers of the connection."""
 
 
 class Reader(Protocol):
-    """A connection, or an answer on a connection.
+    """Has data that a client has yet to read: a `Connection`, or the body of an HTTP response.
 
     unsent: the number of bytes that wait to be sent.
     """
@@ -48,11 +47,11 @@ class Reader(Protocol):
 
 
 class _Progress(Struct):
-    """What a reader has got.
+    """How much of its answers a `Reader` has sent.
 
     added: the size of its answers, in bytes.
     taken: how many of these bytes were sent when they were last measured.
-    since: the time when it had first taken so many.
+    since: when `taken` last grew, or when the reader was added.
     """
 
     since: float
@@ -76,9 +75,9 @@ class UnreadAnswers:
         self._measured_at = -inf
 
     def check_room(self, size: int) -> None:
-        """Raise `Overloaded` if there is no room for an answer of that size. A small one has room.
+        """Raise `Overloaded` if there is no room for `size` bytes. Up to `PIECE` always fit.
 
-        Call this only if nothing was changed by the request.
+        Call this only if the request changed nothing, because the error tells the client to retry.
         """
         if size > PIECE and self._total + self._counted(size) > self._limit:
             self._measure()
@@ -102,7 +101,7 @@ class UnreadAnswers:
             self._total -= counted
 
     def add(self, reader: Reader, size: int) -> None:
-        """Count an answer. If there are too many, disconnect clients that do not read."""
+        """Count an answer of `size` bytes. Above the limit, disconnect clients that do not read."""
         progress = self._readers.get(reader)
         if progress is None:
             progress = self._readers[reader] = _Progress(self._clock())
@@ -181,4 +180,4 @@ class _Body(Payload):
             piece = data[self._sent : self._sent + PIECE]
             await writer.write(piece)
             self._sent += len(piece)
-            await sleep(0)  # the connection may take everything at once
+            await sleep(0)  # let other tasks run: `write` does not yield on a fast connection

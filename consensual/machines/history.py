@@ -1,4 +1,7 @@
-"""The latest changes of a key-value store, for watches and for reads of earlier revisions."""
+"""The latest changes of a key-value store, for watches and for reads of earlier revisions.
+
+See `store` for the terms "revision" and "record".
+"""
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Mapping
@@ -7,20 +10,20 @@ from typing import Any, NamedTuple, Optional
 from consensual.machines.change_numbers import ChangeNumbers
 
 HISTORY_LENGTH, HISTORY_SIZE = 10_000, 1 << 24
-"""The history keeps at least so many of the latest changes, or fewer if they exceed the size limit.
+"""The history keeps the latest `HISTORY_LENGTH` changes, or fewer if they exceed `HISTORY_SIZE`.
 
-The size is the number of characters that are stored only for the history.
+The size is the number of characters of the changed keys and of their previous records.
 """
 
 TRIMMED = 1000
 """Number of changes that are dropped together when there are too many."""
 
 FEW = 100
-"""So many changes are searched one by one, and more of them with `ChangeNumbers`."""
+"""Up to this many changes are scanned one by one. More are looked up in `ChangeNumbers`."""
 
 
 class Change(NamedTuple):
-    """One change of one key. Its records are text, see `parse_record`; None if there is none."""
+    """One change of one key. `before` and `after` are its records as text; None if it is absent."""
 
     revision: int
     key: str
@@ -43,8 +46,8 @@ class ChangeHistory:
         self.compacted_revision = compacted_revision
         self._revisions: list[int] = []
         self._keys: list[str] = []
-        # The record before each change, or None. The record after it is the one before the next
-        # change of the same key, or the present one.
+        # The record before each change, or None. The record after a change is not stored: it is the
+        # record before the next change of the same key, or else the key's present record.
         self._befores: list[Optional[str]] = []
         self._size = 0
         self._numbers = ChangeNumbers()  # not in snapshots: each node makes its own
@@ -79,10 +82,11 @@ class ChangeHistory:
     def changes_after(
         self, revision: int, records: Mapping[str, str], low: str = '', high: Optional[str] = None
     ) -> list[Change]:
-        """Return the changes of some keys after a revision, in order. It must be in the history.
+        """Return the changes of a range of keys after a revision, in order.
 
+        revision: the history must still have all changes after this revision.
         records: the present records.
-        low, high: the keys, as for `Store.keys`.
+        low, high: the range, as for `Store.keys`.
         """
         changes = []
         later: dict[str, Optional[str]] = {}  # the record before the next change of each key
@@ -96,7 +100,7 @@ class ChangeHistory:
         return changes
 
     def _find(self, first: int, low: str, high: Optional[str]) -> list[int]:
-        """Return the positions of the changes of some keys in the lists, from `first` on."""
+        """Return the list positions, from `first` on, of the changes of a range of keys."""
         is_everything = not low and high is None
         if len(self._keys) - first > FEW and not is_everything:
             found = self._numbers.find(self._keys, first, low, high)

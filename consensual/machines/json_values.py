@@ -12,16 +12,17 @@ from consensual.raft.driver.parameters import check as check_json
 
 
 def decode_value(characters: str) -> Any:
-    """Return the value that is stored as these characters.
+    """Return a stored value as JSON types. `characters` has one character per byte; see `store`.
 
-    Clients of etcd can write any bytes. Text that is not JSON is returned as a str, and other bytes
-    as {'base64': text}.
+    Clients of etcd can write any bytes. UTF-8 text that is not JSON is returned as a str, and other
+    bytes as {'base64': text}.
     """
     data = characters.encode('latin-1')
     try:
         value = msgspec.json.decode(data)
         if data.count(b'[') + data.count(b'{') > DEPTH_LIMIT:
-            # Whether such a value can be decoded depends on the stack, so nodes could differ.
+            # The value may be nested too deeply. Whether it can be decoded then depends on the call
+            # stack, so nodes could differ. This check raises at the same depth on every node.
             check_json('value', data.decode(), ENCODED_LIMIT)
     except (msgspec.DecodeError, RecursionError, ValueError):
         text = from_latin(characters)

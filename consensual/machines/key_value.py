@@ -1,7 +1,9 @@
 """A replicated key-value store with versions, compare-and-set, expiry and watches.
 
 Its actions are replicated commands. Its queries only read, on one node. See `store` for how the
-data are stored and expire. Clients of etcd use the same data through `consensual.http.etcd`.
+data are stored and expire, and for the terms "revision", "record" and "lease". Clients of etcd use
+the same data through `consensual.http.etcd`. `consensual 2` is release 2 of this library. It is in
+`Context.changes` once all members run that release.
 """
 
 from collections.abc import Generator, Mapping
@@ -44,8 +46,9 @@ RANGE_SIZE = 1 << 20
 """Characters of values after which `range` returns no more items."""
 
 RESULT_LIMIT, OLD_RESULT_LIMIT = 2 << 20, 1 << 20
-"""Characters of all records that a transaction may read if it also writes: enough for the largest
-value, and fewer before `consensual 2`. All nodes keep its result for some time."""
+"""Characters of all records that a transaction may read if it also writes. There is a limit because
+all nodes keep the result for some time. `RESULT_LIMIT` is enough for the largest value.
+`OLD_RESULT_LIMIT` applies until `consensual 2` is in use."""
 
 WAIT_LIMIT = 60.0
 """Longest time for which `changes` waits, in seconds."""
@@ -115,7 +118,7 @@ class _Events(Struct, forbid_unknown_fields=True):
 
 class _Grant(Struct, forbid_unknown_fields=True):
     ttl: Annotated[float, Meta(gt=0, le=LEASE_LIMIT)]
-    id: LeaseId = 0
+    id: LeaseId = 0  # 0: the store chooses the id
 
 
 class _LeaseId(Struct, forbid_unknown_fields=True):
@@ -143,13 +146,15 @@ class KeyValueStore:
         get {key}: {value, version}, or None.
         range {prefix, after?, limit?}: {items: [{key, value, version}], more}.
 
+    The other actions and queries are for transactions, leases, the history and watches.
+
     A key is a str of 1 to 1024 bytes of UTF-8. A value is any JSON value. A version is the
     revision of the command that wrote the value. A `cas` that did not succeed returns the present
     version, or None if the key does not exist.
 
     `ttl` is the time after which the key expires, in seconds of the cluster's clock (see
-    `Context.time`). After a write without `ttl`, the key never expires. Queries use the time of the
-    latest command.
+    `Context.time`). After a write without `ttl`, the key never expires. For a query, the present
+    time is the time of the latest command.
 
     Invalid parameters raise `InvalidParameters` and change nothing. The caller of a query gets this
     error. The caller of an action gets `ProcessorFailed`, which contains the message.
@@ -157,7 +162,7 @@ class KeyValueStore:
     processors, queries: the functions of the actions and the queries by name. The node calls them.
     """
 
-    shape = ''  # built in, so `consensual N` covers its changes
+    shape = ''  # see `Upgradable`; empty, as a built-in machine changes only with the release
 
     def __init__(self) -> None:
         self._store = Store()
@@ -201,7 +206,7 @@ class KeyValueStore:
         return self._store.snapshot()
 
     def lend_state(self) -> Any:
-        """Return the same without a copy; see `LendsState`."""
+        """Return the state like `snapshot`, but without a copy; see `LendsState`."""
         return self._store.lend_state()
 
     def restore(self, value: Any) -> None:
@@ -209,12 +214,12 @@ class KeyValueStore:
 
         Raises `InvalidParameters`, and changes nothing, if the value is not a snapshot.
         """
-        if isinstance(value, dict):  # the store keeps what it gets, and the caller may do so, too
+        if isinstance(value, dict):  # copy: the store changes these dicts, and the caller may too
             value = {name: copy(item) for name, item in value.items()}
         finish(self._store.restore(value))
 
     def restore_in_steps(self, value: Any) -> Generator[None, None, None]:
-        """Do the same; see `RestoresInSteps`."""
+        """Replace the state like `restore`, but in steps; see `RestoresInSteps`."""
         return self._store.restore(value)
 
     def reset(self) -> None:
@@ -386,14 +391,14 @@ class KeyValueStore:
             return {'changes': [], 'revision': self._store.revision}
         prefix = to_latin(request.prefix)
         found = None
-        # A linearizable read reflects all revisions that a client may know. A later one is from
-        # before `solo()`, which a node that has lost its cluster calls.
+        # A linearizable read includes every revision that a client can have seen. So a higher
+        # `since` was lost in a disaster recovery (`Node.solo`), and is reported as compacted.
         if request.since <= self._store.revision:
             keys = prefix, end_of(prefix)
             found = await self._watches.find(*keys, request.since, request.wait, is_polled=True)
         if found is None:
             return {'error': COMPACTED, 'compacted_revision': self._store.compacted_revision}
-        changes, revision = found  # the next changes follow after this revision
+        changes, revision = found  # `revision` is the `since` of the watcher's next call
         items: list[dict[str, Any]] = []
         for change in changes:
             if (key := from_latin(change.key)) is not None:
@@ -406,7 +411,10 @@ class KeyValueStore:
         return {'changes': items, 'revision': revision}
 
     async def _events(self, parameters: Any) -> Any:
-        """Do the same as `changes` for a range of bytes, and return the records themselves."""
+        """Wait for changes of the keys from `low` to `high`, for the watches of the etcd API.
+
+        Returns the result of `Watches.find`, or the compacted revision if changes are missing.
+        """
         request = msgspec.convert(parameters, _Events)
         found = await self._watches.find(request.low, request.high, request.since, request.seconds)
         return found or self._store.compacted_revision

@@ -1,22 +1,22 @@
 """The data of a key-value store: records, leases and a history of changes, with etcd's data model.
 
 A revision is a number that increases by one with each command that changes something. All changes
-of one command have the same revision. A store begins with revision 1. After `solo()`, or with a
-backup, the revisions go on with a much higher number; see `raft.core.epochs`.
+of one command have the same revision. A store begins with revision 1. After a disaster recovery
+(`Node.solo`, or a backup), the revisions jump to a much higher number; see `raft.core.epochs`.
 
 A record is the value of a key, with four numbers:
 
 - `mod_revision`: the revision of its latest change
-- `create_revision`: the revision in which the key was created; a deleted key is created again
-- `version`: how often it was written since then
+- `create_revision`: the revision in which the key was created; reset if the key is deleted
+- `version`: how often the key was written since it was created
 - `lease`: the id of its lease, or 0. When a lease ends, its keys are deleted.
 
 Keys and values are bytes. They are stored as str with one character per byte (Latin-1), because
 JSON has no bytes. This does not change their order.
 
-A record is stored as one text, such as '7 5 2 0 value'. Snapshots and results have the same text,
-so they convert nothing. A tuple would need half as much memory again, and the garbage collector
-would have to visit it. A command splits the text only if it needs one of the parts.
+A record is stored as one text: the four numbers, then the value, such as '7 5 2 0 value'. Snapshots
+and results have the same text, so they convert nothing. A tuple would need 50 % more memory, and
+the garbage collector would have to visit it. A command splits the text only if it needs a part.
 """
 
 from collections.abc import Callable, Generator, Iterator
@@ -33,11 +33,10 @@ from consensual.raft.driver.ports import Context
 from consensual.raft.errors import InvalidParameters
 
 FORMAT = 2
-"""Version of the format of snapshots. Those of earlier versions are snapshots of a `Table`."""
+"""Version of the snapshot format. Earlier versions of this library wrote snapshots of a `Table`."""
 
 EXPIRY_LIMIT = 100
 """Number of expired keys and leases that one command deletes: about a millisecond of work."""
-
 
 STEP = 1000
 """Records that are read in one step of restoring."""
@@ -90,10 +89,11 @@ class Store:
 
     Call `begin` at the beginning of each command.
 
-    `_counts_revisions` is False until the first command that does not exist in the logs of earlier
-    versions. Until then a revision is the log index of the command, as the version of a value was
-    in earlier versions. An old snapshot has no other numbers, so a node that restores one must get
-    the same result as a node that applies the whole log.
+    Earlier versions of this library had only `put`, `delete` and `cas`, and their snapshots have
+    one number per key: the log index of its latest write. A node that restores such a snapshot must
+    get the same state as a node that applies the whole log. So at first, `_counts_revisions` is
+    False: a revision is the log index of its command, and each write creates its key anew. Counting
+    begins with the first command of any other kind, or with a new epoch.
     """
 
     def __init__(self) -> None:
@@ -109,10 +109,10 @@ class Store:
         self._is_changed = False  # the present command has changed something
         self.records: dict[str, str] = {}
         self._order = SortedKeys[str]()
-        self._key_ends = ExpiryTimes()  # of keys with a time to live of their own
+        self._key_ends = ExpiryTimes()  # when keys with a `ttl` of their own expire
         self._leases: dict[str, float] = {}  # the time to live of each lease
         self._lease_ends = ExpiryTimes()
-        self._lease_keys: dict[str, set[str]] = {}  # without leases that have no keys
+        self._lease_keys: dict[str, set[str]] = {}  # the keys of each lease that has keys
         self._history = ChangeHistory()
 
     def __repr__(self) -> str:
@@ -123,10 +123,11 @@ class Store:
     def begin(self, context: Context, *, counts_revisions: bool = True) -> None:
         """Begin a command: set the time, then delete expired keys, and the keys of expired leases.
 
-        While `consensual 2` is in use, one command deletes only some of them, the earliest first.
-        The others exist until it is their turn, for every command and every reader.
+        Once all members run release 2 of this library ('consensual 2' in `Context.changes`), one
+        command deletes only some expired keys, the earliest first. The other expired keys stay
+        visible to all commands and queries until a later command deletes them.
 
-        counts_revisions: False for commands that exist in the logs of earlier versions.
+        counts_revisions: False for `put`, `delete` and `cas`; see the docstring of the class.
         """
         if context.term >= epochs.TERMS or (counts_revisions and not self._counts_revisions):
             self._begin_numbers(context, counts_revisions=counts_revisions)
@@ -145,7 +146,7 @@ class Store:
             self._history.trim()  # not while a command runs, as it may read the history
 
     def _begin_numbers(self, context: Context, *, counts_revisions: bool) -> None:
-        """Begin to count revisions, or begin those of a new epoch, if it is time for that."""
+        """Begin to count revisions if that is due. In a new epoch, jump to its first revision."""
         first_revision = first_number(context)
         is_new_epoch = self.revision < first_revision
         if (counts_revisions or is_new_epoch) and not self._counts_revisions:
@@ -161,7 +162,7 @@ class Store:
             self.on_change()
 
     def _delete_all_expired(self) -> None:
-        """Do what `consensual 1` does: delete all keys that have expired, then end all leases."""
+        """Delete all expired keys, then end all expired leases, as release 1 does."""
         for key in self._key_ends.pop_expired(self.time):
             self._is_changed = False  # each expiry has a revision of its own
             self._remove(key)
@@ -170,7 +171,7 @@ class Store:
             self._end_lease(lease)
 
     def _delete_some_expired(self) -> None:
-        """Delete what has expired, the earliest first, until that is `EXPIRY_LIMIT` keys or more.
+        """Delete expired keys and leases, the earliest first. Stop after `EXPIRY_LIMIT` keys.
 
         The keys of a lease are deleted together, however many there are.
         """
@@ -178,7 +179,7 @@ class Store:
         while remaining > 0:
             lease_end = self._lease_ends.earliest
             self._is_changed = False  # each expiry has a revision of its own
-            # Up to the end of the next lease, keys come first.
+            # A key comes first if it expires before the next lease, or at the same time.
             until = self.time if lease_end is None else min(self.time, lease_end)
             if keys := self._key_ends.pop_expired(until, 1):
                 self._remove(keys[0])
@@ -194,7 +195,7 @@ class Store:
     def next_expiry(self) -> Optional[float]:
         """The time at which something expires; None for never."""
         if not self._counts_revisions:
-            return 0.0  # so that the leader applies a command that begins it
+            return 0.0  # due now: the leader's command `expire` then begins the counting
         ends = [end for end in (self._key_ends.earliest, self._lease_ends.earliest) if end]
         return min(ends, default=None)
 
@@ -267,7 +268,7 @@ class Store:
 
     @property
     def compacted_revision(self) -> int:
-        """Earlier changes are not in the history any more; 0 if none were dropped."""
+        """The revision before which changes were dropped from the history; 0 if none were."""
         return self._history.compacted_revision
 
     def compact(self, revision: int) -> None:
@@ -277,9 +278,10 @@ class Store:
     def changes_after(
         self, revision: int, low: str = '', high: Optional[str] = None
     ) -> list[Change]:
-        """Return the changes of some keys after a revision, in order. It must be in the history.
+        """Return the changes of a range of keys after a revision, in order.
 
-        low, high: the keys, as for `keys`.
+        revision: the history must still have all changes after this revision.
+        low, high: the range, as for `keys`.
         """
         return self._history.changes_after(revision, self.records, low, high)
 
@@ -357,9 +359,9 @@ class Store:
         }
 
     def restore(self, value: Any) -> Generator[None, None, None]:
-        """Replace the state by that of a snapshot, also one of an earlier version, in steps.
+        """Replace the state by that of a snapshot, in steps. The snapshot may be in the old format.
 
-        The store changes in the last one, and keeps the value.
+        The store changes only in the last step. It then uses the dicts of `value` without a copy.
 
         Raises `InvalidParameters`, and changes nothing, if the value is not a snapshot.
         """

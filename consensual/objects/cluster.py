@@ -1,4 +1,4 @@
-"""`Cluster`: an object that several processes have in common."""
+"""`Cluster`: runs one node, which replicates a Python object together with the other nodes."""
 
 import asyncio
 import logging
@@ -34,13 +34,13 @@ if TYPE_CHECKING:
     from consensual.objects.methods import Method
     from consensual.tls import TLS
 
-# The code of a node is imported when a `Cluster` is made. So `from consensual import Cluster` takes
-# half of the time, for example in a program that then only prints its help.
+# The code of a node is imported only when a `Cluster` is created. This halves the time of
+# `from consensual import Cluster`, which matters to a program that only prints its help.
 
 S = TypeVar('S')
 
 EXIT_CHECK_INTERVAL = 0.1
-"""Seconds between two looks at the web server; see `_until_exit`."""
+"""Seconds between two checks of whether uvicorn has to exit; see `_until_exit`."""
 
 logger = logging.getLogger('consensual')
 
@@ -58,19 +58,19 @@ class Cluster(Locks, Generic[S]):
     url: the address of this process, such as `http://10.0.0.1:7000`. With `memory://NAME`, all
         nodes are in this process, for tests.
     peers: the addresses of all processes, including this one.
-    state: the object. Its methods with the mark `command` change it on all nodes, and those with
-        `query` read it. It can also be an object whose attributes are such objects. Do not change
-        it in any other way.
+    state: the object. Its methods that are marked with `@command` change it on all nodes, and its
+        methods with `@query` read it. Do not change it in any other way. `state` can also be an
+        object whose attributes are such objects.
     data: the folder for the files of this node. Nodes on the same host can share it. With None, the
         data are kept in memory only, and are lost if a majority of the nodes stops.
-    token: a secret that all nodes share. It is required if other hosts can reach `url`, so not for
-        127.0.0.1.
-    tls: the certificate files of this node, for addresses with `https://`. If they name an
-        authority, no token is required. With `mutual=False`, a token is required.
+    token: a secret that all nodes share. It is required if other hosts can reach `url`. It is
+        optional for 127.0.0.1.
+    tls: the certificate files of this node, for addresses with `https://`. If they include a
+        certificate authority, no token is required, except with `TLS(mutual=False)`.
     timeout: seconds to wait for a command or query. After `OutcomeUnknown`, a command may still be
         applied.
-    heartbeat: seconds between two messages of the leader; the same on all nodes. If they are far
-        apart, they need a longer one, and the log says which.
+    heartbeat: seconds between two messages of the leader; the same on all nodes. Nodes that are far
+        apart need a longer heartbeat; a log message then suggests a value.
     changes, hold, may_fork: see `Node.from_url`.
     verify_every: seconds between two comparisons of the copies, made by the leader; see `verify`.
         Default: a day, and a few times after the start while the object is small. With `math.inf`,
@@ -79,8 +79,8 @@ class Cluster(Locks, Generic[S]):
     Use it as `async with Cluster(…) as cluster`: this waits until the cluster is ready.
 
     Raises `InvalidAddress`, `InvalidParameters`, `StorageFailed` if the folder cannot be created,
-    `StorageMismatch` if it has data of nodes that are not peers, but none of this node, and
-    `TypeError` or `ValueError` if the object cannot be replicated.
+    `StorageMismatch` if the folder has data of nodes that are not peers and no data of this node,
+    and `TypeError` or `ValueError` if the object cannot be replicated.
     """
 
     def __init__(  # noqa: PLR0913 - most have defaults
@@ -113,9 +113,9 @@ class Cluster(Locks, Generic[S]):
             )
         self._verify_every = verify_every
         self._verifying: Optional[asyncio.Task[None]] = None
-        self._home: Optional[HomeLoop] = None  # None before `start` and after `stop`
+        self._home: Optional[HomeLoop] = None  # the node's event loop, from `start` until `stop`
         self._home_lock = Lock()  # held for a moment by a thread that sets `_home`
-        # Held by a start or stop in progress. asyncio has no locks for several event loops.
+        # Held during a start or stop. One lock per event loop: loops cannot share an asyncio lock.
         self._turns: WeakKeyDictionary[AbstractEventLoop, asyncio.Lock] = WeakKeyDictionary()
         if (tls is not None) is not (url.scheme == 'https'):
             raise InvalidParameters(
@@ -187,7 +187,7 @@ class Cluster(Locks, Generic[S]):
                 'has several event loops, use BlockingCluster',
                 self.node.status.id,
             )
-        if not self._claim_loop():
+        if not self._claim_loop():  # started already, but an error may have stopped the node
             await self.node.start()
             self._preparation.begin()
             return
@@ -229,7 +229,7 @@ class Cluster(Locks, Generic[S]):
     async def ready(self) -> None:
         """Wait until the cluster has formed, and this node has its latest state.
 
-        There is no timeout. The log says what the node waits for. If uvicorn has to exit while
+        There is no timeout. Log messages say what the node waits for. If uvicorn has to exit while
         it starts the application, this returns early, so that uvicorn can shut down.
 
         Raises `NotMember` if an operator has detached this node, `NodeStopped` if it stops, and
@@ -243,7 +243,7 @@ class Cluster(Locks, Generic[S]):
             preparation.result()
 
     async def verify(self) -> 'raft.Verification':
-        """Compare the copies of the object at one moment; return which nodes have another one.
+        """Compare all nodes' copies of the object at one moment; return which nodes differ.
 
         Copies differ if a command is not deterministic. Waits until the cluster is ready. Raises
         the errors of `Node.verify`.
@@ -258,10 +258,11 @@ class Cluster(Locks, Generic[S]):
             async with self._turn:
                 await self._stop()
 
-        await shield(get_running_loop().create_task(run()))  # it ends if the caller is cancelled
+        await shield(get_running_loop().create_task(run()))  # completes even after a cancellation
 
     async def _stop(self) -> None:
-        if not self._claim_loop() and self._verifying is not None:  # not on a closed event loop
+        # If `_claim_loop` returns True, any task is on a closed event loop and cannot be cancelled.
+        if not self._claim_loop() and self._verifying is not None:
             self._verifying.cancel()
         self._verifying = None
         try:
@@ -286,9 +287,9 @@ class Cluster(Locks, Generic[S]):
         await self.stop()
 
     async def call(self, action: str, method: 'Method', packed: Any) -> Any:
-        """Run a marked method on the cluster. Called by the method itself; see `Caller`."""
+        """Run a command or query on the cluster. Called by its decorator; see `methods.Caller`."""
         if not self._preparation.allows(action):
-            await self._preparation.attempt()  # others may have been upgraded meanwhile
+            await self._preparation.attempt()  # other nodes may have been upgraded meanwhile
         if method.is_command:
             result = await self.node.execute(action, packed, timeout=self._timeout)
         else:
@@ -301,12 +302,13 @@ class Cluster(Locks, Generic[S]):
 async def _until_exit() -> AsyncIterator[None]:
     """Leave the body early if uvicorn has to exit while it starts the application.
 
-    Its handler of SIGINT and SIGTERM only sets `Server.should_exit`. When the application has
-    started, uvicorn reads this, and shuts the application down. So it would wait for ever. After an
-    exception, gunicorn would end the whole service, and not only this worker.
+    uvicorn's handler of SIGINT and SIGTERM only sets `Server.should_exit`, and uvicorn reads that
+    flag only after the application has started. So it would never exit while the startup waits for
+    the cluster. The body ends without an exception: after an exception, gunicorn would end the
+    whole service, and not only this worker.
 
-    A signal handler of our own could get in the way of the program's, so this only looks at the
-    `Server`. Hypercorn and the ASGI worker of gunicorn end a long startup by themselves.
+    The flag is polled, because another signal handler could interfere with the program's handler.
+    Hypercorn and the ASGI worker of gunicorn end a long startup by themselves.
     """
     loop = get_running_loop()
 

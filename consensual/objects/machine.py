@@ -1,4 +1,10 @@
-"""The state machine of a replicated object."""
+"""The state machine of a replicated object.
+
+Marked methods have `@command` or `@query`, and a part is an object with such methods; see
+`methods`. The "program in use" is the version of the code that all members understand; see
+`raft.core.program`. To "narrow" a value is to leave out what that program lacks; see `used_shape`.
+`consensual N` means release N of this library.
+"""
 
 import logging
 from collections import ChainMap
@@ -31,7 +37,7 @@ SET_INITIAL_STATE = '@begin'
 """The name of the first command in the log. No method has such a name."""
 
 State = dict[str, Any]
-"""For the prefix of each part, its attributes: their names, and their values as JSON types."""
+"""The attributes of each part: `{prefix of the part: {attribute name: value as JSON types}}`."""
 
 
 class MethodMachine:
@@ -45,11 +51,11 @@ class MethodMachine:
     def __init__(self, state: object) -> None:
         self.parts = _parts_of(state)
         self.has_initial_state = True
-        self._used: Optional[UsedShape] = None
+        self._used: Optional[UsedShape] = None  # None while no program is in use
         self.processors: dict[str, Processor] = {}
         self.queries: dict[str, Processor] = {}
         self._attributes = {part.prefix: Attributes(part.instance) for part in self.parts}
-        self._owners = {
+        self._owners = {  # the name of each part by its id, for `Comparison`
             id(part.instance): f'{type(state).__name__}.{part.prefix}'.rstrip('.')
             for part in self.parts
         }
@@ -61,13 +67,13 @@ class MethodMachine:
                     self.queries[name] = self._query(part.instance, method)
         self._initial = msgspec.json.encode(
             self._view(Comparison(self._owners)).join()
-        )  # raises now if a copy would differ
+        )  # raises `ValueError` if a copy of the state would behave differently
         if len(self._initial) + len(SET_INITIAL_STATE) > SIZE_LIMIT:
             raise ValueError(
                 f'the initial state is too large: {len(self._initial)} bytes as JSON, and at most '
                 '1 MiB is allowed; begin with less, and add the rest by commands'
             )
-        self._write(self.initial)  # copies: other references cannot change the state now
+        self._write(self.initial)  # use copies, so that outside references cannot change the state
 
     def __repr__(self) -> str:
         return f'{type(self).__name__}({self.parts})'
@@ -89,13 +95,14 @@ class MethodMachine:
     def use(
         self, program: Optional[Program], *, is_restoring: bool = False
     ) -> Optional[Awaitable[None]]:
-        """Write states as the program that comes into use. Called between two commands.
+        """Switch to the program that comes into use; see `Upgradable`. Called between two commands.
 
-        What is new gets its default, so that all nodes have the same: a command of this program may
-        have written something else already.
+        Attributes and fields that come into use are reset to their defaults, so that all nodes have
+        the same state: a node with the newer code may have written other values to them already.
+        Returns an awaitable if there is something to reset.
 
         program: None while a node of `consensual 1` may be a member.
-        is_restoring: `restore` follows, with a state that this program has written.
+        is_restoring: `restore` follows, with a state that was written under `program`.
         """
         before = self._used
         used = None if program is None else find_used_shape(self.shape, program.shape)
@@ -131,7 +138,7 @@ class MethodMachine:
     def view(self) -> Any:
         """Return the state; see `SupportsViews`."""
         state = self._view(Comparison(self._owners))
-        return state.get('', state)  # without the prefix of an only part
+        return state.get('', state)  # if the object itself is the only part, omit its prefix ''
 
     def restore(self, value: Any) -> None:
         """Replace the state by that of a snapshot."""
@@ -153,15 +160,16 @@ class MethodMachine:
         self.reset()
 
     def _processor(self, instance: object, method: Method, name: str) -> Processor:
+        """Return the function that applies a command. See `Processor` for its attributes."""
         run, packer = method.bind(instance), method.packer
-        run_isolated = isolate(run)
+        run_isolated = isolate(run)  # runs in Python's default `decimal` context
 
         def apply(packed: Any) -> Any:
             if not self.has_initial_state:
                 raise RuntimeError(
                     'the replicated object has no initial state yet: wait for Cluster.ready()'
                 )
-            if self._used is None:  # other nodes can have a release that does not isolate commands
+            if self._used is None:  # do the same as nodes of `consensual 1`, which do not isolate
                 return run(packed)
             result = run_isolated(packed)
             if name in self._used.narrowed_results:
@@ -222,9 +230,9 @@ class MethodMachine:
         )
 
     def _decode(self, state: Mapping[str, Any]) -> Generator[None, None, 'Changes']:
-        """Return the values for `_write`, in steps. New attributes of this program get defaults.
+        """Return the values for `_write`, in steps. Attributes that `state` lacks get defaults.
 
-        Raises `ValueError` if the state does not fit to this program.
+        Raises `ValueError` if the state does not fit to this node's classes.
         """
         if unknown := sorted(state.keys() - self._attributes.keys()):
             raise ValueError(f'the stored state has {unknown}, which this program does not have')
@@ -246,9 +254,9 @@ class ObjectMachine(MethodMachine):
     adopt that state.
 
     has_initial_state: the first command was applied on this node.
-    commands: the names of the object's commands, in order.
+    commands: the names of the object's commands, sorted.
     check_command: raises an error if a command of the object must not enter the log. Set by the
-        `Preparation` of the node. Until then, all of them are refused.
+        `Preparation` of the node. Until then, all commands of the object are refused.
     locks, programs: state machines beside the object. Their actions are named `@locks.acquire`, for
         example.
     """
@@ -284,12 +292,13 @@ class ObjectMachine(MethodMachine):
         self.queries['@locks.lease'] = self.locks.queries['lease']  # for clients that wait
 
     def _check(self, action: str) -> None:
-        self.check_command(action)
+        self.check_command(action)  # looked up at each call, because `Preparation` replaces it
 
     def view(self) -> Any:
         """Return the state; see `SupportsViews`."""
         services = {name: service.snapshot() for name, service in self._services.items()}
-        # The comparison also refuses what commands have in common with outer variables.
+        # Variables outside of the object are not in a snapshot; see `outer_variables`. So refuse
+        # one if a command uses an outer iterator, or if the state shares an object with a variable.
         if iterators := [each.iterator for each in self._outer if each.iterator]:
             raise ValueError(_explain_iterator(iterators[0]))
         variables = [each.find_objects() for each in self._outer]
@@ -312,10 +321,10 @@ class ObjectMachine(MethodMachine):
         self.has_initial_state = False
 
     def _initial_processor(self) -> Processor:
-        # If one of these fails, the node stops: it must not go on with another state than others.
+        # If `decode` or `apply` fails, the node stops: its state would differ from the other nodes.
         def decode(text: str) -> Changes:
-            # Several nodes can send this command. Only the first one counts; the program of another
-            # node may be newer, so that this one could not decode it.
+            # Several nodes can send this command, and only the first command counts. Do not decode
+            # a later one: it may come from a newer program, whose state this node cannot decode.
             return [] if self.has_initial_state else finish(self._decode(msgspec.json.decode(text)))
 
         def apply(changes: Changes) -> None:
@@ -358,6 +367,7 @@ def _refuse(action: str) -> None:
 
 
 Changes = list[tuple['Attributes', Any]]
+"""Pairs of the attributes of a part, and the decoded values to write to them."""
 
 
 def _write(changes: Changes) -> None:

@@ -1,7 +1,7 @@
-"""`command` and `query`: the methods of an object that go through its cluster.
+"""The decorators `command` and `query`, which mark the methods that go through a cluster.
 
-The call of such a method is forwarded to the cluster through the `ReplicatedPart` of its object.
-Every node then calls the function itself, with arguments that it decodes from JSON.
+The call of a marked method is forwarded to the cluster through the `ReplicatedPart` of its object.
+Every node (for a query, one node) then calls the original function with arguments copied as JSON.
 """
 
 import inspect
@@ -34,11 +34,11 @@ def command(
 ) -> Callable[Concatenate[S, P], Coroutine[Any, Any, R]]:
     """Mark a method that changes a replicated object.
 
-    When it is awaited, every node of the cluster runs it. All nodes run the same commands in the
-    same order, so it must do the same on each: see docs/how-to/state-machine.md. The result is that
-    of this node.
+    When the method is awaited, every node of the cluster runs it. All nodes run the same commands
+    in the same order, and the method must be deterministic: see docs/how-to/state-machine.md. The
+    caller gets the result that its own node computed.
 
-    Arguments and results are converted by their annotations, as JSON. Each node has its own copy.
+    Arguments and results are converted to JSON by their annotations. Each node has its own copy.
 
     Raises `InvalidParameters` for arguments that do not fit, and the errors of `Node.execute`.
     """
@@ -50,9 +50,9 @@ def query(
 ) -> Callable[Concatenate[S, P], Coroutine[Any, Any, R]]:
     """Mark a method that reads a replicated object.
 
-    When it is awaited, its result reflects every command that was completed before the call, on any
-    node. It must not change anything. A method without a mark reads the state of this node, which
-    may be out of date.
+    When the method is awaited, its result reflects every command that was completed before the
+    call, on any node. The method must not change anything. In contrast, a method without a mark
+    reads the state of this node, which may be out of date.
 
     Raises `InvalidParameters` for arguments that do not fit, and the errors of `Node.query`.
     """
@@ -73,7 +73,7 @@ def context() -> Context:
 class Method:
     """A method with the mark `command` or `query`.
 
-    function: the method without the mark.
+    function: the original function, without the decorator.
     """
 
     def __init__(self, function: Callable[..., Any], *, is_command: bool) -> None:
@@ -94,8 +94,8 @@ class Method:
     def __repr__(self) -> str:
         return f'Method({self.name})'
 
-    # These are computed at their first use, not at the decoration: an annotation may name a class
-    # that is defined further below.
+    # The following properties are computed at their first use, not by the decorator: an annotation
+    # may name a class that is defined later in the user's file.
 
     @cached_property
     def arguments(self) -> type[msgspec.Struct]:
@@ -110,6 +110,7 @@ class Method:
                 )
             if parameter.name not in hints:
                 raise TypeError(f'the parameter {parameter.name} of {self.name} has no annotation')
+            # Only a check: raises `TypeError` if JSON cannot represent the type.
             Copier(hints[parameter.name], f'the parameter {parameter.name} of {self.name}')
             field: tuple[Any, ...] = parameter.name, hints[parameter.name]
             if parameter.default is not parameter.empty:
@@ -148,7 +149,7 @@ class Method:
     def pack(
         self, arguments: tuple[Any, ...], keywords: Mapping[str, Any]
     ) -> CheckedText | msgspec.Raw:
-        """Return the arguments of a call as JSON text; a `CheckedText` if it has all fields.
+        """Return the arguments of a call as JSON text; a `CheckedText` if no field can be missing.
 
         Raises `TypeError` for missing and unknown arguments, as a function does, and
         `InvalidParameters` for values that do not fit to the annotations.
@@ -167,17 +168,17 @@ class Method:
         return CheckedText(text) if self._packs_all_fields else msgspec.Raw(text)
 
     def bind(self, instance: object) -> Callable[[Any], Any]:
-        """Return a function that calls the method of an object with decoded arguments.
+        """Return a function that calls the method of `instance` with a record of `arguments`.
 
-        It returns JSON types, the same for equal results in all processes. It raises `ValueError`
-        if the result does not fit to its annotation.
+        That function returns the result as JSON types, which are the same for equal results in all
+        processes. It raises `ValueError` if the result does not fit to its annotation.
         """
         function, result_of = self.function, self.result
         parameters = [*inspect.signature(function).parameters.values()][1:]
         keywords = [each.name for each in parameters if each.kind is each.KEYWORD_ONLY]
         count = len(parameters) - len(keywords)
         returned = self._hints['return'] or type(None)
-        plain = returned if returned in SCALARS else None  # needs no conversion
+        plain = returned if returned in SCALARS else None  # the result type if it needs no copy
 
         def run(packed: Any) -> Any:
             if keywords:
@@ -193,7 +194,7 @@ class Method:
         return run
 
     def unpack_result(self, result: Any) -> Any:
-        """Return the result of a bound method as the type of its annotation."""
+        """Convert a result from JSON types (see `bind`) to the type of its annotation."""
         if type(result) is (self._hints['return'] or type(None)):
             return result
         return msgspec.convert(result, self._hints['return'], str_keys=True)
@@ -205,7 +206,7 @@ class Caller(Protocol):
     async def call(self, action: str, method: Method, packed: Any) -> Any:
         """Run a method on the cluster.
 
-        action: its name there.
+        action: the name of the command or query in the cluster.
         packed: the arguments, from `Method.pack`.
         """
 
@@ -213,8 +214,10 @@ class Caller(Protocol):
 class ReplicatedPart:
     """An object whose marked methods go through a cluster.
 
-    prefix: the beginning of the names of its commands and queries; '' if it is the whole state.
-    methods: its marked methods by these names. A method with an alias has two names.
+    A part is either the whole `state` of a `Cluster`, or one attribute of that state.
+
+    prefix: precedes the names of its methods: 'orders.' for `state.orders`, '' for the whole state.
+    methods: its marked methods by name, with the prefix. A method with an alias has two names.
     actions: for each method, the name that calls use.
     """
 
@@ -255,11 +258,11 @@ class ReplicatedPart:
 
 
 _parts: WeakValueDictionary[int, ReplicatedPart] = WeakValueDictionary()
-"""The part that each object was last connected to, or its first one, by the id of the object.
+"""By the id of an object: its part that was connected last, or else the first part made for it.
 
-The id is unique as long as the part exists, because that refers to the object.
+The id is not reused while the part exists, because the part keeps the object alive.
 
-Not an attribute of the object: it may have slots, and all its attributes are in snapshots.
+The part is not stored in the object, which may have slots, and whose attributes go into snapshots.
 """
 
 
@@ -296,7 +299,7 @@ def _check_nested_calls(type_: Any) -> None:
 def type_hints(annotated: Any, name: str) -> dict[str, Any]:
     """Return the annotations of a function or class. Raises `TypeError` if they are not defined.
 
-    name: what they belong to, for the error message.
+    name: the name of the function or class, for the error message.
     """
     try:
         return get_type_hints(annotated, include_extras=True)
