@@ -73,7 +73,7 @@ class MethodMachine:
                 f'the initial state is too large: {len(self._initial)} bytes as JSON, and at most '
                 '1 MiB is allowed; begin with less, and add the rest by commands'
             )
-        self._write(self.initial)  # use copies, so that outside references cannot change the state
+        self._replace(self.initial)  # with copies, so that no outside reference can change it
 
     def __repr__(self) -> str:
         return f'{type(self).__name__}({self.parts})'
@@ -152,7 +152,7 @@ class MethodMachine:
     def reset(self) -> None:
         """Return to the initial state. No program is in use then."""
         self._used = None
-        self._write(self.initial)
+        self._replace(self.initial)
 
     def begin_with(self, initial: State) -> None:
         """Replace the initial state by that of another node."""
@@ -243,7 +243,7 @@ class MethodMachine:
             changes.append((attributes, values))
         return changes
 
-    def _write(self, state: State) -> None:
+    def _replace(self, state: State) -> None:
         _write(finish(self._decode(state)))
 
 
