@@ -415,7 +415,7 @@ class KeyValueStore:
 
         Returns the result of `Watches.find`, or the compacted revision if changes are missing.
         """
-        request = msgspec.convert(parameters, _Events)
+        request = decode('events', parameters, _Events)
         found = await self._watches.find(request.low, request.high, request.since, request.seconds)
         return found or self._store.compacted_revision
 

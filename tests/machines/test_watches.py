@@ -7,7 +7,7 @@ import pytest
 
 from consensual.machines import KeyChange, KeyValueStore, watch
 from consensual.machines.watches import POLL_TIME
-from consensual.raft.errors import HistoryCompacted
+from consensual.raft.errors import HistoryCompacted, InvalidParameters
 from consensual.testing import Simulation
 from tests.machines.driven import DrivenMachine
 from tests.support.marks import seeds
@@ -140,3 +140,10 @@ async def test_compaction_does_not_end_a_watch_that_has_missed_nothing() -> None
     await asyncio.sleep(0)
     store.put(key='a', value=1)
     assert [change['key'] for change in (await watching)['changes']] == ['a']
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize('name', ['changes', 'events'])
+async def test_query_that_waits_names_its_fields_if_it_gets_others(name: str) -> None:
+    with pytest.raises(InvalidParameters, match=f'{name} takes .*since'):
+        await KeyValueStore().queries[name]({'revision': 1})
