@@ -18,8 +18,8 @@ if TYPE_CHECKING:
 
 def load_grpc() -> None:
     """Import what the setting `grpc` needs. Raises `ConfigError` if a package is missing."""
-    # A node forks to copy a large state, and the child never uses gRPC. Otherwise grpcio would stop
-    # its threads for each fork, start them again in the child, and write warnings.
+    # A node forks to copy a large state. With its default settings, grpcio would stop its threads
+    # for each fork, start them again in the child, and write warnings. The child needs no gRPC.
     os.environ.setdefault('GRPC_ENABLE_FORK_SUPPORT', '0')
     os.environ.setdefault('GRPC_VERBOSITY', 'ERROR')
     try:
@@ -35,8 +35,9 @@ class Ports:
 
     receiver: the server for HTTP.
 
-    If `grpc` is set, raises `ConfigError` if the state machine is not the key-value store, or if
-    other hosts could use that address without a token or mutual TLS (unless `insecure` is set).
+    If the setting `grpc` is given, call `load_grpc` first. The constructor then raises
+    `ConfigError` in two cases: the state machine is not the key-value store; or other hosts could
+    use the gRPC port without a token or mutual TLS, and `insecure` is not set.
     """
 
     def __init__(self, node: Node, receiver: 'Receiver', config: Config, secrets: Secrets) -> None:
@@ -65,11 +66,13 @@ class Ports:
     async def open(self) -> None:
         """Start listening. The node must be running. Raises `ConfigError`."""
         config = self._config
-        # A node with data keeps its URL, so it needs its port.
+        # The cluster knows a member by its URL, so a node cannot change its port once it has data.
         advice = 'stop the process that uses this port. Only for a new node, choose another port'
         await _listen(self._receiver.start(), 'bind', config.address(), advice)
-        if (address := config.grpc_address()) is None or self._receiver.etcd is None:
+        if (address := config.grpc_address()) is None:
             return
+        # A running receiver has `etcd` if `EtcdApi.is_possible`, which the constructor has checked.
+        assert self._receiver.etcd is not None  # noqa: S101
         from consensual.grpc import GrpcServer  # noqa: PLC0415 - needs grpcio
 
         try:
@@ -95,12 +98,15 @@ class Ports:
         await gather(*(each.stop() for each in (self._receiver, self._grpc) if each))
 
 
-def describe_insecure(host: str, settings: str) -> str:
-    """Return the error message for an unprotected address. It advises to set `settings`."""
+def describe_insecure(host: str, setting_names: str) -> str:
+    """Return the error message for an unprotected address.
+
+    setting_names: the settings for tokens that would protect it, as text, such as 'token-file'.
+    """
     return (
         f'refusing to listen on {host or "all addresses"} without tokens or mutual TLS: set '
-        f'{settings}, or use mutual TLS (tls-ca). Set insecure only if the network is protected in '
-        'another way'
+        f'{setting_names}, or use mutual TLS (tls-ca). Set insecure only if the network is '
+        'protected in another way'
     )
 
 

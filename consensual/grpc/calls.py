@@ -1,4 +1,8 @@
-"""One gRPC call: decodes its requests and encodes its responses, with limits on size and time."""
+"""One gRPC call: decodes its requests and encodes its responses, with limits on size and time.
+
+The calls are carried out by `EtcdApi`, which also serves etcd's JSON API. So requests and responses
+are converted between protobuf and the dicts of that API, called "fields" here.
+"""
 
 from asyncio import timeout as time_limit
 from collections.abc import AsyncIterator, Mapping
@@ -17,18 +21,25 @@ from consensual.machines.transactions import TOO_LARGE
 
 Context = aio.ServicerContext[bytes, bytes]
 
-LARGE_RESPONSE = 1 << 20
-"""A larger response is encoded in a thread, so that it does not delay heartbeats. See `_weigh`."""
+HEAVY_RESPONSE = 1 << 20
+"""A response with more weight is encoded in a thread, so that it does not delay heartbeats.
 
-RECORD_WEIGHT = 1000
-"""An item of a list takes about as long to encode as this many characters of a value."""
+The weight estimates the work of encoding. One character of a value has the weight 1.
+"""
+
+ITEM_WEIGHT = 1000
+"""The weight of an item of a list, in addition to that of its characters."""
 
 
 class Call:
-    """One gRPC call. It is also a `Reader` for `UnreadAnswers`, which limits unsent responses.
+    """One gRPC call.
+
+    A node limits the total size of the responses that its clients have not read yet. `api.unread`
+    keeps that total (see `http.unread_answers`). It polls `unsent` of each call, and calls `abort`
+    if a client reads too slowly.
 
     limit: the largest size of a request, in bytes.
-    unsent: the size of the response that grpcio has not sent completely, in bytes.
+    unsent: the bytes of the whole latest response until grpcio has sent all of it; then 0.
     """
 
     __slots__ = '__weakref__', '_api', '_context', '_limit', '_method', '_relay', 'unsent'
@@ -48,7 +59,7 @@ class Call:
         self._relay.abort()
 
     async def read(self) -> dict[str, Any]:
-        """Return the JSON value of the only request. Raises `EtcdError`."""
+        """Return the fields of the only request. Raises `EtcdError`."""
         try:
             async with time_limit(BODY_TIMEOUT):
                 data = await self._context.read()
@@ -60,7 +71,7 @@ class Call:
         return self._decode(data)
 
     async def read_all(self) -> AsyncIterator[dict[str, Any]]:
-        """Yield the JSON values of the requests as they arrive. Raises `EtcdError`."""
+        """Yield the fields of the requests as they arrive. Raises `EtcdError`."""
         if not self._method.has_many_requests:
             yield await self.read()
             return
@@ -73,23 +84,30 @@ class Call:
         return messages.decode(self._method.request, data)
 
     async def encode(self, fields: Mapping[str, Any]) -> bytes:
-        """Return an encoded response. It counts as unread until `release` is called."""
-        if _weigh(fields) > LARGE_RESPONSE:
-            data = await self._api.convert(messages.encode_in_pieces, self._method.response, fields)
+        """Return an encoded response. Its size stays in `unsent` until `release` is called.
+
+        For a stream, raises `Overloaded` if the node has too many unread responses.
+        """
+        if _weigh(fields) > HEAVY_RESPONSE:
+            data = await self._api.run_in_thread(
+                messages.encode_in_pieces, self._method.response, fields
+            )
         else:
             data = messages.encode(self._method.response, fields)
-        if self._method.has_many_responses:  # only streams may be refused: they resume elsewhere
+        # Only streams are refused, because their clients can continue on another node. The
+        # response of any other call may be the only report of a completed write.
+        if self._method.has_many_responses:
             self._api.unread.check_room(len(data))
         self.unsent = len(data)
         self._api.unread.add(self, len(data))
         return data
 
     def release(self) -> None:
-        """Do not count the latest response any more: it was sent, or the call has ended."""
+        """Let `api.unread` see, at its next poll, that the latest response needs no more memory."""
         self.unsent = 0
 
     async def send(self, fields: Mapping[str, Any]) -> None:
-        """Send one of many responses; see `Send`. Disconnect a client that does not read."""
+        """Send the next response of a stream. Disconnect a client that does not read it."""
         data = await self.encode(fields)
         try:
             async with time_limit(SEND_TIMEOUT):
@@ -103,12 +121,14 @@ class Call:
 
 
 def _weigh(value: Any) -> int:
-    """Estimate the work to encode a value, in characters. A long list counts only by its length."""
+    """Return the weight of a value, or any weight above `HEAVY_RESPONSE` if it is that heavy."""
     if isinstance(value, str):
         return len(value)
     if isinstance(value, dict):
         return sum(map(_weigh, value.values()))
     if isinstance(value, list):
-        weight = RECORD_WEIGHT * len(value)
-        return weight if weight > LARGE_RESPONSE else weight + sum(map(_weigh, value))
+        weight = ITEM_WEIGHT * len(value)
+        if weight > HEAVY_RESPONSE:  # the response is heavy, whatever the items are
+            return weight
+        return weight + sum(map(_weigh, value))
     return 0

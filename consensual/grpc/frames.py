@@ -28,7 +28,7 @@ class Frames:
         self._remaining = 0  # bytes of the present payload
 
     @property
-    def is_between(self) -> bool:
+    def is_at_frame_boundary(self) -> bool:
         """Whether a frame may be inserted now: between two frames, and after the server's first."""
         return self._has_begun and not self._header and not self._remaining
 

@@ -8,7 +8,7 @@ same rules for connections.
 grpcio listens on a port of the loopback address that the system chooses. It serves only the calls
 that arrive through a `Relay`, so other processes of the machine cannot use it to avoid mutual TLS.
 
-A connection is authorised after its first call with a valid token; see `server`.
+A connection is authorised after its first call with a valid token; see `GrpcServer`.
 """
 
 import socket
@@ -22,7 +22,7 @@ from consensual.http.accepted_connections import detect_loss
 from consensual.http.connection import limit_reads
 from consensual.http.etcd.errors import UNAVAILABLE, EtcdError
 from consensual.http.fork import close_in_children
-from consensual.http.port import UNAUTHORISED_LIMIT, Port, count_descriptors
+from consensual.http.port import UNAUTHORISED_LIMIT, LimitedConnections, Port, count_descriptors
 
 LOOPBACK = '127.0.0.1'
 
@@ -55,7 +55,7 @@ class Relay(Protocol):
         self._connecting: Optional[Task[None]] = None
         self._deadline: Optional[TimerHandle] = None
         self._peer = ''
-        self._frames = Frames()
+        self._frames = Frames()  # follows the HTTP/2 frames that grpcio sends to the client
         self._must_send_away = False
 
     def __repr__(self) -> str:
@@ -80,7 +80,12 @@ class Relay(Protocol):
         self._send_away_if_possible()
 
     def _send_away_if_possible(self) -> None:
-        if self._frames.is_between and self._client is not None and not self._client.is_closing():
+        """Send the GOAWAY frame that is due, unless it would interrupt a frame of grpcio."""
+        if (
+            self._frames.is_at_frame_boundary
+            and self._client is not None
+            and not self._client.is_closing()
+        ):
             self._must_send_away = False
             self._client.write(GOAWAY)
 
@@ -97,7 +102,7 @@ class Relay(Protocol):
         self.calls -= 1
         if not self.calls and not self.is_authorised:
             # Without open calls, grpcio holds none of the received data. Reset the count, so that
-            # health checks, which need no token, never reach `UNAUTHORISED_BYTES`.
+            # health checks, which need no token, do not add up to `UNAUTHORISED_BYTES`.
             self._received = 0
             self._control_reading()
 
@@ -232,6 +237,9 @@ def _tune(transport: BaseTransport) -> None:
 class GrpcPort(Port):
     """The listening sockets for gRPC. See `Port` for the arguments, and for the limits.
 
+    `GrpcServer` passes a function that creates a `Relay` to `open`. `Port` calls it for each new
+    connection, and keeps the socket in `_unauthorised`. `authorise` moves it to `_clients`.
+
     inner_port: where grpcio listens. Set it before `open`.
     relays: all open connections.
     by_peer: the relays, by the address that grpcio reports for a call: 'ipv4:127.0.0.1:PORT'.
@@ -242,18 +250,20 @@ class GrpcPort(Port):
         self.inner_port = 0
         self.relays: set[Relay] = set()
         self.by_peer: dict[str, Relay] = {}
-        descriptors, connections = count_descriptors(), type(self._clients)
-        self._clients = connections(int(descriptors * CLIENT_SHARE))
-        self._unauthorised = connections(
+        descriptors = count_descriptors()
+        self._clients = LimitedConnections(int(descriptors * CLIENT_SHARE))
+        self._unauthorised = LimitedConnections(
             min(int(descriptors * UNAUTHORISED_SHARE), UNAUTHORISED_LIMIT)
         )
 
     def authorise(self, relay: Relay) -> None:
-        """Count a connection as that of a client. Raises `EtcdError` if there are too many."""
+        """Authorise a new relay. Raises `EtcdError` if too many others are authorised."""
         if self._clients.is_full():
-            raise EtcdError(UNAVAILABLE, f'etcdserver: {self._log_refusal()}')
-        if (connection := self._unauthorised.pop(relay, None)) is not None:
-            self._clients[relay] = connection
+            reason = self._log_refusal()  # returns the text that it has logged
+            raise EtcdError(UNAVAILABLE, f'etcdserver: {reason}')
+        client_socket = self._unauthorised.pop(relay, None)
+        if client_socket is not None:  # None if `Port` has closed the connection meanwhile
+            self._clients[relay] = client_socket
         relay.authorise()
 
     async def close(self) -> None:

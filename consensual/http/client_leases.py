@@ -6,7 +6,7 @@ have the same commands. `KeyValueLease` is for nodes with a `KeyValueStore`.
 
 from asyncio import get_running_loop, sleep
 from hashlib import sha256
-from typing import TYPE_CHECKING, Optional
+from typing import TYPE_CHECKING, Any, Optional
 
 from consensual.leases import PREFIX, RELEASE_TIMEOUT, Lease, LockLease
 from consensual.machines.queues import TURN
@@ -48,19 +48,25 @@ class ClientLease(LockLease):
         self._client = client
 
     async def read(self) -> Optional[tuple[float, float]]:
-        """See `LockLease`. Reads the connected node's copy of the lock."""
+        """Return when this client can get the lock, and the present time, by the cluster's clock.
+
+        Reads the connected node's copy of the lock. None tells the caller to try to acquire the
+        lock now: it is free, or it could not be read.
+        """
+        # `place` is this client's name in the lock's queue, or '' if it does not use the queue.
+        # The query has that name in its parameter 'owner'.
         request = {'name': self.name} | ({'owner': self.place} if self.place else {})
         try:
             lease = await self._client.query(f'{self.prefix}lease', request, consistency='local')
         except UnknownQuery:  # the node is of an earlier release: wait until the lease may end
             await sleep(self.remaining)
             return None
-        except (ClusterError, OutcomeUnknown):  # the next command waits for the cluster
+        except (ClusterError, OutcomeUnknown):  # the attempt to acquire waits for the cluster
             return None
         return None if lease is None else (lease['end'], lease['time'])
 
     async def find_release(self) -> str:
-        """See `LockLease`."""
+        """Return the version of this library that the cluster uses, such as 'consensual 2'."""
         return (await self._client.status(timeout=self.timeout)).in_use
 
     async def alternative(self, error: UnknownAction) -> Lease:
@@ -105,24 +111,32 @@ class KeyValueLease(Lease):
         super().__init__(name, ttl, timeout)
         self._client = client
         self._key = to_latin(f'{KEY_PREFIX}{name}')
-        self._id = self.owner.int >> 66  # 62 bits: the store's own lease ids begin at 2 ** 62
+        # The id of the lease: 62 of the 128 bits of a UUID. The store's own ids begin at 2 ** 62.
+        self._id = self.owner.int >> 66
         queue = f'{QUEUE_PREFIX}{sha256(name.encode()).hexdigest()}'
         self._place = f'{queue}/{self.owner.hex}'
-        self._places = {'key': f'{queue}/', 'end': f'{queue}0'}  # '0' is the character after '/'
-        self._passed: list[str] = []  # on this client's turn: its place and all earlier places
+        self._queue_range = {'key': f'{queue}/', 'end': f'{queue}0'}  # '0' follows '/' in ASCII
+        # Empty until it is this client's turn. Then it has the places that the client deletes when
+        # it takes the lock: its own, and all earlier ones.
+        self._places_to_delete: list[str] = []
 
     async def acquire(self) -> bool:
         """See `Lease`. The token is the revision in which the key was created."""
         grant = {'id': self._id, 'ttl': self.ttl}
+        # The store reports an expected failure by the key 'error' in its result.
         if 'error' in await self._client.execute('grant', grant, timeout=self.timeout):
             # The lease exists since an earlier attempt. It has to last for `ttl` from now on.
             await self._client.execute('keep_alive', {'id': self._id}, timeout=self.timeout)
-        put = {'op': 'put', 'key': self._key, 'value': f'"{self.owner}"', 'lease': self._id}
-        passed, self._passed = self._passed, []
+        value = f'"{self.owner}"'  # a transaction stores raw text; with quotes, it is valid JSON
+        put = {'op': 'put', 'key': self._key, 'value': value, 'lease': self._id}
+        to_delete = self._places_to_delete  # set by `wait_until_free`
+        self._places_to_delete = []  # a turn is good for one attempt
+        conditions = [_is_absent({'key': self._key})]
+        if not to_delete:  # it is not this client's turn, so the queue must be empty, too
+            conditions.append(_is_absent(self._queue_range))
         create = {
-            # Conditions: the lock's key is absent. So are all places, unless it is our turn.
-            'compare': [{'key': self._key}, *([] if passed else [self._places])],
-            'success': [put, *({'op': 'delete', 'key': place} for place in passed)],
+            'compare': conditions,
+            'success': [put, *({'op': 'delete', 'key': place} for place in to_delete)],
             'failure': [{'op': 'range', 'key': self._key}],
         }
         reply = await self._client.execute('transaction', create, timeout=self.timeout)
@@ -144,8 +158,11 @@ class KeyValueLease(Lease):
         """See `Lease`."""
         clock = get_running_loop().time
         free_at: Optional[float] = None
-        places = {'op': 'range', 'sort_by': 'create_revision', 'has_values': False, **self._places}
-        query = {'compare': [{'key': self._key}], 'success': [places]}
+        read_keys = {'op': 'range', 'sort_by': 'create_revision', 'has_values': False}
+        query = {
+            'compare': [_is_absent({'key': self._key})],
+            'success': [read_keys | self._queue_range],
+        }
         while True:
             await sleep(POLL_INTERVAL)
             try:
@@ -160,8 +177,10 @@ class KeyValueLease(Lease):
                 return
             number = waiting.index(self._place)
             free_at = clock() if free_at is None else free_at
-            if clock() >= free_at + TURN * number.bit_length():  # see `machines.queues`
-                self._passed = waiting[: number + 1]
+            # Earlier clients get a head start, but may have vanished. So the first client waits no
+            # time, the second one `TURN`, the next two `2 * TURN`, the next four `3 * TURN`, …
+            if clock() >= free_at + TURN * number.bit_length():
+                self._places_to_delete = waiting[: number + 1]
                 return
 
     async def leave(self) -> None:
@@ -178,3 +197,9 @@ class KeyValueLease(Lease):
     async def release(self) -> None:
         """See `Lease`. This deletes the key."""
         await self._client.execute('revoke', {'id': self._id}, timeout=RELEASE_TIMEOUT)
+
+
+def _is_absent(keys: dict[str, str]) -> dict[str, Any]:
+    """Return the condition of a transaction that no key in this range exists."""
+    # A missing key has the version 0.
+    return {**keys, 'field': 'version', 'relation': '=', 'operand': 0}

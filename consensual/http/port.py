@@ -63,7 +63,7 @@ _listeners: 'WeakValueDictionary[int, socket]' = WeakValueDictionary()
 """The latest listening socket of this process for each port. It may be closed."""
 
 
-class _Connections(OrderedDict[BaseProtocol, socket]):
+class LimitedConnections(OrderedDict[BaseProtocol, socket]):
     """The sockets of open connections, in the order in which they were added.
 
     limit: the largest number of connections.
@@ -118,10 +118,10 @@ class Port:
         self._port = port
         self._context = context
         descriptors = count_descriptors()
-        self._unauthorised = _Connections(
+        self._unauthorised = LimitedConnections(
             min(int(descriptors * UNAUTHORISED_SHARE), UNAUTHORISED_LIMIT)
         )
-        self._clients = _Connections(int(descriptors * CLIENT_SHARE))
+        self._clients = LimitedConnections(int(descriptors * CLIENT_SHARE))
         self._accepting: dict[socket, Task[None]] = {}  # by listening socket
         self._starting: set[Task[None]] = set()  # one for each connection, until the TLS handshake
         self._warnings = RateLimitedWarnings()

@@ -28,8 +28,11 @@ class BlockingCluster(BlockingLocks, Generic[S]):
     Use it as `with BlockingCluster(…) as cluster:`. This waits until the cluster is ready. A
     framework with hooks for the start and the end of a process can call `start` and `stop` instead.
 
-    The node runs in a thread of its own, which also changes the object. So read the object with
-    queries: `cluster.run(cluster.state.left('apple'))`.
+    The node runs in a thread of its own, which changes `state`, the replicated object. So do not
+    read the attributes of `state` directly. Call a method that is marked with `@query`: for a
+    method `total`, that is `cluster.run(cluster.state.total())`.
+
+    The methods `lock` and `run_exclusively` come from `BlockingLocks`.
     """
 
     def __init__(  # noqa: PLR0913 - most have defaults
@@ -64,13 +67,14 @@ class BlockingCluster(BlockingLocks, Generic[S]):
             may_fork=may_fork,
         )
         self._thread = LoopThread(
-            'cluster',
-            NodeStopped,
+            owner='cluster',
+            error=NodeStopped,
             can_reopen=True,
+            # Follows "the cluster was opened by another process, before fork():" in an error.
             fork_advice='the node runs there. Here, use a BlockingClient of consensual.http',
         )
         self._connect_locks(self._cluster, self._thread)
-        if self.node.url.scheme == 'memory' and len(peers) > 1:
+        if self.node.url.scheme == 'memory' and len(peers) > 1:  # `peers` includes this node
             raise InvalidParameters(
                 'nodes with memory:// addresses reach each other on one event loop only, and each '
                 'BlockingCluster has its own: use addresses such as http://127.0.0.1:7000'
@@ -89,11 +93,11 @@ class BlockingCluster(BlockingLocks, Generic[S]):
 
         Does nothing if the node is running. Raises the errors of `Cluster.start`.
         """
-        was_stopped = self._thread.open()
+        is_new_thread = self._thread.open()  # False if the thread was running already
         try:
             self._thread.run(self._cluster.start())
         except BaseException:
-            if was_stopped:
+            if is_new_thread:
                 self.stop()
             raise
 
@@ -106,7 +110,8 @@ class BlockingCluster(BlockingLocks, Generic[S]):
 
     def stop(self) -> None:
         """Stop the node, and release its address. It can be started again."""
-        self._thread.close(self._cluster.stop())
+        stopping = self._cluster.stop()  # a coroutine, which the thread runs before it ends
+        self._thread.close(stopping)
 
     def __enter__(self) -> Self:
         self.start()
@@ -121,7 +126,7 @@ class BlockingCluster(BlockingLocks, Generic[S]):
         self.stop()
 
     def run(self, call: Coroutine[Any, Any, T]) -> T:
-        """Run a coroutine of the object or the node: `cluster.run(cluster.state.take('apple'))`.
+        """Run a coroutine of `state` or of `node`, as in `cluster.run(cluster.state.total())`.
 
         Returns its result. Raises its errors, and `NodeStopped` if the node is stopped.
         """

@@ -252,7 +252,7 @@ async def test_response_with_many_keys_is_complete(monkeypatch: pytest.MonkeyPat
             await port.client.ask('kv/put', {'key': key})
         request = {'key': A, 'range_end': 'AA=='}
         answer = await port.client.start('kv/range', request)
-        monkeypatch.setattr('consensual.grpc.calls.LARGE_RESPONSE', 1)
+        monkeypatch.setattr('consensual.grpc.calls.HEAVY_RESPONSE', 1)
         monkeypatch.setattr('consensual.grpc.messages.PIECE', 1)
         assert await port.client.start('kv/range', request) == answer
 
@@ -318,12 +318,12 @@ async def test_shutdown_finishes_the_calls_that_a_client_has_begun() -> None:
 
 async def test_client_is_sent_away_between_two_frames() -> None:
     data = b'\0\0\0\4\0\0\0\0\0' + b'\0\0\2\0\0\0\0\0\1ab'
-    assert not Frames().is_between
+    assert not Frames().is_at_frame_boundary
     for size in range(1, len(data) + 1):
         frames = Frames()
         for start in range(0, len(data), size):
             frames.feed(data[start : start + size])
-            assert frames.is_between is (min(start + size, len(data)) in (9, 20))
+            assert frames.is_at_frame_boundary is (min(start + size, len(data)) in (9, 20))
 
 
 async def test_silent_connection_does_not_delay_the_shutdown() -> None:

@@ -31,6 +31,9 @@ INTERVAL = 1.0
 IDLE_TIME = 10.0
 """Seconds without an open page after which no reports are collected any more."""
 
+MAX_GAP = 10.0
+"""Seconds between two reports of a member, above which no point is computed from them."""
+
 POINTS_KEPT, EVENTS_KEPT = 240, 60
 """How many of the latest plot points, and of the latest events, are kept."""
 
@@ -63,11 +66,10 @@ class ClusterView:
         self._node = node
         self._task: Optional[Task[None]] = None
         self._read_at = 0.0
-        # By member name: its last successful report with the time of arrival, and its error in the
-        # last collection.
+        # For each member's name, its last successful report and the time at which that arrived.
         self._reports: dict[str, tuple[float, MemberReport]] = {}
-        self._errors: dict[str, str] = {}
-        self._has_asked = False  # whether reports were collected since the page was opened
+        self._errors: dict[str, str] = {}  # why members did not report in the last collection
+        self._has_asked = False  # whether `_task` has completed its first collection
         self._events: deque[Event] = deque(maxlen=EVENTS_KEPT)
         self._points: deque[Point] = deque(maxlen=POINTS_KEPT)
         # The status and the members at the last update. Events are derived from their changes.
@@ -104,8 +106,9 @@ class ClusterView:
     def _update(self, status: NodeStatus) -> tuple[Mapping[str, Member], list[str]]:
         """Return the members and the problems. Record events for the changes since the last call.
 
-        When a page is opened, the last reports may be old. So no events are recorded before the
-        next collection: a member that did not reply before may still be down.
+        No events are recorded until `_task` has collected reports once. Example: a member is down,
+        and the page is closed, which ends the task and clears `_errors`. When the page is opened
+        again, the member has no error yet. An event would wrongly say that it has recovered.
         """
         now = get_running_loop().time()
         members = make_members(status, self._node.metrics(), self._reports, self._errors, now)
@@ -151,27 +154,32 @@ class ClusterView:
         for former_member in self._reports.keys() - set(map(name_of, reports)):
             del self._reports[former_member]
         status = self._node.status
-        name = name_of(status.url)
-        own = _difference(before, self._reports, name)
-        if own is None or now - before[name][0] > IDLE_TIME:
-            return  # there is no report to compare with, or it is too old
+        own_work = _work_between(before, self._reports, name_of(status.url))
+        if own_work is None:
+            return
         latency = None
-        leading = _difference(before, self._reports, name_of(status.leader))
-        if leading is not None and leading['commits'] > 0:
-            latency = round(leading['commit_seconds'] / leading['commits'], 5)
-        rate = own['commands'] / (now - before[name][0])
+        leader_work = _work_between(before, self._reports, name_of(status.leader))
+        if leader_work is not None and leader_work['commits'] > 0:
+            latency = round(leader_work['commit_seconds'] / leader_work['commits'], 5)
+        rate = own_work['commands'] / own_work['seconds']
         self._points.append(Point(round(time.time(), 1), round(rate, 1), latency))
 
 
-def _difference(
+def _work_between(
     before: Mapping[str, tuple[float, MemberReport]],
     after: Mapping[str, tuple[float, MemberReport]],
     name: str,
 ) -> Optional[dict[str, float]]:
-    """Return what a member has done between two reports; None if that is unknown."""
-    if name not in before or name not in after or before[name] is after[name]:
+    """Return by how much each counter of the member `name` has grown between two reports.
+
+    The key 'seconds' has the time between the reports. Returns None if the growth is unknown.
+    """
+    if name not in before or name not in after:
         return None
-    old, new = before[name][1].activity, after[name][1].activity
-    difference = {key: value - old.get(key, 0) for key, value in new.items()}
-    # After a restart, a node counts from zero again.
-    return difference if difference and min(difference.values()) >= 0 else None
+    (old_time, old), (new_time, new) = before[name], after[name]
+    if not 0 < new_time - old_time <= MAX_GAP:  # no new report has arrived, or the old one is stale
+        return None
+    growth = {key: value - old.activity.get(key, 0) for key, value in new.activity.items()}
+    if not growth or min(growth.values()) < 0:  # after a restart, a node counts from zero again
+        return None
+    return growth | {'seconds': new_time - old_time}

@@ -330,10 +330,10 @@ class EtcdApi:
         """Return `function(request, result)`. If the result is large, a thread calls it."""
         keys, characters = _measure(result)
         if keys > MANY_KEYS or characters > LARGE_RESPONSE:
-            return await self.convert(function, request, result)
+            return await self.run_in_thread(function, request, result)
         return function(request, result)
 
-    async def convert(self, function: Callable[..., T], *arguments: Any) -> T:
+    async def run_in_thread(self, function: Callable[..., T], *arguments: Any) -> T:
         """Call a function in the thread that makes large responses; return its result."""
         return await get_running_loop().run_in_executor(self._converter, function, *arguments)
 

@@ -39,36 +39,41 @@ class ExpiryRequests(RunPart):
         self._timer = Timer(runtime.loop, runtime.schedule)
         self._call: Optional[PendingCommand] = None
         self._last_sent = -inf  # in the time of the event loop
-        # The cluster's time at the last command. Data that had expired by then are a backlog.
-        self._seen_time = -inf
+        # Data that expired up to this time of the cluster were due at the last command. If they
+        # still exist, they are a backlog. -inf after a failure, so that a retry waits `INTERVAL`.
+        self._backlog_until = -inf
 
     def before_step(self) -> None:
         """Send the command if this node is the leader and something has expired."""
         if self._machine is None or self._call is not None:
             return
         state = self._runtime.state
-        may_send = state.leader == state.id and state.is_open  # open: founding is complete
-        expiry = self._machine.next_expiry if may_send else None
+        may_send = state.leader == state.id and state.is_open  # open: the cluster accepts commands
+        expiry = self._machine.next_expiry if may_send else None  # in the time of the cluster
         if expiry is None:
-            return self._timer.set(None)
+            self._timer.set(None)
+            return
+        # Convert `expiry` to the time of the event loop. When the Raft core last ran, the loop's
+        # clock showed `state.now`, and the cluster's clock showed `cluster_time(state)`.
+        expires_at = state.now + expiry - cluster_time(state)
+        has_backlog = expiry <= self._backlog_until
+        send_at = max(expires_at, self._last_sent + (BACKLOG_INTERVAL if has_backlog else INTERVAL))
         now = self._runtime.loop.time()
-        interval = BACKLOG_INTERVAL if expiry <= self._seen_time else INTERVAL
-        # `expiry` is a time of the cluster. `state.now` is the time of the event loop at which the
-        # core last ran, and `cluster_time` that of the cluster at the same moment.
-        time = max(state.now + expiry - cluster_time(state), self._last_sent + interval)
-        if time > now:
-            return self._timer.set(time)
-        self._last_sent, self._seen_time = now, cluster_time(state)
+        if send_at > now:
+            self._timer.set(send_at)
+            return
+        self._last_sent, self._backlog_until = now, cluster_time(state)
         try:
-            self._call = self._commands.submit(EXPIRE, 'null', TIMEOUT)
+            self._call = self._commands.submit(EXPIRE, 'null', TIMEOUT)  # no parameters, as JSON
         except Overloaded:  # too many commands are waiting; each of them also deletes expired data
-            self._seen_time = -inf
-            return self._timer.set(now + INTERVAL)
-        return self._call.future.add_done_callback(self._end)
+            self._backlog_until = -inf
+            self._timer.set(now + INTERVAL)
+        else:
+            self._call.future.add_done_callback(self._end)
 
     def _end(self, future: 'Future[Any]') -> None:
         if future.exception() is not None:
-            self._seen_time = -inf  # so the next one is not sent sooner than after `INTERVAL`
+            self._backlog_until = -inf
         self._call = None
         self._runtime.schedule()
 

@@ -24,11 +24,11 @@ KIND = MessageKind.APPEND_ENTRIES
 
 LARGEST_MESSAGE: dict[str, Any] = {
     'payloads': [
-        *('\U0001f600' * (1 << 18) for _ in range(2)),  # each 1 MiB in UTF-8, 3 MiB if escaped
+        *('\U0001f600' * (1 << 18) for _ in range(2)),  # each 1 MiB in UTF-8, 3 MiB as ASCII JSON
         *({'number': number, 'text': 'x' * 100} for number in range(4000)),
     ]
 }
-"""As large as the largest message that forwards commands to a leader; see `command_requests`."""
+"""As large as the largest message that forwards commands from a follower to the leader."""
 
 
 class Hooks(Protocol):
@@ -93,11 +93,11 @@ class FakeNode:
         self.answer = answer
         self.arrived: list[tuple[MessageKind, Any]] = []
         self.wrong_loops = 0
-        self._loop = get_running_loop_or_none()
+        self._loop = get_running_loop_or_none()  # None if it is made outside of an event loop
 
     async def receive(self, *, kind: MessageKind, message: Any) -> Any:
         """Record a message and return the reply. Raises `WrongLoop`, as a real node does."""
-        if self._loop not in (None, get_running_loop_or_none()):
+        if self._loop is not None and self._loop is not get_running_loop_or_none():
             self.wrong_loops += 1
             raise WrongLoop(f'{self.url} runs on another event loop')
         self.arrived.append((kind, message))
@@ -127,6 +127,9 @@ class RealNode:
 class TransportUnderTest:
     """Creates senders, receivers and nodes for one test, and closes them at the end of the test.
 
+    `send` and `start` expect success, and turn an error of the transport into a failed test.
+    `attempt` and `attempt_start` do the same work, but raise that error, for tests that expect it.
+
     Use it in an `async with` block. Nodes are named by the test, for example 'a'.
     """
 
@@ -141,11 +144,13 @@ class TransportUnderTest:
         return self
 
     async def __aexit__(self, error_type: Optional[type[BaseException]], *_: object) -> None:
-        # If the test has failed, an error of the shutdown would only hide the failure.
-        with suppress(*([] if error_type is None else [Exception])):
-            async with self._stack:
+        try:
+            async with self._stack:  # after the nodes, this stops receivers and releases senders
                 stops = asyncio.gather(*(node.stop() for node in self._nodes))
                 await self.in_time(stops, 'the stop of all nodes')
+        except Exception:
+            if error_type is None:  # after a failed test, this error would only hide the failure
+                raise
 
     @property
     def patience(self) -> float:
@@ -164,7 +169,7 @@ class TransportUnderTest:
         return self._urls[name]
 
     async def sender(self, *names: str) -> Sender:
-        """Return a `Sender` that may send to the named nodes only."""
+        """Return a `Sender` with the URL of the name 'sender'. It may send only to `names`."""
         sender = await self._make_sender('sender')
         sender.urls = frozenset(map(self.url, names))
         return sender
@@ -226,7 +231,7 @@ class TransportUnderTest:
         """Send a message and return the reply; fail if `Sender.send` raises."""
         try:
             return await self.attempt(sender, name, message, kind)
-        except AssertionError:  # the timeout
+        except AssertionError:  # a check has failed already, for example after a timeout
             raise
         except Exception as error:
             raise AssertionError(
@@ -242,7 +247,7 @@ class TransportUnderTest:
         *,
         may_wait: bool = True,
     ) -> None:
-        """Fail unless `Sender.send` raises the expected error, or waits until it is cancelled.
+        """Fail unless `Sender.send` raises the expected error. With `may_wait`, it may also hang.
 
         situation: completes "send …" in the error message.
         may_wait: whether `send` may wait instead of raising. Many transports cannot notice that a
@@ -263,7 +268,7 @@ class TransportUnderTest:
                 return
         try:
             reply = await self.in_time(sending, f'send {situation}')
-        except AssertionError:  # the timeout
+        except AssertionError:  # a check has failed already, for example after a timeout
             raise
         except expected:
             return
@@ -288,10 +293,11 @@ class TransportUnderTest:
             sending = asyncio.ensure_future(
                 sender.send(kind=KIND, message={'still': 'works'}, url=self.url(name))
             )
-            pause = asyncio.ensure_future(asyncio.sleep(limit))
-            await asyncio.wait([sending, pause], return_when=asyncio.FIRST_COMPLETED)
+            # Ends a `send` that hangs. After a quick failure, it also delays the next attempt.
+            timer = asyncio.ensure_future(asyncio.sleep(limit))
+            await asyncio.wait([sending, timer], return_when=asyncio.FIRST_COMPLETED)
             if sending.done() and not sending.cancelled() and sending.exception() is None:
-                pause.cancel()
+                timer.cancel()
                 assert sending.result() == {'still': 'works'}, (
                     f'{situation}. The next send got the reply {sending.result()!r:.80}'
                 )
@@ -299,14 +305,14 @@ class TransportUnderTest:
             if sending.done():
                 error = 'CancelledError' if sending.cancelled() else repr(sending.exception())
             sending.cancel()
-            await pause
+            await timer
         raise AssertionError(
             f'{situation}. After that, no message got a reply for {self.patience:g} s: the peer is '
             f'lost for this sender ({error:.200})'
         )
 
     async def start_node(self, name: str) -> RealNode:
-        """Create a real node and start its receiver. The node starts when it is first used."""
+        """Return a real node with a running receiver. The node starts by itself when called."""
         applied: list[Any] = []
         node = Node.from_url(
             self.url(name),
