@@ -13,6 +13,8 @@ import load
 import worker_loop
 from pysyncobj import FAIL_REASON, SyncObj, SyncObjConf, replicated
 
+ATTEMPTS = 10
+
 
 class Store(SyncObj):
     def __init__(self, address: str, partners: list[str], conf: SyncObjConf) -> None:
@@ -49,8 +51,11 @@ class Member:
 
     async def write(self, callers: int, seconds: float) -> dict:
         async def put(index: int) -> None:
-            if (error := await self.put(index)) != FAIL_REASON.SUCCESS:
-                raise SystemExit(f'a command failed: {error}')
+            # On a slow machine, the load can cause an election, which discards commands.
+            for _ in range(ATTEMPTS):
+                if (error := await self.put(index)) == FAIL_REASON.SUCCESS:
+                    return
+            raise SystemExit(f'a command failed {ATTEMPTS} times, last with the code {error}')
 
         return await load.run_for(callers, seconds, put)
 
