@@ -5,11 +5,12 @@ from pathlib import Path
 from typing import Optional
 
 from consensual.raft import Stored, Write
+from consensual.raft.core.log import payload_count
 from consensual.storage import SQLiteStorage
 
 
 class CountingStorage:
-    """An `SQLiteStorage` that counts writes, log entries and snapshots.
+    """An `SQLiteStorage` that counts writes, commands and snapshots.
 
     Each write is one transaction and one sync.
 
@@ -18,7 +19,7 @@ class CountingStorage:
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        self.writes = self.entries = self.snapshots = 0
+        self.writes = self.commands = self.snapshots = 0
         self.first = self.end = 1
         self._storage = SQLiteStorage(path)
 
@@ -33,7 +34,7 @@ class CountingStorage:
 
     def write(self, write: Write) -> Awaitable[None]:
         self.writes += 1
-        self.entries += len(write.entries)
+        self.commands += sum(payload_count(entry.payload) for entry in write.entries)
         self.snapshots += write.snapshot is not None
         if write.first_index is not None:
             self.first = min(self.first, write.first_index)

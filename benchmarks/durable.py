@@ -91,9 +91,9 @@ def print_row(mode: str, number: int, runs: list[dict]) -> None:
         ratios = ' | '.join(f'{ratio(limit):.1f}' for limit in LIMITS)
     syncs = statistics.median(sync for figures in runs for sync in figures['syncs'])
     commands = statistics.median(
-        entries / sync
+        written / sync
         for figures in runs
-        for entries, sync in zip(figures['entries'], figures['syncs'], strict=True)
+        for written, sync in zip(figures['commands'], figures['syncs'], strict=True)
     )
     print(
         f'| {mode} | {number:,} | {median("per_second"):,.0f} | {median("p50_us"):,.0f} '

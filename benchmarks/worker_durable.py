@@ -43,7 +43,7 @@ async def measure(mode: str, number: int, directory: Path) -> dict:
             raise SystemExit(error)
 
     await load.run('closed64', load.WARM_UP, submit)
-    counts = [(storage.writes, storage.entries) for storage in storages]
+    counts = [(storage.writes, storage.commands) for storage in storages]
     figures = await load.run(mode, number, submit)
     for node in nodes:
         await node.ensure_linearizable()
@@ -51,8 +51,8 @@ async def measure(mode: str, number: int, directory: Path) -> dict:
     figures['syncs'] = [
         storage.writes - writes for storage, (writes, _) in zip(storages, counts, strict=True)
     ]
-    figures['entries'] = [
-        storage.entries - entries for storage, (_, entries) in zip(storages, counts, strict=True)
+    figures['commands'] = [
+        storage.commands - before for storage, (_, before) in zip(storages, counts, strict=True)
     ]
     await cluster.stop(nodes)
     return figures

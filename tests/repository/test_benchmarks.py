@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from benchmarks import workers
 from benchmarks.network import SYSTEMS, TARGETS, Target
 from benchmarks.size import find_missed
 from benchmarks.systems import EtcdByPython
@@ -139,3 +140,10 @@ def test_benchmarks_do_not_need_pytest() -> None:
         [sys.executable, '-c', program], cwd=ROOT, capture_output=True, text=True, check=False
     )
     assert (result.returncode, result.stderr) == (0, '')
+
+
+@pytest.mark.more
+def test_durable_benchmark_counts_each_command_of_a_batch(tmp_path: Path) -> None:
+    """The log may also get a few commands of the nodes themselves."""
+    figures = workers.run('worker_durable.py', 'closed64', 640, tmp_path)
+    assert min(figures['commands']) >= 640 > max(figures['syncs'])
