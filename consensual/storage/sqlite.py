@@ -4,8 +4,7 @@ This module runs that thread and returns its results to the event loop. It conta
 See `sqlite_writer` for what the thread does with the file.
 """
 
-import weakref
-from asyncio import Future, get_running_loop
+from asyncio import AbstractEventLoop, Future, get_running_loop
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
@@ -16,6 +15,7 @@ from shutil import disk_usage
 from threading import Lock, Thread
 from time import monotonic
 from typing import Any, Optional, Union
+from weakref import WeakKeyDictionary, WeakSet, finalize
 
 from consensual.raft.core.log import payload_size
 from consensual.raft.driver.ports import Stored, Write
@@ -29,7 +29,8 @@ WAIT_LIMIT = 0.001
 """Maximum seconds for which the event loop blocks on a small write, if the last one took less.
 
 Blocking is faster, because waking the loop from the thread takes about as long as a write to a fast
-disk. A slow or stalled disk blocks the loop only once, for this time, so heartbeats go on."""
+disk. A slow or stalled disk blocks the loop only once, for this time, so heartbeats go on. A loop
+with several open storages never blocks, or their writes could not run at the same time."""
 
 SMALL_ENTRY = 512
 """Maximum bytes of an entry on whose write the event loop blocks; see `WAIT_LIMIT`.
@@ -146,7 +147,7 @@ class SQLiteStorage:
         the write. The awaitable raises `StorageFull` or `StorageFailed`. After that, every later
         write fails, too, until the storage is closed and loaded again.
 
-        While the disk is fast, this call waits up to `WAIT_LIMIT` for a write of one small entry.
+        While the disk is fast, this call may wait up to `WAIT_LIMIT` for one small entry.
 
         Raises `StorageFailed` if the storage is not loaded.
         """
@@ -209,6 +210,10 @@ class SQLiteStorage:
         return _wait_until_closed(closed, writer.thread)
 
 
+_open_writers: 'WeakKeyDictionary[AbstractEventLoop, WeakSet[_Writer]]' = WeakKeyDictionary()
+"""The writers that each event loop has started, and not shut down yet."""
+
+
 class _Writer:
     """A thread that runs queued jobs on a database, one after another.
 
@@ -222,7 +227,9 @@ class _Writer:
         self.database = Database(storage.path)
         self.jobs: Jobs = SimpleQueue()
         self._is_quick = False
-        self._finalizer = weakref.finalize(storage, self.jobs.put, None)
+        self._writers_of_loop = _open_writers.setdefault(get_running_loop(), WeakSet())
+        self._writers_of_loop.add(self)
+        self._finalizer = finalize(storage, self.jobs.put, None)
         self._finalizer.atexit = False  # useless: the interpreter does not wait for the thread
         # The thread gets no reference to the storage: it would prevent its garbage collection.
         self.thread: Thread = Thread(
@@ -236,6 +243,7 @@ class _Writer:
     def shut_down(self) -> None:
         """Make the thread close the file and end, once all queued jobs are done."""
         self._finalizer.detach()  # do not call it instead: in an exit handler, it does nothing
+        self._writers_of_loop.discard(self)
         self.jobs.put(None)
 
     def submit(
@@ -248,7 +256,7 @@ class _Writer:
         Raises `StorageFailed` in a forked process, where the thread does not exist.
         """
         self.database.check_process()
-        is_awaited = may_wait and self._is_quick
+        is_awaited = may_wait and self._is_quick and len(self._writers_of_loop) == 1
         work = partial(call, *arguments)
         job = Job(partial(self._measure, work) if may_wait else work, is_awaited=is_awaited)
         self._is_quick &= not may_wait  # until the thread has measured this job

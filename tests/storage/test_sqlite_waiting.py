@@ -16,7 +16,7 @@ from tests.storage.sqlite_files import loaded, make
 pytestmark = pytest.mark.asyncio
 
 LONG = 60.0
-"""A patience within which any disk is fast."""
+"""A limit within which any disk is fast."""
 
 
 def write_of(index: int, text: str = '1') -> Write:
@@ -37,6 +37,20 @@ async def test_small_write_to_a_fast_disk_is_durable_when_the_call_returns(
         failing = storage.write(write_of(99))
         with pytest.raises(StorageFailed):
             await failing
+
+
+async def test_event_loop_does_not_wait_while_it_has_another_storage(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Three nodes on one event loop would write one after the other, instead of together."""
+    monkeypatch.setattr(sqlite, 'WAIT_LIMIT', LONG)
+    async with loaded(await make(tmp_path / 'a.db')) as (storage, _):
+        await storage.write(write_of(9))
+        async with loaded(await make(tmp_path / 'b.db')):
+            writing = storage.write(write_of(10))
+            assert not writing.done()
+            await writing
+        assert storage.write(write_of(11)).done()
 
 
 async def test_disk_that_stalls_delays_the_event_loop_only_once(
