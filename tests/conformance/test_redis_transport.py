@@ -1,17 +1,21 @@
 """The transport over Redis of docs/how-to/transport.md passes the suite, with a real server."""
 
+import asyncio
 import importlib
 import shutil
 import socket
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock, Mock
 
 import pytest
+import pytest_asyncio
 from redis.asyncio import Redis
+from redis.exceptions import RedisError
 from yarl import URL
 
 from consensual.raft.driver.ports import Endpoint
@@ -81,10 +85,18 @@ def transport(folder: Path, monkeypatch: pytest.MonkeyPatch) -> Any:
 class TestRedisTransport(TransportConformance):
     """Each sender and receiver has a client of its own, as in separate processes."""
 
-    @pytest.fixture(autouse=True)
-    def provide_server(self, server: Server, transport: Any) -> None:
+    @pytest_asyncio.fixture(autouse=True)
+    async def provide_server(self, server: Server, transport: Any) -> AsyncIterator[None]:
+        """Close the clients last: a receiver or a `send` that still runs would connect again."""
         self.server, self.transport = server, transport
         self.clients: list[Redis] = []
+        yield
+        while tasks := asyncio.all_tasks() - {asyncio.current_task()}:
+            for task in tasks:
+                task.cancel()
+            await asyncio.wait(tasks, timeout=0.1)
+        for client in self.clients:
+            await client.aclose()
 
     def url(self, name: str) -> URL:
         return URL(f'redis://{name}')
@@ -99,10 +111,6 @@ class TestRedisTransport(TransportConformance):
     def make_receiver(self, endpoint: Endpoint) -> Any:
         return self.transport.RedisReceiver(endpoint, self.make_client())
 
-    async def release(self, sender: Any) -> None:  # noqa: ARG002
-        while self.clients:
-            await self.clients.pop().aclose()
-
     async def test_messages_arrive_after_the_server_was_restarted(self) -> None:
         """The receivers subscribe again by themselves."""
         async with TransportUnderTest(self) as transport:
@@ -112,6 +120,31 @@ class TestRedisTransport(TransportConformance):
             await transport.check_fails(sender, 'a', 'while the server does not run')
             self.server.start()
             await transport.check_recovers(sender, 'a', 'the server was restarted')
+
+
+@pytest.mark.asyncio
+async def test_stopped_receiver_ends_its_task_although_the_client_loses_the_cancellation(
+    transport: Any,
+) -> None:
+    """Otherwise the task would go on, and the event loop could not be closed."""
+    listening: asyncio.Queue[asyncio.Task[None]] = asyncio.Queue()
+
+    async def listen() -> Any:
+        listening.put_nowait(asyncio.current_task())
+        try:
+            yield await asyncio.Future()
+        except asyncio.CancelledError:
+            if asyncio.current_task().cancelling() > 1:  # only the first one is lost
+                raise
+            raise RedisError('the connection was closed') from None
+
+    channel = AsyncMock(listen=listen)
+    redis = Mock(pubsub=lambda **_: channel, pubsub_numsub=AsyncMock(return_value=[('a', 1)]))
+    receiver = transport.RedisReceiver(Mock(url=URL('redis://a')), redis)
+    await receiver.start()
+    task = await listening.get()
+    await receiver.stop()
+    assert task.done()
 
 
 def test_program_of_the_page_works(folder: Path, server: Server) -> None:
