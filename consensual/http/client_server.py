@@ -66,7 +66,7 @@ UNSENT_LIMIT = 1 << 22
 from this client."""
 
 REPORTS = 50
-"""Number of clients that are told about a new leader before other tasks get a chance to run."""
+"""The node sends a new leader's URL to this many clients, and then lets other tasks run."""
 
 
 class ClientServer:

@@ -39,7 +39,7 @@ FAR = 1000
 have found more than this many changes in one turn of the event loop, the remaining calls wait."""
 
 STALE = 4000
-"""Revisions after which a watcher is told the present revision, even if its keys did not change.
+"""After this many revisions without a change of its keys, a watch returns the present revision.
 
 Otherwise its revision would drop out of the history, and it could not go on after a failover."""
 

@@ -237,7 +237,7 @@ class Elections:
         Otherwise the client would get the lock later, and would not know it.
 
         The key stays if another request with the same lease has also written it, earlier or later.
-        That request may already have told its client that it holds the lock.
+        The client of the other request may already hold the lock by this key.
         """
         with suppress(EtcdError, ConsensualError):  # the key is deleted when its lease ends
             revision = (await entering)['revision']

@@ -67,8 +67,8 @@ class ClusterHistory:
     key_indices: the indexes at which a command was applied, by its action and parameters. There can
         be several, because callers can submit equal commands.
     reported_results: the results that callers received, by action and parameters.
-    acknowledged: the indexes of commands that were reported to their callers as applied. Equal
-        commands cannot be told apart, so each report counts for the lowest index not yet reported.
+    acknowledged: the indexes of commands that were reported to their callers as applied. If
+        several commands are equal, each report adds the lowest of their indexes that is missing.
     last_restored: the last node that was restored from a snapshot; '' if none was.
     is_restored_wrongly: whether a node's state after a restore differed from the snapshot. Later
         results and states differ as a consequence, so they are not compared any more.
