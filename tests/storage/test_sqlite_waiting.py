@@ -46,10 +46,11 @@ async def test_event_loop_does_not_wait_while_it_has_another_storage(
     monkeypatch.setattr(sqlite, 'WAIT_LIMIT', LONG)
     async with loaded(await make(tmp_path / 'a.db')) as (storage, _):
         await storage.write(write_of(9))
-        async with loaded(await make(tmp_path / 'b.db')):
+        async with loaded(await make(tmp_path / 'b.db')) as (other, _):
             writing = storage.write(write_of(10))
             assert not writing.done()
             await writing
+        assert other.path.exists()  # the closed storage is not garbage yet, and must not count
         assert storage.write(write_of(11)).done()
 
 
