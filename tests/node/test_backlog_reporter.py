@@ -10,7 +10,7 @@ import pytest
 from consensual.raft import MessageKind
 from consensual.storage import MemoryStorage
 from tests.node.snapshotting_cluster import SnapshottingCluster
-from tests.support.cluster import Cluster, delay
+from tests.support.cluster import Cluster, cut, delay, urls_of
 from tests.support.marks import in_virtual_time, needs_virtual_time
 
 pytestmark = [*in_virtual_time, needs_virtual_time]
@@ -136,6 +136,25 @@ async def test_member_that_has_lost_its_leader_reports_no_progress(
         attaching.cancel()
         assert all('receives a snapshot' in text for text in reports(caplog))
         assert len(reports(caplog)) <= 2
+
+
+async def test_snapshot_of_a_former_leader_is_not_reported_as_arriving(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    """The new leader may still have the entries, and never send the rest of that snapshot."""
+    async with SnapshottingCluster('a', idle='bcd', heartbeat=0.5) as cluster:
+        assert await cluster['a'].attach_nodes(urls_of('cd')) is None
+        attaching = await attach_slowly(cluster)
+        await cluster.until(lambda: cluster['b'].status.snapshot_progress)
+        cluster.network.add(cut, receiver='b', kinds=[MessageKind.INSTALL_SNAPSHOT])
+        cluster.network.cut_off('a')
+        leader = await cluster.until_led('cd')
+        await cluster.until(lambda: cluster['b'].status.term == leader.status.term)
+        caplog.clear()
+        assert cluster['b'].status.snapshot_progress is None
+        await sleep(10)
+        attaching.cancel()
+        assert [text for text in reports(caplog) if text.startswith('b ')] == []
 
 
 async def test_node_reports_how_many_entries_it_has_applied(

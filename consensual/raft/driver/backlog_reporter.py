@@ -76,16 +76,18 @@ class BacklogReporter:
             self._logger.info('%s has been loading its data for %.0f s%s', name, seconds, size)
             return
         self._check_leader()
-        was_behind, commit_index = self._is_behind, self._runtime.state.commit_index
+        state = self._runtime.state
+        was_behind, commit_index = self._is_behind, state.commit_index
         # After a start or a reset, the commit index can be lower than `_last_commit_index`.
         due_index = min(self._last_commit_index, commit_index)
-        is_receiving = self._runtime.state.incoming_snapshot is not None
-        is_changing_state = is_receiving or self._applier.is_restoring
+        incoming = state.incoming_snapshot
+        is_changing_state = incoming is not None or self._applier.is_restoring
         self._is_behind = is_changing_state or self._applier.applied_index < due_index
         text, done, total = self._measure()
         if self._is_behind:
-            if is_receiving and (text, done) == (self._last_text, self._last_done):
-                return  # the transfer has stopped, perhaps for ever: the leader may be gone
+            is_unchanged = (text, done) == (self._last_text, self._last_done)
+            if incoming is not None and (is_unchanged or incoming.term < state.current_term):
+                return  # the transfer has stopped, perhaps for ever: its leader may be gone
             left = ''
             if text == self._last_text and done > self._last_done:
                 seconds = INTERVAL * (total - done) / (done - self._last_done)

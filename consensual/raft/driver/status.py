@@ -116,6 +116,9 @@ def make_status(
     elif leader is not None and (member := state.configuration.find(leader)) is not None:
         leader_url = URL(member.url)
     configuration, incoming = state.configuration, state.incoming_snapshot
+    share = None
+    if incoming is not None and incoming.term == state.current_term:  # not from a former leader
+        share = incoming.received / max(1, incoming.first.size)
     is_member = state.is_attached
     return NodeStatus(
         url,
@@ -134,7 +137,7 @@ def make_status(
         failure_text,
         state.awaits_readmission,
         tuple(founding.find_obstacles(state)),
-        incoming.received / max(1, incoming.first.size) if incoming is not None else None,
+        share,
         in_use=describe(state.committed_configuration.change.program),
         differing=differing,
         last_count=count_up_to(state.log.last_index),
