@@ -30,6 +30,7 @@ from consensual.raft.driver.snapshot_codec import (
     join_lines,
     session_lines,
 )
+from consensual.raft.driver.state_digest import compute_digest
 from consensual.raft.errors import OutcomeUnknown, ProcessorFailed, SnapshotFailed
 from tests.support.ids import readable
 
@@ -144,6 +145,26 @@ def test_lines_of_a_snapshot_are_short():
     }
     assert max(map(len, encode_in_batches(state))) < 16 * BATCH_SIZE
     assert b''.join(encode_in_batches(state)) == msgspec.json.encode(state)
+
+
+TEXT = 'x' * 300_000
+LONG_TEXTS = {
+    'values': {f'{number}': TEXT for number in range(20)},
+    'keys': {f'{number}{TEXT}': number for number in range(20)},
+    'items': [None, *[TEXT] * 20],
+    'records': [{'name': f'{number}', 'pages': [{'text': TEXT}]} for number in range(20)],
+    'numbers': [[[10**12] * 200] * 20] * 20,
+}
+
+
+@pytest.mark.parametrize('name', LONG_TEXTS)
+def test_few_but_large_items_do_not_share_a_line(name):
+    """Otherwise a store with 256 values of 1 MB would block its node for more than a second."""
+    state = {'records': LONG_TEXTS[name]}
+    lines = [*encode_in_batches(state)]
+    assert max(map(len, lines)) < 2 * len(TEXT)
+    assert encode_and_decode(state) == state
+    assert compute_digest(iter(lines)) == compute_digest(iter([msgspec.json.encode(state)]))
 
 
 @pytest.mark.parametrize(

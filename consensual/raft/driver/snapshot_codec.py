@@ -20,9 +20,10 @@ All lines together are one valid JSON text.
 """
 
 import re
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from io import BytesIO
-from itertools import islice
+from itertools import chain, islice
+from operator import length_hint
 from typing import Any, Optional
 
 import msgspec
@@ -41,6 +42,15 @@ OPENING, MIDDLE, END = b'{"sessions":[', b'],"state":', b'}'
 
 _BATCHED = re.compile(rb'\{"batched":([0-9]{1,19}),"sessions":\[')
 """Replaces `OPENING` once commands have shared a log entry. The number is `Sessions.batched`."""
+
+LINE_SIZE = 1 << 20
+"""Characters that several values may have in one line. They take a few milliseconds to encode."""
+
+ITEM_SIZE = 16
+"""Characters that take about as long to encode as one more item of a dict or list."""
+
+MAX_LEVELS = 16
+"""How many levels of nesting count for the size of a line. A cyclic value has no last one."""
 
 _SCALARS = frozenset([str, int, float, bool, type(None)])
 
@@ -196,7 +206,7 @@ def encode_in_batches(value: Any, depth: int = 4) -> Iterator[bytes]:
         yield b'{'
         items = iter(value.items())
         while batch := dict(islice(items, BATCH_SIZE)):
-            if isinstance(value, Divided) or _need_own_lines(batch.values()):
+            if isinstance(value, Divided) or not _fits_one_line(batch):
                 for key, item in batch.items():
                     yield comma + _encode_checked({key: None})[1:-5]  # '"key":' of '{"key":null}'
                     yield from encode_in_batches(item, depth - 1)
@@ -209,7 +219,7 @@ def encode_in_batches(value: Any, depth: int = 4) -> Iterator[bytes]:
         yield b'['
         for start in range(0, len(value), BATCH_SIZE):
             part = value[start : start + BATCH_SIZE]
-            if _need_own_lines(part):
+            if not _fits_one_line(part):
                 for item in part:
                     # This line has no value, so `_read_value` reads the item from the next lines.
                     yield comma
@@ -237,20 +247,21 @@ def _encode_large(value: Deferred | Batches) -> Iterator[bytes]:
     yield b'}' if value.is_dict else b']'
 
 
-def _need_own_lines(values: Collection[Any]) -> bool:
-    """Return whether one of the values, or one of their items, has too many items for one line."""
-    # The first condition is a shortcut: 1.5 times as fast for snapshots of many strings or numbers.
-    return not _SCALARS.issuperset(map(type, values)) and any(map(_needs_own_lines, values))
-
-
-def _needs_own_lines(value: Any) -> bool:
-    if isinstance(value, (dict, list, tuple)):
-        items = value.values() if isinstance(value, dict) else value
-        return len(value) > BATCH_SIZE or any(
-            isinstance(item, (dict, list, tuple)) and len(item) > BATCH_SIZE
-            for item in islice(items, BATCH_SIZE)
-        )
-    return False
+def _fits_one_line(value: Any) -> bool:
+    """Return whether a dict or list is short enough for one line. Quick even for a huge one."""
+    containers, size = [value], 0
+    for _ in range(MAX_LEVELS):
+        lengths = [*map(len, containers)]
+        size += ITEM_SIZE * sum(lengths)
+        if size > LINE_SIZE or max(lengths, default=0) > BATCH_SIZE:
+            return False
+        dicts = [each.values() for each in containers if isinstance(each, dict)]
+        items = [*chain(*containers, *dicts)]  # with the keys of the dicts
+        size += sum(map(length_hint, items))  # 0 for a number
+        if _SCALARS.issuperset(map(type, items)):
+            break
+        containers = [each for each in items if isinstance(each, (dict, list, tuple))]
+    return size <= LINE_SIZE
 
 
 def _next_line(lines: BytesIO) -> bytes:
