@@ -17,7 +17,7 @@ from yarl import URL
 from consensual.cli.cluster_status import fetch_cluster
 from consensual.cli.status import table
 from tests.processes import namespaces
-from tests.processes.cluster import Process, free_urls, local_cluster, started_cluster
+from tests.processes.cluster import Process, free_urls, local_cluster, started_cluster, wait_until
 from tests.processes.program import killed_at_the_end
 from tests.processes.relay import Relay, running_relays
 from tests.support.browser import (
@@ -169,8 +169,10 @@ async def test_page_shows_how_much_of_a_snapshot_a_new_node_has_received(
         for number in range(LARGE_STATE // len(LARGE_VALUE)):
             body = {'key': f'{number:02}', 'value': LARGE_VALUE}
             await cluster.client.ask('POST', '/put', body, timeout=20)
+        await wait_until(cluster.has_converged)
+        for process in cluster.processes:  # a later leader without a snapshot would send entries
+            await cluster.client.ask_one(process.url, 'POST', '/snapshot', timeout=20)
         leader = await cluster.leader()
-        await cluster.client.ask_one(leader.url, 'POST', '/snapshot', timeout=20)
         follower = next(process for process in cluster.processes if process is not leader)
         await open_page(browser, follower.url)
         async with killed_at_the_end(new, timeout=None):
@@ -182,10 +184,14 @@ async def test_page_shows_how_much_of_a_snapshot_a_new_node_has_received(
                 shown.update(re.findall(r'receives a snapshot: \d+ %', text(browser, '#members')))
                 return len(shown) > 1
 
+            async def is_in_status() -> bool:
+                status = table(await fetch_cluster(cluster.client, timeout=20))
+                line = rf'{url.authority} .* learner, receives a snapshot: \d+ %'
+                return re.search(line, status) is not None
+
             await until(has_progressed)
-            assert text(browser, f'{card} h3 .role') == 'learner'
-            status = table(await fetch_cluster(cluster.client, timeout=20))
-            assert re.search(rf'{url.authority} .* learner, receives a snapshot: \d+ %', status)
+            await until(lambda: text(browser, f'{card} h3 .role') == 'learner')
+            await wait_until(is_in_status, 60)
             assert await new.has_printed('receives a snapshot: ')
             relay.delays = 0, 0
             await until(lambda: f'{url.authority} votes now.' in text(browser, '#events'))
