@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from consensual.http.dashboard.cluster_view import IDLE_TIME, INTERVAL, ClusterView
+from consensual.http.dashboard.cluster_view import IDLE_TIME, INTERVAL, MAX_GAP, ClusterView
 from consensual.raft import MessageKind
 from tests.support.cluster import Cluster, cut, urls_of
 from tests.support.waiting import until
@@ -124,6 +124,25 @@ async def test_plots_show_the_commands_per_second() -> None:
         _, rate, latency = points[-1]
         assert 5 < rate < 11
         assert 0 <= latency < 0.1
+
+
+@pytest.mark.needs_virtual_time
+async def test_plot_shows_no_latency_from_a_stale_report_of_the_leader() -> None:
+    """It would be the mean of all commits since that report, shown as the present latency."""
+    async with viewed() as (cluster, page):
+
+        async def latencies_while_idle(seconds: float) -> set[Any]:
+            known = len(page.read()['points'])
+            for _ in range(round(seconds / INTERVAL)):
+                await asyncio.sleep(INTERVAL)
+                page.read()
+            return {latency for _, _, latency in page.read()['points'][known:]}
+
+        cluster.network.add(cut, receiver='a', kinds=[MessageKind.GET_REPORT])
+        await cluster['a'].execute('look')
+        await latencies_while_idle(2 * MAX_GAP)
+        cluster.network.heal()
+        assert await latencies_while_idle(4 * INTERVAL) == {None}
 
 
 async def test_reports_are_collected_only_while_a_page_is_open() -> None:
