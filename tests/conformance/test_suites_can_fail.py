@@ -190,6 +190,18 @@ async def test_broken_transport_fails_the_test_of_its_rule(mutant: Any, rule: st
         await getattr(TransportSuite(mutant), f'test_{rule}')()
 
 
+async def test_suite_does_not_wait_for_ever_until_a_sender_is_released() -> None:
+    class ReleasesSlowly(TransportSuite):
+        patience = 1.0
+
+        async def release(self, _: Any) -> None:  # type: ignore[override]
+            await asyncio.sleep(2 * self.patience)
+
+    suite = ReleasesSlowly(transports.CorrectSender)
+    with pytest.raises(AssertionError, match=r'timeout after .*: release'):
+        await suite.test_nodes_elect_a_new_leader_when_the_leader_stops()
+
+
 @pytest.mark.parametrize('rule', rules_of(StorageConformance))
 async def test_correct_storage_passes_every_test(rule: str, tmp_path: Path) -> None:
     suite = StorageSuite(storages.CorrectStagingStorage)

@@ -344,7 +344,7 @@ class TransportUnderTest:
         sender = await result_of(self._hooks.make_sender(self.url(name)))
 
         async def release() -> None:
-            await result_of(self._hooks.release(sender))
+            await self.in_time(result_of(self._hooks.release(sender)), 'release() of a sender')
 
         self._stack.push_async_callback(release)
         return sender
