@@ -17,7 +17,7 @@ from consensual.objects.methods import type_hints
 from consensual.objects.normal_form import SCALARS
 from consensual.objects.used_shape import Narrow
 from consensual.raft import SupportsSnapshot
-from consensual.raft.driver.batches import Divided, join
+from consensual.raft.driver.batches import Batches, Divided, join
 from consensual.raft.driver.parameters import check_round_trip
 
 SLICE_SIZE = 100
@@ -154,7 +154,7 @@ class Attributes:
                     'and restore(), and use annotated attributes with defaults'
                 )
             return join(state)
-        state = state or {}
+        state = join(state) if isinstance(state, Batches) else state or {}  # very many attributes
         if unknown := sorted(state.keys() - self._copiers.keys()):
             raise ValueError(
                 f'the stored state has the attribute {unknown[0]}, which {self._class} does not '

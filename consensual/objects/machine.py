@@ -310,7 +310,7 @@ class ObjectMachine(MethodMachine):
         """Replace the state; see `SupportsViews`."""
         _write((yield from self._decode(value['parts'])))
         for name, service in self._services.items():
-            service.restore(value[name])
+            service.restore(join(value[name]))
         self.has_initial_state = value['has_initial_state']
 
     def reset(self) -> None:

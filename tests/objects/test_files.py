@@ -1,6 +1,7 @@
 """Replicated objects on disk: restarts, also with a changed program."""
 
 import asyncio
+from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -179,3 +180,13 @@ async def test_nodes_use_tls(tmp_path: Path) -> None:
         assert await b.state.take('apple')
         assert await a.state.left('apple') == 2
     await a.stop()
+
+
+async def test_node_starts_from_a_snapshot_with_many_locks(tmp_path: Path) -> None:
+    """They fill more than one line of the snapshot."""
+    async with one_node(data=tmp_path) as cluster, AsyncExitStack() as held:
+        for number in range(257):
+            last_token = await held.enter_async_context(cluster.lock(f'{number}', ttl=600))
+        await cluster.node.take_snapshot()
+    async with one_node(data=tmp_path) as cluster, cluster.lock('0') as token:
+        assert token > last_token

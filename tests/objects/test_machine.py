@@ -1,6 +1,6 @@
 """`ObjectMachine`: which objects can be replicated, and their snapshots."""
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, make_dataclass
 from functools import cached_property
 from io import BytesIO
 from itertools import count
@@ -415,3 +415,31 @@ def test_large_state_is_restored_from_its_lines(size: int) -> None:
         assert other.parts[0].instance == hall
         assert other.snapshot() == machine.snapshot()
         other.reset()
+
+
+def restore_from_lines(machine: ObjectMachine, state: Any) -> None:
+    text = b'\n'.join([*session_lines(Sessions()), *encode_in_batches(state), END])
+    machine.restore(decode(BytesIO(text), is_divided=True).state)
+
+
+def test_many_locks_queues_and_programs_are_restored_from_their_lines() -> None:
+    machine, other = ObjectMachine(Stock()), ObjectMachine(Stock())
+    processors: Any = machine.processors
+    for number in range(300):
+        at = Context(number + 1, term=1, time=5.0, changes=frozenset(['consensual 2']))
+        for owner in 'ab':
+            request = {'name': f'{number}', 'owner': owner, 'ttl': 10}
+            processors['@locks.join_queue'](request, context=at)
+        processors['@programs.announce']({'node': f'{number}', 'commands': ['take']})
+    assert len(machine.snapshot()['locks']['queues']) == 300
+    restore_from_lines(other, machine.view())
+    assert other.snapshot() == machine.snapshot()
+
+
+def test_many_attributes_are_restored_from_the_lines_of_an_earlier_release() -> None:
+    """It wrote them as a plain dict, with many attributes in one line."""
+    fields = [(f'a{number}', int, 0) for number in range(300)]
+    wide = make_dataclass('Wide', fields, namespace={'touch': Hall.clear})
+    machine, other = ObjectMachine(wide(*range(300))), ObjectMachine(wide())
+    restore_from_lines(other, machine.snapshot())
+    assert other.snapshot() == machine.snapshot()
