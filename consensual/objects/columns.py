@@ -51,8 +51,9 @@ def is_small(value: Any) -> bool:
             elif issubclass(kind, _CONTAINERS):
                 count += sum(map(len, values))
                 if count <= FEW:
-                    items = map(dict.values, values) if issubclass(kind, dict) else values
-                    columns.append([*_flatten(items)])
+                    columns.append([*_flatten(values)])  # for dicts, these are the keys
+                    if issubclass(kind, dict):
+                        columns.append([*_flatten(map(dict.values, values))])
             elif kind is Batches:
                 return False
             elif kind not in CONSTANTS and not issubclass(kind, Enum):

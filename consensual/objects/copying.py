@@ -201,7 +201,7 @@ class Copier(Generic[T]):
                 continue
             key = b''
             if isinstance(part, dict):  # cut `"key":` out of the text `{"key":null}`
-                keys = self._inner['keys'].view(dict.fromkeys(part), Comparison())
+                keys = join(self._inner['keys'].view(dict.fromkeys(part), Comparison()))
                 key = _encode(keys).removeprefix(b'{').removesuffix(b'null}')
             (item,) = part.values() if isinstance(part, dict) else part
             yield LargeItem(

@@ -172,6 +172,17 @@ def test_state_and_digest_do_not_depend_on_how_a_value_is_divided(name: str) -> 
     assert (restored, steps > MANY // FEW) == (value, True)
 
 
+@pytest.mark.parametrize('length', [600_000, 1_200_000])
+@pytest.mark.parametrize('is_key', [False, True])
+def test_few_but_long_texts_do_not_share_a_line(is_key: bool, length: int) -> None:
+    texts = {f'{each}': f'{each}' * length for each in range(4)}
+    value = {text: key for key, text in texts.items()} if is_key else texts
+    lines = write(dict[str, str], value)
+    assert max(map(len, lines)) < 1.1 * length
+    restored, steps = read(dict[str, str], lines)
+    assert (restored, steps >= len(value)) == (value, True)
+
+
 def test_new_fields_of_a_large_record_get_their_defaults_as_in_a_small_one() -> None:
     small, _ = read(LaterShelf, write(Shelf, Shelf('top', {})))
     large, _ = read(LaterShelf, write(Shelf, Shelf('top', make_items())))
