@@ -202,6 +202,19 @@ async def test_suite_does_not_wait_for_ever_until_a_sender_is_released() -> None
         await suite.test_nodes_elect_a_new_leader_when_the_leader_stops()
 
 
+async def test_sender_is_released_in_the_task_that_has_made_it() -> None:
+    """A task group or a cancel scope of anyio needs that."""
+    tasks = []
+
+    class RecordsTasks(TransportSuite):
+        async def release(self, _: Any) -> None:  # type: ignore[override]
+            tasks.append(asyncio.current_task())
+
+    suite = RecordsTasks(transports.CorrectSender)
+    await suite.test_nodes_elect_a_new_leader_when_the_leader_stops()
+    assert {*tasks} == {asyncio.current_task()}
+
+
 @pytest.mark.parametrize('rule', rules_of(StorageConformance))
 async def test_correct_storage_passes_every_test(rule: str, tmp_path: Path) -> None:
     suite = StorageSuite(storages.CorrectStagingStorage)

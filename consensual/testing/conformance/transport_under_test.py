@@ -344,7 +344,12 @@ class TransportUnderTest:
         sender = await result_of(self._hooks.make_sender(self.url(name)))
 
         async def release() -> None:
-            await self.in_time(result_of(self._hooks.release(sender)), 'release() of a sender')
+            patience = self._hooks.patience
+            try:  # not `in_time`: what `make_sender` has entered must be left in the same task
+                async with asyncio.timeout(patience):
+                    await result_of(self._hooks.release(sender))
+            except TimeoutError as error:
+                raise AssertionError(f'timeout after {patience} s: release(sender)') from error
 
         self._stack.push_async_callback(release)
         return sender
