@@ -168,6 +168,17 @@ def test_few_but_large_items_do_not_share_a_line(name):
 
 
 @pytest.mark.parametrize(
+    ('others', 'place'),
+    [(['x'] * 9, '[9]'), ([TEXT] * 9, '[9]'), ([0] * (BATCH_SIZE + 9), f'[{BATCH_SIZE}:][9]')],
+    ids=['few', 'long', 'many'],
+)
+def test_error_names_the_place_of_a_value_however_the_state_is_split(others, place):
+    with pytest.raises(SnapshotFailed) as raised:
+        encoded({'users': [*others, {'tags': {1}}]})
+    assert f"it['users']{place}['tags'] is {{1}}" in str(raised.value)
+
+
+@pytest.mark.parametrize(
     ('state', 'expected'),
     [
         ((1, (2, 3)), [1, [2, 3]]),

@@ -175,12 +175,15 @@ def _to_outcome(stored: StoredOutcome) -> Outcome:
     return Outcome(_decode(stored.value))
 
 
-def _encode_checked(value: Any) -> bytes:
-    """Return the value as JSON text. Raises if the text would decode to a different value."""
+def _encode_checked(value: Any, path: str = 'it') -> bytes:
+    """Return the value as JSON text. Raises if the text would decode to a different value.
+
+    path: where the value is in the state, for an error such as "it['users'][0] is …".
+    """
     data = _encode(value)
     decoded = _decode(data)
     if decoded != value:  # a tuple comes back as a list, but `check_round_trip` accepts that
-        parameters.check_round_trip(value, decoded, path='it')  # as in: "it[0] is …"
+        parameters.check_round_trip(value, decoded, path)
     return data
 
 
@@ -194,10 +197,11 @@ def encode_copy(state: Any) -> Iterator[bytes]:
         ) from error
 
 
-def encode_in_batches(value: Any, depth: int = 4) -> Iterator[bytes]:
+def encode_in_batches(value: Any, depth: int = 4, path: str = 'it') -> Iterator[bytes]:
     """Yield the JSON text of a value in short lines. Only the outer `depth` levels are split.
 
     value: JSON types, or a `Divided` dict.
+    path: see `_encode_checked`.
     """
     if isinstance(value, Deferred | Batches):
         return (yield from _encode_large(value))
@@ -208,11 +212,11 @@ def encode_in_batches(value: Any, depth: int = 4) -> Iterator[bytes]:
         while batch := dict(islice(items, BATCH_SIZE)):
             if isinstance(value, Divided) or not _fits_one_line(batch):
                 for key, item in batch.items():
-                    yield comma + _encode_checked({key: None})[1:-5]  # '"key":' of '{"key":null}'
-                    yield from encode_in_batches(item, depth - 1)
+                    yield comma + _encode_checked({key: None}, path)[1:-5]  # only '"key":'
+                    yield from encode_in_batches(item, depth - 1, f'{path}[{key!r}]')
                     comma = b','
             else:
-                yield comma + _encode_checked(batch)[1:-1]
+                yield comma + _encode_checked(batch, path)[1:-1]
             comma = b','
         yield b'}'
     elif depth > 0 and isinstance(value, (list, tuple)) and value:
@@ -220,17 +224,17 @@ def encode_in_batches(value: Any, depth: int = 4) -> Iterator[bytes]:
         for start in range(0, len(value), BATCH_SIZE):
             part = value[start : start + BATCH_SIZE]
             if not _fits_one_line(part):
-                for item in part:
+                for position, item in enumerate(part, start):
                     # This line has no value, so `_read_value` reads the item from the next lines.
                     yield comma
-                    yield from encode_in_batches(item, depth - 1)
+                    yield from encode_in_batches(item, depth - 1, f'{path}[{position}]')
                     comma = b','
             else:
-                yield comma + _encode_checked(part)[1:-1]
+                yield comma + _encode_checked(part, f'{path}[{start}:]' if start else path)[1:-1]
             comma = b','
         yield b']'
     else:
-        yield _encode_checked(value)
+        yield _encode_checked(value, path)
 
 
 def _encode_large(value: Deferred | Batches) -> Iterator[bytes]:
