@@ -68,7 +68,7 @@ def is_small(value: Any) -> bool:
 def are_exact_copies(
     values: list[Any], copies: list[Any], other_references: Optional[int], *, can_share: bool
 ) -> bool:
-    """Return True if `copying.Comparison` would accept all copies; False if it must check each one.
+    """Return True if `Comparison` would accept all copies; False if it must check each one.
 
     A mutable object must not be in two places of a state. Its reference count shows if it can be.
 

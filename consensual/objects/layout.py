@@ -126,7 +126,7 @@ def divide(value: Any) -> Iterator[tuple[Any, bool]]:
 
     `is_large` is True for a part with a single item that is too large to be copied at once.
 
-    Only the value and the part may refer to an item: `copying.Comparison` counts the references.
+    Only the value and the part may refer to an item: `Comparison` counts the references.
     """
     keys, waiting = iter(value), list[Any]()
     start, size = 0, SIZE

@@ -1,12 +1,11 @@
 """Large values are copied and restored in short steps, and checked as exactly as small ones."""
 
 from collections import defaultdict
-from collections.abc import Callable, Generator
+from collections.abc import Callable
 from copy import deepcopy
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from enum import IntEnum
-from io import BytesIO
 from typing import Annotated, Any, NamedTuple, NewType, Optional
 from zoneinfo import ZoneInfo
 
@@ -15,15 +14,9 @@ from msgspec import Meta, Struct, json
 
 from consensual.objects.columns import FEW
 from consensual.objects.copying import LEVELS, Comparison, Copier
-from consensual.raft.core.sessions import Sessions
-from consensual.raft.driver.batches import Divided, join
-from consensual.raft.driver.snapshot_codec import (
-    decode,
-    encode_in_batches,
-    join_lines,
-    session_lines,
-)
+from consensual.raft.driver.batches import join
 from consensual.raft.driver.state_digest import compute_digest
+from tests.objects.snapshot_lines import count_steps, read, write
 
 MANY = 3 * FEW
 
@@ -96,29 +89,6 @@ Numbers = NewType('Numbers', list[int])
 
 def make_items(number: int = FEW + 100) -> dict[int, Item]:
     return {each: Item(f'{each}', 0.5, ['new']) for each in range(number)}
-
-
-def write(type_: Any, value: Any, *, is_complete: bool = True) -> list[bytes]:
-    """Return the lines of a value that is as deep in the state as an attribute of a `Cluster`."""
-    view = Copier(type_, 'the value').view(value, Comparison(), is_complete=is_complete)
-    return [*encode_in_batches(Divided(parts=Divided(part=Divided(value=view))))]
-
-
-def read(type_: Any, lines: list[bytes], *, is_complete: bool = True) -> tuple[Any, int]:
-    """Return the value of these lines, and the number of steps in which it was restored."""
-    data = b''.join(join_lines([*session_lines(Sessions()), *lines]))
-    state = decode(BytesIO(data), is_divided=True).state['parts']['part']['value']
-    return count_steps(Copier(type_, 'the value').restore_in_steps(state, is_complete=is_complete))
-
-
-def count_steps(steps: Generator[None, None, Any]) -> tuple[Any, int]:
-    count = 0
-    while True:
-        try:
-            next(steps)
-        except StopIteration as stop:
-            return stop.value, count
-        count += 1
 
 
 LARGE: dict[str, tuple[Any, Callable[[], Any]]] = {
