@@ -144,17 +144,20 @@ class Attributes:
     def decode(self, state: Any, *, is_complete: bool = False) -> Generator[None, None, Any]:
         """Return the values for `write`, yielding between short steps. Changes nothing.
 
-        state: a stored result of `view`; None if an upgrade has added the object since then.
+        state: a stored result of `view`; `UNSET` if an upgrade has added the object since then.
         is_complete: as for `view`.
         """
         if isinstance(self._instance, SupportsSnapshot):
-            if state is None:
+            if state is msgspec.UNSET:
                 raise ValueError(
                     f'the stored data have no state for {self._class}.restore(): remove snapshot() '
                     'and restore(), and use annotated attributes with defaults'
                 )
             return join(state)
-        state = join(state) if isinstance(state, Batches) else state or {}  # very many attributes
+        if state is msgspec.UNSET or state is None:
+            state = {}
+        elif isinstance(state, Batches):  # an earlier release wrote very many attributes
+            state = state.join()
         if unknown := sorted(state.keys() - self._copiers.keys()):
             raise ValueError(
                 f'the stored state has the attribute {unknown[0]}, which {self._class} does not '

@@ -8,6 +8,8 @@ from math import isfinite
 from sys import getrefcount
 from typing import Any, Optional
 
+from msgspec import Raw
+
 from consensual.objects.columns import are_exact_copies, attributes_of, is_constant
 from consensual.objects.normal_form import CONSTANTS, SCALARS
 
@@ -144,6 +146,11 @@ class Comparison:
     def _difference(self, value: Any, copy: Any) -> ValueError:
         if isinstance(value, float) and not isfinite(value):
             return special_number_error(self._name, value)
+        if isinstance(value, Raw) and isinstance(copy, Raw):
+            return ValueError(
+                f'{self._name} contains the raw JSON {bytes(value)!r:.200}, which would be '
+                f'{bytes(copy)!r:.200} in a copy: decode it and encode it again before you store it'
+            )
         return ValueError(
             f'{self._name} contains {value!r:.200}, which would be {copy!r:.200} in a copy: use '
             'exactly the types of the annotations'
@@ -183,6 +190,7 @@ def _is_cached(type_: Any, name: str) -> bool:
 
 
 def special_number_error(name: str, number: float) -> ValueError:
+    """Return the error for a value that contains an infinite number or NaN."""
     return ValueError(
         f'{name} contains {number}, which JSON cannot represent: use None instead, with the type '
         'Optional[float]'

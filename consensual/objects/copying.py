@@ -79,6 +79,7 @@ class Copier(Generic[T]):
         if problem := next(filter(None, map(find_problem, checked)), ''):
             raise TypeError(f'{name} cannot be replicated: {problem}')
         self._has_sets = any(isinstance(each, _SETS) for each in types)
+        self._has_raw = any(isinstance(each, inspect.RawType) for each in types)
         self._omits_defaults = any(map(omits_defaults, types))
         self._can_lack_defaults = can_lack_defaults(types)
         self.is_plain = not (self._has_sets or self._omits_defaults or self._can_lack_defaults)
@@ -208,11 +209,17 @@ class Copier(Generic[T]):
         """Return a value as JSON text, or as JSON types."""
         if is_complete and self._can_lack_defaults:
             fill_in_defaults(value)
-        text, copy = self._copy(value, self.restore if is_complete else self._decode)
+        decode = self.restore if is_complete else self._decode
+        text, copy = self._copy(value, decode)
         check(self.name, value, copy)
-        if self._has_sets or (is_complete and self._omits_defaults):
-            return describe_state(value, msgspec.json.decode(text), is_complete=is_complete)
-        return text
+        if not (self._has_sets or self._has_raw or (is_complete and self._omits_defaults)):
+            return text
+        state = describe_state(value, msgspec.json.decode(text), is_complete=is_complete)
+        # The snapshot gets this state, and not the text that was checked. For most types, they
+        # differ only in the order of sets, which the decoder ignores.
+        if self._has_raw or (is_complete and (self._omits_defaults or runs_code(self.type))):
+            Comparison().check(self.name, value, self._copy(state, decode)[1])
+        return state
 
     def restore_in_steps(self, state: Any, *, is_complete: bool) -> Generator[None, None, Any]:
         """Return the value of a state, in short steps. Raises `ValueError` like `decode`.

@@ -92,7 +92,8 @@ def find_layout(type_: Any) -> Layout:
         # `NewType`, or `type X = …`
         return find_layout(getattr(type_, '__supertype__', None) or type_.__value__)
     info: Any = inspect.type_info(type_)
-    if getattr(info, 'min_length', None):  # a part would be too short
+    described = info.type if isinstance(info, inspect.Metadata) else info  # it has a title
+    if getattr(described, 'min_length', None):  # a part would be too short
         return Layout()
     if origin is Annotated:
         return find_layout(arguments[0])

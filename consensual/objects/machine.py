@@ -238,7 +238,7 @@ class MethodMachine:
             raise ValueError(f'the stored state has {unknown}, which this program does not have')
         changes = []
         for prefix, attributes in self._attributes.items():
-            part, is_complete = state.get(prefix), self._used is not None
+            part, is_complete = state.get(prefix, msgspec.UNSET), self._used is not None
             values = yield from attributes.decode(part, is_complete=is_complete)
             changes.append((attributes, values))
         return changes

@@ -15,6 +15,7 @@ from uuid import UUID
 import msgspec
 from msgspec import inspect
 
+from consensual.objects.defaults import default_of
 from consensual.objects.restoring import annotation_of, class_of, walk
 from consensual.raft.core.narrowing import sort_set
 
@@ -23,7 +24,7 @@ T = TypeVar('T')
 SCALARS = frozenset({type(None), bool, int, float, str})
 """Types whose values JSON represents as they are, and that cannot be changed."""
 
-CONSTANTS = SCALARS | {bytes, Decimal, UUID, date, timedelta}
+CONSTANTS = SCALARS | {bytes, msgspec.Raw, Decimal, UUID, date, timedelta}
 """Types whose values cannot be changed. Equal values of the same type behave in the same way."""
 
 _COLLECTIONS = frozenset({list, tuple, set, frozenset})
@@ -95,6 +96,20 @@ def copy_default(value: T, type_: Any) -> T:
         return value
 
 
+@cache
+def _has_exact_default(struct: Any, name: str) -> bool:
+    """Return whether the default of a field is decoded as it is: not so for `price: float = 0`."""
+    (field,) = (each for each in msgspec.structs.fields(struct) if each.name == name)
+    if (default := default_of(field)) is None:
+        return False
+    value = default.make()
+    try:
+        copy = msgspec.json.decode(_encode(value), type=field.type)
+    except (TypeError, ValueError):  # as for `UNSET`, or `name: str = None`
+        return False
+    return type(copy) is type(value) and bool(copy == value)
+
+
 def describe_state(value: Any, state: Any, *, is_complete: bool = True) -> Any:
     """Return the JSON types of a value, the same for equal values in all processes.
 
@@ -105,8 +120,9 @@ def describe_state(value: Any, state: Any, *, is_complete: bool = True) -> Any:
     state: the value as JSON types, in which each set has the order in which Python iterates it.
     is_complete: also add fields that were left out because of `omit_defaults`, and sort sets of
         records regardless of the order of their fields. Versions of a program may differ in both.
+        A default that does not have the type of its field stays omitted, or it would be converted.
     """
-    kind = type(value)
+    kind: Any = type(value)
     if kind in CONSTANTS:
         return state
 
@@ -129,9 +145,9 @@ def describe_state(value: Any, state: Any, *, is_complete: bool = True) -> Any:
             return tag + [describe(getattr(value, name), part) for name, part in parts]
         if is_complete and value.__struct_config__.omit_defaults:
             omitted = {
-                key: item
+                key: getattr(value, name)
                 for key, name in names.items()
-                if key not in state and (item := getattr(value, name)) is not msgspec.UNSET
+                if key not in state and _has_exact_default(kind, name)
             }
             state = state | msgspec.json.decode(_encode(omitted))
     elif isinstance(state, dict):  # a dataclass

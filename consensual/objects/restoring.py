@@ -18,9 +18,22 @@ tomorrow. So after `__post_init__`, the fields get the values that were stored.
 
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from copy import copy
+from dataclasses import fields as dataclass_fields
+from dataclasses import is_dataclass
 from functools import cache
 from types import GenericAlias
-from typing import Annotated, Any, NotRequired, Required, get_args, get_origin, get_type_hints
+from typing import (
+    Annotated,
+    Any,
+    Final,
+    NotRequired,
+    Required,
+    TypeVar,
+    get_args,
+    get_origin,
+    get_type_hints,
+)
 
 import msgspec
 from msgspec import inspect
@@ -101,7 +114,7 @@ def _build(type_: Any, value: Any) -> Any:
     origin, arguments = get_origin(type_), get_args(type_)
     if not runs_code(type_):
         return _decoder(type_)(_encode(value))
-    if origin in (Annotated, Required, NotRequired):
+    if origin in (Annotated, Final, Required, NotRequired):
         return _build(arguments[0], value)
     if hasattr(type_, '__supertype__') or hasattr(type_, '__value__'):  # `NewType`, or `type X = …`
         return _build(getattr(type_, '__supertype__', None) or type_.__value__, value)
@@ -133,31 +146,55 @@ def _fits(type_: Any, value: Any) -> bool:
 
 
 def _build_record(info: Any, cls: Any, value: Any) -> Any:
-    if get_args(cls):  # a generic class: its annotations are not exact
+    names = {field.encode_name: field.name for field in info.fields}
+    # The annotations of a generic class are not exact, also where another class inherits them.
+    if get_args(cls) or any(_is_generic(annotation_of(cls, name)) for name in names.values()):
         return _decoder(cls)(_encode(value))
     if isinstance(value, list):
         items = value[1:] if getattr(info, 'tag', None) is not None else value
-        value = dict(zip((field.encode_name for field in info.fields), items, strict=False))
-
-    def build_fields() -> dict[str, Any]:
-        return {
-            field.name: _build(annotation_of(cls, field.name), value[field.encode_name])
-            for field in info.fields
-            if field.encode_name in value
-        }
-
+        value = dict(zip(names, items, strict=False))
+    fields = {  # in the stored order, which a `TypedDict` keeps
+        names[key]: _build(annotation_of(cls, names[key]), item)
+        for key, item in value.items()
+        if key in names
+    }
     if isinstance(info, inspect.TypedDictType):
-        return build_fields()
+        return fields
     if isinstance(info, inspect.NamedTupleType):
-        return cls(**build_fields())
+        return cls(**fields)
+    # `__post_init__` gets copies, because it can also change the values in the fields.
+    copies = _copy(fields) if hasattr(cls, '__post_init__') else fields
     if isinstance(info, inspect.StructType):
-        record, change = cls(**build_fields()), msgspec.structs.force_setattr
+        record, change = cls(**copies), msgspec.structs.force_setattr
     else:
-        record, change = _make_dataclass(info, build_fields()), object.__setattr__
-    # Build the fields again, because `__post_init__` can also have changed the values in them.
-    for name, item in build_fields().items():
+        record, change = _make_dataclass(info, copies), object.__setattr__
+    for name, item in fields.items():
         change(record, name, item)
     return record
+
+
+def _is_generic(annotation: Any) -> bool:
+    return isinstance(annotation, TypeVar) or bool(getattr(annotation, '__parameters__', ()))
+
+
+def _copy(value: Any) -> Any:
+    """Return a deep copy. Unlike `deepcopy`, this calls no `__post_init__` of a `Struct`."""
+    kind = type(value)
+    if kind is dict:
+        return {key: _copy(item) for key, item in value.items()}
+    if kind in ARRAYS.values():
+        return kind(map(_copy, value))
+    if isinstance(value, tuple):  # a `NamedTuple`
+        return kind(*map(_copy, value))
+    twin = copy(value)
+    if isinstance(value, msgspec.Struct):
+        for name in value.__struct_fields__:
+            msgspec.structs.force_setattr(twin, name, _copy(getattr(value, name)))
+    elif is_dataclass(value):
+        for field in dataclass_fields(value):
+            if hasattr(value, field.name):
+                object.__setattr__(twin, field.name, _copy(getattr(value, field.name)))
+    return twin
 
 
 def _make_dataclass(info: Any, fields: dict[str, Any]) -> Any:

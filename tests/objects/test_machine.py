@@ -443,3 +443,24 @@ def test_many_attributes_are_restored_from_the_lines_of_an_earlier_release() -> 
     machine, other = ObjectMachine(wide(*range(300))), ObjectMachine(wide())
     restore_from_lines(other, machine.snapshot())
     assert other.snapshot() == machine.snapshot()
+
+
+def test_own_snapshot_may_be_none() -> None:
+    class Register:
+        def __init__(self, value: Any) -> None:
+            self.value = value
+
+        @command
+        def clear(self) -> None:
+            self.value = None
+
+        def snapshot(self) -> Any:
+            return self.value
+
+        def restore(self, value: Any) -> None:
+            self.value = value
+
+    machine, register = started(Register('a')), Register('b')
+    apply(machine, 'clear', {})
+    restore_from_lines(ObjectMachine(register), machine.view())
+    assert register.value is None
