@@ -16,6 +16,7 @@ from typing import Any, Optional
 import msgspec
 
 from consensual.objects.normal_form import CONSTANTS
+from consensual.objects.records import slots_of
 from consensual.raft.driver.batches import Batches
 
 FEW = 4000
@@ -144,12 +145,12 @@ def _readers_of(sample: Any) -> list[Callable[[list[Any]], Iterator[Any]]]:
         return lambda values: map(attrgetter(name), values)
 
     kind: Any = type(sample)
-    return [*map(read_own, getattr(sample, '__dict__', ())), *map(read_slot, _slots_of(kind))]
+    return [*map(read_own, getattr(sample, '__dict__', ())), *map(read_slot, slots_of(kind))]
 
 
 def _names_of(record: Any) -> list[str]:
     kind: Any = type(record)
-    return [*getattr(record, '__dict__', ()), *_slots_of(kind)]
+    return [*getattr(record, '__dict__', ()), *slots_of(kind)]
 
 
 def _select(values: list[Any], types: list[type], kind: type) -> list[Any]:
@@ -167,25 +168,3 @@ def is_constant(kind: Any) -> bool:
     if parameters := getattr(kind, '__dataclass_params__', None):
         return bool(parameters.frozen)
     return issubclass(kind, tuple | frozenset)
-
-
-def attributes_of(instance: object) -> dict[str, Any]:
-    """Return an object's own attributes by name, also those in slots."""
-    attributes = dict(getattr(instance, '__dict__', ()))
-    kind: Any = type(instance)
-    for name in _slots_of(kind):
-        if hasattr(instance, name):
-            attributes[name] = getattr(instance, name)
-    return attributes
-
-
-@cache
-def _slots_of(type_: Any) -> tuple[str, ...]:
-    """Return the names of the attributes that objects of a type have in slots."""
-    names = []
-    for each in type_.__mro__:
-        slots = each.__dict__.get('__slots__', ())
-        for name in [slots] if isinstance(slots, str) else slots:
-            is_private = name.startswith('__') and not name.endswith('__')
-            names.append(f'_{each.__name__.lstrip("_")}{name}' if is_private else name)
-    return tuple(name for name in names if name not in ('__dict__', '__weakref__'))

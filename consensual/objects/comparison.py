@@ -3,15 +3,17 @@
 from collections.abc import Callable, Iterator, Mapping
 from datetime import datetime, time
 from enum import Enum
-from functools import cached_property
+from functools import cache, cached_property
 from math import isfinite
 from sys import getrefcount
 from typing import Any, Optional
 
-from msgspec import Raw
+from msgspec import json, structs
 
-from consensual.objects.columns import are_exact_copies, attributes_of, is_constant
+from consensual.objects.columns import are_exact_copies, is_constant
+from consensual.objects.defaults import default_of
 from consensual.objects.normal_form import CONSTANTS, SCALARS
+from consensual.objects.records import attributes_of, is_generic
 
 type_of: Callable[[object], Any] = type
 """`type`, but typed to return `Any`: mypy rejects `type(value)` as an argument of `is_constant`."""
@@ -146,11 +148,6 @@ class Comparison:
     def _difference(self, value: Any, copy: Any) -> ValueError:
         if isinstance(value, float) and not isfinite(value):
             return special_number_error(self._name, value)
-        if isinstance(value, Raw) and isinstance(copy, Raw):
-            return ValueError(
-                f'{self._name} contains the raw JSON {bytes(value)!r:.200}, which would be '
-                f'{bytes(copy)!r:.200} in a copy: decode it and encode it again before you store it'
-            )
         return ValueError(
             f'{self._name} contains {value!r:.200}, which would be {copy!r:.200} in a copy: use '
             'exactly the types of the annotations'
@@ -187,6 +184,23 @@ def _parts_of(value: Any, copy: Any) -> tuple[list[Any], list[Any]]:
 
 def _is_cached(type_: Any, name: str) -> bool:
     return isinstance(getattr(type_, name, None), cached_property)
+
+
+@cache
+def has_exact_default(struct: Any, name: str) -> bool:
+    """Return whether the default of a field of a `Struct` would be the same in a copy.
+
+    With `price: float = 0`, it would be 0.0. So a snapshot leaves it out if `omit_defaults` is set.
+    """
+    (field,) = (each for each in structs.fields(struct) if each.name == name)
+    if (default := default_of(field)) is None or is_generic(field.type):
+        return False
+    value = default.make()
+    try:
+        Comparison().check(name, value, json.decode(json.encode(value), type=field.type))
+    except (TypeError, ValueError):
+        return False
+    return True
 
 
 def special_number_error(name: str, number: float) -> ValueError:

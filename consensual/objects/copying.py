@@ -17,8 +17,8 @@ from typing import Any, Generic, Optional, TypeVar
 import msgspec
 from msgspec import inspect
 
-from consensual.objects.columns import attributes_of, is_small
-from consensual.objects.comparison import Comparison, special_number_error
+from consensual.objects.columns import is_small
+from consensual.objects.comparison import Comparison, has_exact_default, special_number_error
 from consensual.objects.layout import Layout, divide, find_layout
 from consensual.objects.normal_form import (
     SCALARS,
@@ -26,6 +26,7 @@ from consensual.objects.normal_form import (
     describe_state,
     fill_in_defaults,
 )
+from consensual.objects.records import attributes_of
 from consensual.objects.replicable_types import find_problem, ignores_fields, omits_defaults
 from consensual.objects.restoring import restore, runs_code, walk
 from consensual.raft.driver.batches import (
@@ -214,10 +215,13 @@ class Copier(Generic[T]):
         check(self.name, value, copy)
         if not (self._has_sets or self._has_raw or (is_complete and self._omits_defaults)):
             return text
-        state = describe_state(value, msgspec.json.decode(text), is_complete=is_complete)
+        # This also removes the line breaks from a `Raw`, which would end a line of the snapshot.
+        state = describe_state(
+            value, msgspec.json.decode(text), is_complete=is_complete, may_add=has_exact_default
+        )
         # The snapshot gets this state, and not the text that was checked. For most types, they
         # differ only in the order of sets, which the decoder ignores.
-        if self._has_raw or (is_complete and (self._omits_defaults or runs_code(self.type))):
+        if is_complete and (self._omits_defaults or runs_code(self.type)):
             Comparison().check(self.name, value, self._copy(state, decode)[1])
         return state
 

@@ -12,10 +12,11 @@ from typing import Annotated, Any, Union, get_args, get_origin
 
 from msgspec import UNSET, inspect
 
-from consensual.objects.columns import attributes_of, is_small
+from consensual.objects.columns import is_small
 from consensual.objects.defaults import default_of
 from consensual.objects.normal_form import fill_in_own_defaults
-from consensual.objects.restoring import ARRAYS, annotation_of
+from consensual.objects.records import annotation_of, attributes_of
+from consensual.objects.restoring import ARRAYS
 from consensual.raft.driver.batches import SIZE, Batches
 
 _COLLECTIONS: dict[type, type] = {inspect.DictType: dict, **ARRAYS}

@@ -3,7 +3,7 @@
 The encoder alone leaves out some fields, and sets have another order in each process.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import fields, is_dataclass
 from datetime import date, timedelta
 from decimal import Decimal
@@ -15,8 +15,8 @@ from uuid import UUID
 import msgspec
 from msgspec import inspect
 
-from consensual.objects.defaults import default_of
-from consensual.objects.restoring import annotation_of, class_of, walk
+from consensual.objects.records import annotation_of
+from consensual.objects.restoring import class_of, walk
 from consensual.raft.core.narrowing import sort_set
 
 T = TypeVar('T')
@@ -24,7 +24,7 @@ T = TypeVar('T')
 SCALARS = frozenset({type(None), bool, int, float, str})
 """Types whose values JSON represents as they are, and that cannot be changed."""
 
-CONSTANTS = SCALARS | {bytes, msgspec.Raw, Decimal, UUID, date, timedelta}
+CONSTANTS = SCALARS | {bytes, Decimal, UUID, date, timedelta, msgspec.UnsetType}
 """Types whose values cannot be changed. Equal values of the same type behave in the same way."""
 
 _COLLECTIONS = frozenset({list, tuple, set, frozenset})
@@ -96,21 +96,13 @@ def copy_default(value: T, type_: Any) -> T:
         return value
 
 
-@cache
-def _has_exact_default(struct: Any, name: str) -> bool:
-    """Return whether the default of a field is decoded as it is: not so for `price: float = 0`."""
-    (field,) = (each for each in msgspec.structs.fields(struct) if each.name == name)
-    if (default := default_of(field)) is None:
-        return False
-    value = default.make()
-    try:
-        copy = msgspec.json.decode(_encode(value), type=field.type)
-    except (TypeError, ValueError):  # as for `UNSET`, or `name: str = None`
-        return False
-    return type(copy) is type(value) and bool(copy == value)
-
-
-def describe_state(value: Any, state: Any, *, is_complete: bool = True) -> Any:
+def describe_state(
+    value: Any,
+    state: Any,
+    *,
+    is_complete: bool = True,
+    may_add: Callable[[Any, str], bool] = lambda *_: True,
+) -> Any:
     """Return the JSON types of a value, the same for equal values in all processes.
 
     The items of sets are put in order. Otherwise, equal sets would have another order in each
@@ -120,14 +112,14 @@ def describe_state(value: Any, state: Any, *, is_complete: bool = True) -> Any:
     state: the value as JSON types, in which each set has the order in which Python iterates it.
     is_complete: also add fields that were left out because of `omit_defaults`, and sort sets of
         records regardless of the order of their fields. Versions of a program may differ in both.
-        A default that does not have the type of its field stays omitted, or it would be converted.
+    may_add: returns whether to add such a field. It gets the class and the name of the field.
     """
     kind: Any = type(value)
-    if kind in CONSTANTS:
+    if kind in CONSTANTS or kind is msgspec.Raw:
         return state
 
     def describe(value: Any, state: Any) -> Any:
-        return describe_state(value, state, is_complete=is_complete)
+        return describe_state(value, state, is_complete=is_complete, may_add=may_add)
 
     if kind is set or kind is frozenset:
         order = sort_set if is_complete else _sort_as_written
@@ -145,9 +137,11 @@ def describe_state(value: Any, state: Any, *, is_complete: bool = True) -> Any:
             return tag + [describe(getattr(value, name), part) for name, part in parts]
         if is_complete and value.__struct_config__.omit_defaults:
             omitted = {
-                key: getattr(value, name)
+                key: item
                 for key, name in names.items()
-                if key not in state and _has_exact_default(kind, name)
+                if key not in state
+                and (item := getattr(value, name)) is not msgspec.UNSET
+                and may_add(kind, name)
             }
             state = state | msgspec.json.decode(_encode(omitted))
     elif isinstance(state, dict):  # a dataclass

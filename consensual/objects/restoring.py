@@ -18,9 +18,6 @@ tomorrow. So after `__post_init__`, the fields get the values that were stored.
 
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from copy import copy
-from dataclasses import fields as dataclass_fields
-from dataclasses import is_dataclass
 from functools import cache
 from types import GenericAlias
 from typing import (
@@ -32,13 +29,13 @@ from typing import (
     TypeVar,
     get_args,
     get_origin,
-    get_type_hints,
 )
 
 import msgspec
 from msgspec import inspect
 
 from consensual.objects.defaults import default_of
+from consensual.objects.records import annotation_of, copy_without_code
 
 ARRAYS: dict[type, type] = {
     inspect.ListType: list,
@@ -81,15 +78,6 @@ def class_of(info: Any) -> Any:
 
 
 @cache
-def annotation_of(cls: Any, name: str) -> Any:
-    """Return the annotation of a field; `Any` if it cannot be evaluated."""
-    try:
-        return get_type_hints(cls, include_extras=True)[name]
-    except (KeyError, NameError, TypeError):
-        return Any
-
-
-@cache
 def runs_code(type_: Any) -> bool:
     """Return whether a type contains a class with `__post_init__`."""
     types = walk(_info_of(type_), set())
@@ -116,6 +104,8 @@ def _build(type_: Any, value: Any) -> Any:
         return _decoder(type_)(_encode(value))
     if origin in (Annotated, Final, Required, NotRequired):
         return _build(arguments[0], value)
+    if isinstance(type_, TypeVar):  # in a generic class without arguments
+        return _build(type_.__bound__, value)
     if hasattr(type_, '__supertype__') or hasattr(type_, '__value__'):  # `NewType`, or `type X = …`
         return _build(getattr(type_, '__supertype__', None) or type_.__value__, value)
     match info := _info_of(type_):
@@ -145,16 +135,14 @@ def _fits(type_: Any, value: Any) -> bool:
     return tag is None or tag == value[0 if info.array_like else info.tag_field]
 
 
-def _build_record(info: Any, cls: Any, value: Any) -> Any:
+def _build_record(info: Any, type_: Any, value: Any) -> Any:
+    cls = class_of(info)
     names = {field.encode_name: field.name for field in info.fields}
-    # The annotations of a generic class are not exact, also where another class inherits them.
-    if get_args(cls) or any(_is_generic(annotation_of(cls, name)) for name in names.values()):
-        return _decoder(cls)(_encode(value))
     if isinstance(value, list):
         items = value[1:] if getattr(info, 'tag', None) is not None else value
         value = dict(zip(names, items, strict=False))
     fields = {  # in the stored order, which a `TypedDict` keeps
-        names[key]: _build(annotation_of(cls, names[key]), item)
+        names[key]: _build(annotation_of(type_, names[key]), item)
         for key, item in value.items()
         if key in names
     }
@@ -163,7 +151,7 @@ def _build_record(info: Any, cls: Any, value: Any) -> Any:
     if isinstance(info, inspect.NamedTupleType):
         return cls(**fields)
     # `__post_init__` gets copies, because it can also change the values in the fields.
-    copies = _copy(fields) if hasattr(cls, '__post_init__') else fields
+    copies = copy_without_code(fields) if hasattr(cls, '__post_init__') else fields
     if isinstance(info, inspect.StructType):
         record, change = cls(**copies), msgspec.structs.force_setattr
     else:
@@ -173,33 +161,9 @@ def _build_record(info: Any, cls: Any, value: Any) -> Any:
     return record
 
 
-def _is_generic(annotation: Any) -> bool:
-    return isinstance(annotation, TypeVar) or bool(getattr(annotation, '__parameters__', ()))
-
-
-def _copy(value: Any) -> Any:
-    """Return a deep copy. Unlike `deepcopy`, this calls no `__post_init__` of a `Struct`."""
-    kind = type(value)
-    if kind is dict:
-        return {key: _copy(item) for key, item in value.items()}
-    if kind in ARRAYS.values():
-        return kind(map(_copy, value))
-    if isinstance(value, tuple):  # a `NamedTuple`
-        return kind(*map(_copy, value))
-    twin = copy(value)
-    if isinstance(value, msgspec.Struct):
-        for name in value.__struct_fields__:
-            msgspec.structs.force_setattr(twin, name, _copy(getattr(value, name)))
-    elif is_dataclass(value):
-        for field in dataclass_fields(value):
-            if hasattr(value, field.name):
-                object.__setattr__(twin, field.name, _copy(getattr(value, field.name)))
-    return twin
-
-
 def _make_dataclass(info: Any, fields: dict[str, Any]) -> Any:
     """Make an object as `__init__` does. Ignore errors of `__post_init__`: it passed once."""
-    record = object.__new__(info.cls)
+    record = object.__new__(class_of(info))
     for field in info.fields:
         if field.name in fields:
             object.__setattr__(record, field.name, fields[field.name])

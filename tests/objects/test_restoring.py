@@ -1,7 +1,7 @@
 """A value that is written to a snapshot is restored exactly. Otherwise no snapshot is written.
 
-The sets in these tests are written in another order than Python iterates them. For a class with
-`__post_init__`, that makes `consensual.objects.restoring` build the value.
+`consensual.objects.restoring` builds a value if `__post_init__` changes it, or if it also has a set
+that is written in another order than Python iterates it.
 """
 
 from dataclasses import dataclass, field
@@ -9,9 +9,9 @@ from decimal import Decimal
 from typing import Annotated, Any, Final, Generic, Optional, TypedDict, TypeVar
 
 import pytest
-from msgspec import Meta, Raw, Struct
+from msgspec import UNSET, Meta, Raw, Struct, UnsetType, json
 
-from consensual.objects.copying import Comparison
+from consensual.objects.copying import Comparison, Copier
 from tests.objects.snapshot_lines import read, write
 
 T = TypeVar('T')
@@ -34,6 +34,12 @@ class LooseDefaults(Struct, omit_defaults=True):
     price: float = 0
     amount: Decimal = 0  # type: ignore[assignment]
     tags: list[str] = ()  # type: ignore[assignment]
+    corner: tuple[float, float] = (0, 0)
+    unset: int | UnsetType = UNSET
+
+
+class GenericDefault(Struct, Generic[T], omit_defaults=True):
+    item: T = 0  # type: ignore[assignment]
 
 
 @dataclass
@@ -44,10 +50,37 @@ class Box(Generic[T]):
 
 @dataclass
 class Price(Box[Decimal]):
-    ids: set[int] = field(default_factory=unsorted)
+    count: int = 0
 
     def __post_init__(self) -> None:
-        pass
+        self.count += 1
+
+
+@dataclass
+class Counting(Generic[T]):
+    item: T
+    count: int = 0
+
+    def __post_init__(self) -> None:
+        self.count += 1
+
+
+@dataclass
+class Delegating:
+    """`copy.copy` cannot copy it."""
+
+    numbers: list[int]
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self.numbers, name)
+
+
+@dataclass
+class Growing:
+    inner: Delegating
+
+    def __post_init__(self) -> None:
+        self.inner.append(0)
 
 
 @dataclass
@@ -72,16 +105,18 @@ class Visits(Struct, frozen=True):
 
 
 VALUES: dict[str, tuple[Any, Any]] = {
-    'omitted defaults of other types': (list[LooseDefaults], [LooseDefaults()]),
+    'omitted defaults of other types': (list[LooseDefaults], [LooseDefaults(), LooseDefaults()]),
+    'omitted default of a generic class': (GenericDefault[float], GenericDefault()),
     'minimum length and a title': (
         Annotated[set[int], Meta(min_length=2, title='ids')],
         {*range(257)},
     ),
     'generic base class': (list[Price], [Price(Decimal('1.5'), [Decimal(2)])]),
+    'generic class': (list[Counting[Decimal]], [Counting(Decimal(2))]),
+    'record with __getattr__': (Growing, Growing(Delegating([1]))),
     'final': (list[WithFinal], [WithFinal([Checked(1)])]),
     'order of a typed dict': (list[Entry], [{'ids': unsorted(), 'checked': Checked(1)}]),
     'change in an inner record': (dict[str, Visits], {'a': Visits((Checked(1),), unsorted())}),
-    'raw': (list[Raw], [Raw(b'{"a":1}') for _ in range(257)]),
 }
 
 
@@ -116,17 +151,33 @@ def test_each_record_of_a_chain_is_made_only_a_few_times() -> None:
 
 
 @pytest.mark.parametrize('count', [1, 257])
-@pytest.mark.parametrize('text', [b'{\n"a":1}', b'1.50'])
-def test_raw_text_that_a_snapshot_would_change_is_refused(text: bytes, count: int) -> None:
-    with pytest.raises(ValueError, match='decode it and encode it again'):
-        write(list[Raw], [Raw(text) for _ in range(count)])
+def test_line_break_in_raw_json_does_not_end_a_line_of_the_snapshot(count: int) -> None:
+    restored, _ = read(list[Raw], write(list[Raw], [Raw(b'{\n"a": 1}') for _ in range(count)]))
+    assert restored == [Raw(b'{"a":1}')] * count
 
 
-class InnerDefault(Struct, omit_defaults=True):
-    sizes: tuple[float, ...] = (0,)
+def test_command_has_a_default_that_a_snapshot_would_omit() -> None:
+    """A later version of the program may have another default."""
+
+    class Item(Struct, omit_defaults=True):
+        price: float = 0
+
+    assert json.decode(Copier[Item](Item, 'item').complete('{}'), type=dict) == {'price': 0.0}
+
+
+@dataclass
+class Remembering:
+    """`first` is no field. So a copy computes it again, from a set that has another order."""
+
+    ids: set[int]
+
+    def __post_init__(self) -> None:
+        self.first = next(iter(self.ids))
 
 
 def test_text_that_is_written_is_checked_and_not_only_that_of_the_encoder() -> None:
-    """The encoder omits the default. The snapshot has it, and it would come back as `(0.0,)`."""
-    with pytest.raises(ValueError, match='in a copy'):
-        write(InnerDefault, InnerDefault())
+    """8 and 0 have the same place in a small set, so the one that is added first comes first."""
+    ids = {8}
+    ids.add(0)
+    with pytest.raises(ValueError, match='contains 8, which would be 0 in a copy'):
+        write(Remembering, Remembering(ids))

@@ -1,0 +1,84 @@
+"""Reads the annotations and attributes of records, such as dataclasses, and copies records."""
+
+from functools import cache
+from inspect import get_annotations
+from typing import Any, TypeVar, get_args, get_origin, get_type_hints, is_typeddict
+
+from msgspec import Struct
+from msgspec.structs import force_setattr
+
+
+@cache
+def annotation_of(type_: Any, name: str) -> Any:
+    """Return the annotation of a field; `Any` if it cannot be evaluated.
+
+    type_: a class, or a generic class with arguments. These replace its type variables.
+    """
+    cls = get_origin(type_) or type_
+    try:
+        annotation = get_type_hints(cls, include_extras=True)[name]
+        # A `TypedDict` has the annotations of its bases among its own.
+        if is_generic(annotation) and (is_typeddict(cls) or name not in get_annotations(cls)):
+            for base in vars(cls).get('__orig_bases__', cls.__bases__):
+                if (inherited := annotation_of(base, name)) is not Any:
+                    annotation = inherited
+                    break
+        arguments = dict(zip(getattr(cls, '__parameters__', ()), get_args(type_), strict=False))
+        if isinstance(annotation, TypeVar):
+            return arguments.get(annotation, annotation)
+        if is_generic(annotation):
+            return annotation[tuple(arguments.get(it, it) for it in annotation.__parameters__)]
+    except (KeyError, NameError, TypeError):
+        return Any
+    return annotation
+
+
+def is_generic(annotation: Any) -> bool:
+    """Return whether an annotation is or has a type variable, as `list[T]` has."""
+    has_variables = get_origin(annotation) and getattr(annotation, '__parameters__', ())
+    return isinstance(annotation, TypeVar) or bool(has_variables)
+
+
+def attributes_of(instance: object) -> dict[str, Any]:
+    """Return an object's own attributes by name, also those in slots."""
+    attributes = dict(getattr(instance, '__dict__', ()))
+    kind: Any = type(instance)
+    for name in slots_of(kind):
+        if hasattr(instance, name):
+            attributes[name] = getattr(instance, name)
+    return attributes
+
+
+@cache
+def slots_of(type_: Any) -> tuple[str, ...]:
+    """Return the names of the attributes that objects of a type have in slots."""
+    names = []
+    for each in type_.__mro__:
+        slots = each.__dict__.get('__slots__', ())
+        for name in [slots] if isinstance(slots, str) else slots:
+            is_private = name.startswith('__') and not name.endswith('__')
+            names.append(f'_{each.__name__.lstrip("_")}{name}' if is_private else name)
+    return tuple(name for name in names if name not in ('__dict__', '__weakref__'))
+
+
+def copy_without_code(value: Any) -> Any:
+    """Return a deep copy of a decoded value, without a call of `__post_init__` or `__copy__`."""
+    kind: Any = type(value)
+    if kind is dict:
+        return {key: copy_without_code(item) for key, item in value.items()}
+    if kind in (list, tuple, set, frozenset):
+        return kind(map(copy_without_code, value))
+    if isinstance(value, tuple):  # a `NamedTuple`
+        return tuple.__new__(kind, map(copy_without_code, value))
+    if isinstance(value, Struct):
+        twin = Struct.__copy__(value)  # type: ignore[attr-defined]
+        for name in value.__struct_fields__:
+            force_setattr(twin, name, copy_without_code(getattr(value, name)))
+        return twin
+    of_attrs = [field.name for field in getattr(kind, '__attrs_attrs__', ())]
+    if fields := getattr(kind, '__dataclass_fields__', of_attrs):
+        twin = object.__new__(kind)
+        for name, item in attributes_of(value).items():  # only fields cannot refer to the record
+            object.__setattr__(twin, name, copy_without_code(item) if name in fields else item)
+        return twin
+    return bytearray(value) if kind is bytearray else value
