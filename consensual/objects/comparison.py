@@ -13,7 +13,7 @@ from msgspec import json, structs
 from consensual.objects.columns import are_exact_copies, is_constant
 from consensual.objects.defaults import default_of
 from consensual.objects.normal_form import CONSTANTS, SCALARS
-from consensual.objects.records import attributes_of, is_generic
+from consensual.objects.records import attributes_of
 
 type_of: Callable[[object], Any] = type
 """`type`, but typed to return `Any`: mypy rejects `type(value)` as an argument of `is_constant`."""
@@ -191,9 +191,11 @@ def has_exact_default(struct: Any, name: str) -> bool:
     """Return whether the default of a field of a `Struct` would be the same in a copy.
 
     With `price: float = 0`, it would be 0.0. So a snapshot leaves it out if `omit_defaults` is set.
+
+    struct: the class; a generic one with its arguments.
     """
     (field,) = (each for each in structs.fields(struct) if each.name == name)
-    if (default := default_of(field)) is None or is_generic(field.type):
+    if (default := default_of(field)) is None:
         return False
     value = default.make()
     try:

@@ -28,7 +28,7 @@ from consensual.objects.normal_form import (
 )
 from consensual.objects.records import attributes_of
 from consensual.objects.replicable_types import find_problem, ignores_fields, omits_defaults
-from consensual.objects.restoring import restore, runs_code, walk
+from consensual.objects.restoring import class_of, restore, runs_code, walk
 from consensual.raft.driver.batches import (
     SIZE,
     Batches,
@@ -81,7 +81,8 @@ class Copier(Generic[T]):
             raise TypeError(f'{name} cannot be replicated: {problem}')
         self._has_sets = any(isinstance(each, _SETS) for each in types)
         self._has_raw = any(isinstance(each, inspect.RawType) for each in types)
-        self._omits_defaults = any(map(omits_defaults, types))
+        self._omitting = [each for each in types if omits_defaults(each)]
+        self._omits_defaults = bool(self._omitting)
         self._can_lack_defaults = can_lack_defaults(types)
         self.is_plain = not (self._has_sets or self._omits_defaults or self._can_lack_defaults)
         self.restore = self._restore if runs_code(type_) else self._decode
@@ -136,9 +137,14 @@ class Copier(Generic[T]):
         return text
 
     def _restore(self, text: str | bytes) -> T:
-        with suppress(ValueError):  # fast path: `__post_init__` raises and changes nothing
+        """Use the decoder if `__post_init__` changes nothing and raises nothing."""
+        with suppress(ValueError):
             value = self._decode(text)
-            if _encode(value) == (text.encode() if isinstance(text, str) else text):
+            again = _encode(value)
+            if again == (text.encode() if isinstance(text, str) else text):
+                return value
+            # The order of a set must not decide this, because it differs between nodes.
+            if not self.is_plain and _describes(value, again, text):
                 return value
         return restore(self.type, text)  # type: ignore[no-any-return]
 
@@ -217,13 +223,20 @@ class Copier(Generic[T]):
             return text
         # This also removes the line breaks from a `Raw`, which would end a line of the snapshot.
         state = describe_state(
-            value, msgspec.json.decode(text), is_complete=is_complete, may_add=has_exact_default
+            value,
+            msgspec.json.decode(text),
+            is_complete=is_complete,
+            may_add=self._has_exact_default,
         )
         # The snapshot gets this state, and not the text that was checked. For most types, they
         # differ only in the order of sets, which the decoder ignores.
         if is_complete and (self._omits_defaults or runs_code(self.type)):
             Comparison().check(self.name, value, self._copy(state, decode)[1])
         return state
+
+    def _has_exact_default(self, struct: Any, name: str) -> bool:
+        types = (each.cls for each in self._omitting if class_of(each) is struct)
+        return all(has_exact_default(each, name) for each in types)
 
     def restore_in_steps(self, state: Any, *, is_complete: bool) -> Generator[None, None, Any]:
         """Return the value of a state, in short steps. Raises `ValueError` like `decode`.
@@ -298,6 +311,15 @@ class Copier(Generic[T]):
                     'program: keep it in its class, also if it is not used any more'
                 )
         return value
+
+
+def _describes(value: Any, own: bytes, text: str | bytes) -> bool:
+    """Return whether a text has the normal form of `own`, the encoder's text for the value."""
+    try:
+        first, second = (describe_state(value, msgspec.json.decode(each)) for each in (own, text))
+    except (AttributeError, TypeError, ValueError):  # the text has another structure
+        return False
+    return _encode(first) == _encode(second)
 
 
 def _find_special_number(value: Any) -> Optional[float]:

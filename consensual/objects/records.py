@@ -18,22 +18,28 @@ def annotation_of(type_: Any, name: str) -> Any:
     try:
         annotation = get_type_hints(cls, include_extras=True)[name]
         # A `TypedDict` has the annotations of its bases among its own.
-        if is_generic(annotation) and (is_typeddict(cls) or name not in get_annotations(cls)):
+        if _is_generic(annotation) and (is_typeddict(cls) or name not in get_annotations(cls)):
             for base in vars(cls).get('__orig_bases__', cls.__bases__):
                 if (inherited := annotation_of(base, name)) is not Any:
                     annotation = inherited
                     break
-        arguments = dict(zip(getattr(cls, '__parameters__', ()), get_args(type_), strict=False))
-        if isinstance(annotation, TypeVar):
-            return arguments.get(annotation, annotation)
-        if is_generic(annotation):
-            return annotation[tuple(arguments.get(it, it) for it in annotation.__parameters__)]
+        return substitute(annotation, type_)
     except (KeyError, NameError, TypeError):
         return Any
+
+
+def substitute(annotation: Any, type_: Any) -> Any:
+    """Return an annotation with the arguments of a generic type in place of its type variables."""
+    variables = getattr(get_origin(type_), '__parameters__', ())
+    arguments = dict(zip(variables, get_args(type_), strict=False))
+    if isinstance(annotation, TypeVar):
+        return arguments.get(annotation, annotation)
+    if _is_generic(annotation):
+        return annotation[tuple(arguments.get(each, each) for each in annotation.__parameters__)]
     return annotation
 
 
-def is_generic(annotation: Any) -> bool:
+def _is_generic(annotation: Any) -> bool:
     """Return whether an annotation is or has a type variable, as `list[T]` has."""
     has_variables = get_origin(annotation) and getattr(annotation, '__parameters__', ())
     return isinstance(annotation, TypeVar) or bool(has_variables)
@@ -74,6 +80,8 @@ def copy_without_code(value: Any) -> Any:
         twin = Struct.__copy__(value)  # type: ignore[attr-defined]
         for name in value.__struct_fields__:
             force_setattr(twin, name, copy_without_code(getattr(value, name)))
+        if hasattr(value, '__dict__'):
+            vars(twin).update(vars(value))
         return twin
     of_attrs = [field.name for field in getattr(kind, '__attrs_attrs__', ())]
     if fields := getattr(kind, '__dataclass_fields__', of_attrs):

@@ -19,7 +19,7 @@ tomorrow. So after `__post_init__`, the fields get the values that were stored.
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import cache
-from types import GenericAlias
+from types import GenericAlias, UnionType
 from typing import (
     Annotated,
     Any,
@@ -27,6 +27,7 @@ from typing import (
     NotRequired,
     Required,
     TypeVar,
+    Union,
     get_args,
     get_origin,
 )
@@ -35,7 +36,7 @@ import msgspec
 from msgspec import inspect
 
 from consensual.objects.defaults import default_of
-from consensual.objects.records import annotation_of, copy_without_code
+from consensual.objects.records import annotation_of, copy_without_code, substitute
 
 ARRAYS: dict[type, type] = {
     inspect.ListType: list,
@@ -100,19 +101,18 @@ def restore(type_: Any, text: str | bytes) -> Any:
 def _build(type_: Any, value: Any) -> Any:
     """Return a value of the type from JSON types."""
     origin, arguments = get_origin(type_), get_args(type_)
+    if origin in (Final, Required, NotRequired):
+        return _build(arguments[0], value)
     if not runs_code(type_):
         return _decoder(type_)(_encode(value))
-    if origin in (Annotated, Final, Required, NotRequired):
-        return _build(arguments[0], value)
-    if isinstance(type_, TypeVar):  # in a generic class without arguments
-        return _build(type_.__bound__, value)
-    if hasattr(type_, '__supertype__') or hasattr(type_, '__value__'):  # `NewType`, or `type X = …`
-        return _build(getattr(type_, '__supertype__', None) or type_.__value__, value)
+    if (inner := _unwrap(type_)) is not None:
+        return _build(inner, value)
+    if origin in (Union, UnionType):
+        members = [each for each in arguments if each is not msgspec.UnsetType]
+        fitting = [each for each in members if runs_code(each) and _fits(each, value)]
+        # Otherwise the value is of a member without `__post_init__`: the decoder is enough.
+        return _build(fitting[0], value) if fitting else _decoder(type_)(_encode(value))
     match info := _info_of(type_):
-        case inspect.UnionType():
-            fitting = [each for each in arguments if runs_code(each) and _fits(each, value)]
-            # Otherwise the value is of a member without `__post_init__`: the decoder is enough.
-            return _build(fitting[0], value) if fitting else _decoder(type_)(_encode(value))
         case inspect.DictType():
             keys = _decoder(GenericAlias(dict, (arguments[0], None)))(_encode(dict.fromkeys(value)))
             items = [_build(arguments[1], item) for item in value.values()]
@@ -125,9 +125,22 @@ def _build(type_: Any, value: Any) -> Any:
     return _build_record(info, type_, value)
 
 
+def _unwrap(type_: Any) -> Any:
+    """Return the type that an annotation stands for; None if it is no other name of a type."""
+    if get_origin(type_) is Annotated:
+        return get_args(type_)[0]
+    if isinstance(type_, TypeVar):  # in a generic class without arguments
+        return type_.__bound__
+    if hasattr(type_, '__value__'):  # `type X = …`
+        return substitute(type_.__value__, type_)
+    return getattr(type_, '__supertype__', None)  # `NewType`
+
+
 def _fits(type_: Any, value: Any) -> bool:
     """Return whether a JSON value belongs to this member of a union."""
     info: Any = _info_of(type_)
+    if isinstance(info, inspect.Metadata):  # the type has a title or a description
+        info = info.type
     is_array = isinstance(info, (inspect.NamedTupleType, inspect.TupleType, *ARRAYS))
     if not isinstance(value, list if is_array or getattr(info, 'array_like', False) else dict):
         return False

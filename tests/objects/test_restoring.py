@@ -1,12 +1,11 @@
 """A value that is written to a snapshot is restored exactly. Otherwise no snapshot is written.
 
-`consensual.objects.restoring` builds a value if `__post_init__` changes it, or if it also has a set
-that is written in another order than Python iterates it.
+`consensual.objects.restoring` builds a value only if `__post_init__` changes it or raises.
 """
 
 from dataclasses import dataclass, field
 from decimal import Decimal
-from typing import Annotated, Any, Final, Generic, Optional, TypedDict, TypeVar
+from typing import Annotated, Any, Final, Generic, NotRequired, Optional, TypedDict, TypeVar
 
 import pytest
 from msgspec import UNSET, Meta, Raw, Struct, UnsetType, json
@@ -91,7 +90,20 @@ class WithFinal:
 
 class Entry(TypedDict):
     checked: Checked
-    ids: set[int]
+    ids: NotRequired[set[int]]
+
+
+class Patch(Struct):
+    amount: Counting[Decimal] | UnsetType = UNSET
+    others: list[Checked] | UnsetType = UNSET
+
+
+class Credit(Struct, tag=True):
+    checked: Checked
+
+
+class Debit(Struct, tag=True):
+    checked: Checked
 
 
 class Visits(Struct, frozen=True):
@@ -114,6 +126,11 @@ VALUES: dict[str, tuple[Any, Any]] = {
     'generic base class': (list[Price], [Price(Decimal('1.5'), [Decimal(2)])]),
     'generic class': (list[Counting[Decimal]], [Counting(Decimal(2))]),
     'record with __getattr__': (Growing, Growing(Delegating([1]))),
+    'union with unset': (Patch, Patch(Counting(Decimal(2)), [Checked(1)])),
+    'tags and titles': (
+        list[Annotated[Credit, Meta(title='in')] | Annotated[Debit, Meta(title='out')]],
+        [Debit(Checked(1)), Credit(Checked(1))],
+    ),
     'final': (list[WithFinal], [WithFinal([Checked(1)])]),
     'order of a typed dict': (list[Entry], [{'ids': unsorted(), 'checked': Checked(1)}]),
     'change in an inner record': (dict[str, Visits], {'a': Visits((Checked(1),), unsorted())}),
@@ -130,9 +147,10 @@ def test_value_is_restored_exactly(name: str) -> None:
 @dataclass
 class Link:
     next: Optional['Link']
-    ids: set[int] = field(default_factory=unsorted)
+    count: int = 0
 
     def __post_init__(self) -> None:
+        self.count += 1
         links_made.append(self)
 
 
@@ -163,6 +181,34 @@ def test_command_has_a_default_that_a_snapshot_would_omit() -> None:
         price: float = 0
 
     assert json.decode(Copier[Item](Item, 'item').complete('{}'), type=dict) == {'price': 0.0}
+
+
+def test_default_that_has_the_type_of_its_field_is_written() -> None:
+    """A later version of the program may have another default."""
+    assert b'{"item":0}' in b''.join(write(GenericDefault[int], GenericDefault()))
+
+
+@dataclass
+class Row:
+    ids: set[int]
+
+
+@dataclass
+class Table:
+    """Only the decoder can restore it: `position` is no field, and is set in other records."""
+
+    rows: list[Row]
+
+    def __post_init__(self) -> None:
+        for position, row in enumerate(self.rows):
+            vars(row)['position'] = position
+
+
+@pytest.mark.parametrize('ids', [[1, 8], [8, 1]])
+def test_order_of_a_set_does_not_decide_how_a_value_is_restored(ids: list[int]) -> None:
+    """Each process has another order for a set of strings, so the nodes would differ."""
+    table = Copier[Table](Table, 'the table').restore(json.encode({'rows': [{'ids': ids}]}))
+    assert vars(table.rows[0]) == {'ids': {1, 8}, 'position': 0}
 
 
 @dataclass
