@@ -126,7 +126,7 @@ def _build(type_: Any, value: Any) -> Any:
 
 
 def _unwrap(type_: Any) -> Any:
-    """Return the type that an annotation stands for; None if it is no other name of a type."""
+    """Return the type that an annotation stands for, or None if it stands only for itself."""
     if get_origin(type_) is Annotated:
         return get_args(type_)[0]
     if isinstance(type_, TypeVar):  # in a generic class without arguments
