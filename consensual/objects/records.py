@@ -86,7 +86,7 @@ def copy_without_code(value: Any) -> Any:
     of_attrs = [field.name for field in getattr(kind, '__attrs_attrs__', ())]
     if fields := getattr(kind, '__dataclass_fields__', of_attrs):
         twin = object.__new__(kind)
-        for name, item in attributes_of(value).items():  # only fields cannot refer to the record
+        for name, item in attributes_of(value).items():  # other attributes may form a cycle
             object.__setattr__(twin, name, copy_without_code(item) if name in fields else item)
         return twin
     return bytearray(value) if kind is bytearray else value

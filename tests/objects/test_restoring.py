@@ -195,7 +195,7 @@ class Row:
 
 @dataclass
 class Table:
-    """Only the decoder can restore it: `position` is no field, and is set in other records."""
+    """Only the decoder restores it: `__post_init__` gives the rows an undeclared attribute."""
 
     rows: list[Row]
 
@@ -213,7 +213,7 @@ def test_order_of_a_set_does_not_decide_how_a_value_is_restored(ids: list[int]) 
 
 @dataclass
 class Remembering:
-    """`first` is no field. So a copy computes it again, from a set that has another order."""
+    """`first` is not stored. A copy computes it again, from a set with another order."""
 
     ids: set[int]
 
