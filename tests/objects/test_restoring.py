@@ -116,6 +116,30 @@ class Visits(Struct, frozen=True):
         self.checked[0].number += 10
 
 
+class Basket(Struct, dict=True):
+    numbers: list[int]
+
+    def __post_init__(self) -> None:
+        vars(self)['step'] = 1
+
+
+class Order(Struct):
+    """Its `__post_init__` reads an undeclared attribute of the basket, and changes its list."""
+
+    basket: Basket
+
+    def __post_init__(self) -> None:
+        self.basket.numbers.append(vars(self.basket)['step'])
+
+
+Bound = TypeVar('Bound', bound=Price)
+
+
+@dataclass
+class Holder(Generic[Bound]):
+    item: Bound
+
+
 VALUES: dict[str, tuple[Any, Any]] = {
     'omitted defaults of other types': (list[LooseDefaults], [LooseDefaults(), LooseDefaults()]),
     'omitted default of a generic class': (GenericDefault[float], GenericDefault()),
@@ -131,6 +155,8 @@ VALUES: dict[str, tuple[Any, Any]] = {
         list[Annotated[Credit, Meta(title='in')] | Annotated[Debit, Meta(title='out')]],
         [Debit(Checked(1)), Credit(Checked(1))],
     ),
+    'change in an inner struct': (Order, Order(Basket([5]))),
+    'type variable with a bound': (Holder, Holder(Price(Decimal(1), []))),
     'final': (list[WithFinal], [WithFinal([Checked(1)])]),
     'order of a typed dict': (list[Entry], [{'ids': unsorted(), 'checked': Checked(1)}]),
     'change in an inner record': (dict[str, Visits], {'a': Visits((Checked(1),), unsorted())}),
