@@ -1,12 +1,14 @@
-"""The log of `serve`: lines of text or JSON, with a limit for repeated messages."""
+"""The output of `serve`: a log of text or JSON lines, with a limit for repeated messages."""
 
 import json
 import logging
 import sys
 from collections import Counter, OrderedDict
+from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import dataclass
 from time import gmtime, monotonic, strftime
-from typing import TextIO
+from typing import Any, TextIO
 
 from consensual.log_text import FOLDER, make_safe
 
@@ -19,6 +21,40 @@ seconds, such as those about refused commands. Further messages share one counte
 
 COUNTER_LIMIT = 1000
 """Maximum number of different messages that are counted at a time, to limit the use of memory."""
+
+
+def protect_streams() -> None:
+    """Replace `sys.stdout` and `sys.stderr` by streams that discard what they cannot write.
+
+    Otherwise a full disk or a closed pipe would make `print` raise in the middle of a command, on
+    this node only. Its state would then differ from that of the others, and the node would stop.
+    """
+    for name in ('stdout', 'stderr'):
+        if (stream := getattr(sys, name)) is not None:
+            setattr(sys, name, _LossyStream(stream))
+
+
+class _LossyStream:
+    """A text stream that ignores write errors. `ValueError`: it is closed, or cannot encode."""
+
+    def __init__(self, stream: TextIO) -> None:
+        self._stream = stream
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._stream, name)
+
+    def write(self, text: str) -> int:
+        with suppress(OSError, ValueError):
+            self._stream.write(text)
+        return len(text)
+
+    def writelines(self, lines: Iterable[str]) -> None:
+        for line in lines:
+            self.write(line)
+
+    def flush(self) -> None:
+        with suppress(OSError, ValueError):
+            self._stream.flush()
 
 
 def set_up_logging(*, is_json: bool) -> None:

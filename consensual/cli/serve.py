@@ -27,7 +27,7 @@ from consensual.cli.config import (
 )
 from consensual.cli.file_limit import raise_file_limit
 from consensual.cli.joining import join_or_create_cluster, read_backup_to_restore
-from consensual.cli.logs import set_up_logging
+from consensual.cli.logs import protect_streams, set_up_logging
 from consensual.cli.ports import Ports, describe_insecure, load_grpc
 from consensual.cli.rest_client import (
     DONE,
@@ -98,6 +98,7 @@ def run(options: argparse.Namespace) -> int:
         secrets = config.secrets()
         if config.grpc is not None:
             load_grpc()  # before the state machine, which may import grpcio, too
+        protect_streams()  # before the state machine, which may keep a reference to them
         machine = load_state_machine(config.state_machine)
     except ConfigError as error:
         print(f'serve: {error}', file=sys.stderr)

@@ -1,10 +1,13 @@
-"""The log of `consensual serve` when clients send commands that the state machine refuses."""
+"""The log and the output of `consensual serve`."""
 
+import os
+import sys
 from pathlib import Path
 
 import pytest
 
 from consensual.cli.rest_client import RequestError, RestClient
+from consensual.http import Client
 from consensual.testing.free_ports import free_url
 from tests.processes.cluster import Process
 from tests.processes.program import killed_at_the_end
@@ -38,3 +41,44 @@ async def test_refused_commands_write_one_short_line_and_nothing_after_a_restart
         await process.start()
         await wait_until_leader(process.url)
         assert [line for line in process.log if 'x' * 50 in line] == lines
+
+
+PRINTING_MACHINE = """
+import sys
+
+class Machine:
+    def __init__(self):
+        self.processors = {'say': self.say}
+
+    def say(self, text):
+        print(text, flush=True)
+        sys.stdout.writelines([text * 10_000])
+        return 'said'
+
+    def reset(self):
+        pass
+"""
+
+
+@pytest.mark.more
+@pytest.mark.asyncio
+@pytest.mark.skipif(not Path('/dev/full').exists(), reason='needs a device that is always full')
+@pytest.mark.parametrize('text', ['a', 'ä'], ids=['full disk', 'cannot be encoded'])
+async def test_print_does_not_fail_a_command(tmp_path: Path, text: str) -> None:
+    (tmp_path / 'printing.py').write_text(PRINTING_MACHINE)
+    process = Process(
+        free_url(),
+        tmp_path / 'data',
+        wrapper=['sh', '-c', 'exec "$@" > /dev/full', 'sh'],
+        environment={
+            'PYTHONPATH': os.pathsep.join([str(tmp_path), *sys.path]),
+            'PYTHONIOENCODING': 'ascii',
+        },
+        flags=['--state-machine', 'printing:Machine'],
+    )
+    async with killed_at_the_end(process):
+        await process.start('--solo')
+        await wait_until_leader(process.url)
+        async with Client([process.url]) as client:
+            assert await client.execute('say', text) == 'said'
+        assert await process.terminate() == 0

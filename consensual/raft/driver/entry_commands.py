@@ -9,14 +9,12 @@ from consensual.raft.core.command_batches import split
 from consensual.raft.core.log import Command, Entry
 from consensual.raft.core.sessions import Session
 from consensual.raft.driver.outcome_checksums import COMMON_TYPES, CONSTANTS, OutcomeChecksums
-from consensual.raft.driver.output import guard_output
 from consensual.raft.driver.ports import Context
 from consensual.raft.driver.processors import (
     Outcome,
     PreparedProcessor,
     ProcessorCall,
     failure_of,
-    is_in_processor,
     missing_processor,
     unknown_parameters,
 )
@@ -92,7 +90,6 @@ class EntryCommands:
 
         Raises `UnknownAction` before a command that this node cannot apply.
         """
-        guard_output(is_in_processor)
         actions, texts, outcomes = self._actions, self._texts, self._outcomes
         first_sequence, first_number = self._command.sequence, self._first_number
         call.entry = entry = self._entry

@@ -16,7 +16,6 @@ from consensual.raft.core.log import Entry
 from consensual.raft.core.program import Program
 from consensual.raft.core.shapes import describe_names
 from consensual.raft.driver import parameters
-from consensual.raft.driver.output import guard_output
 from consensual.raft.driver.parameters import SIZE_LIMIT, CheckedText
 from consensual.raft.driver.ports import Processor, StateMachine, is_being_cancelled
 from consensual.raft.errors import (
@@ -108,8 +107,7 @@ class PreparedProcessor(Struct, frozen=True):
 
 
 def prepare(processor: Processor) -> PreparedProcessor:
-    """Look up a processor's attributes, and keep errors of `print` from failing its commands."""
-    guard_output(is_in_processor)
+    """Look up a processor's attributes."""
     decode = getattr(processor, 'decode', parameters.decode)
     return PreparedProcessor(
         processor,
