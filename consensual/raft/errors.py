@@ -168,8 +168,8 @@ class UnknownMember(NotMember, CallerError, LookupError):
 class SessionLost(ClusterError):
     """The client's session is unknown or was evicted, so this copy of the command was not applied.
 
-    Also raised if the client has marked the command as finished. If the client sent the command
-    before, that earlier copy may have been applied.
+    Also raised if the command is marked as finished: by the client, or by a leader that dropped
+    large results. If the client sent the command before, that earlier copy may have been applied.
     """
 
 

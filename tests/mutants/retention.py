@@ -53,6 +53,16 @@ RETAINED = (
         ),
     ),
     Mutant(
+        'takes_every_rejection_for_an_eviction',
+        Edit('driver/command_requests.py', 'elif reason is Rejection.NO_SESSION:', 'elif True:'),
+        'a command gets a new number only if the old one cannot be applied (thesis §6.3)',
+        0,
+        killed_by=(
+            'tests/node/test_overtaken_commands.py',
+            'test_overtaken_command_and_a_later_one_are_applied_once',
+        ),
+    ),
+    Mutant(
         'log_lists_all_detached_nodes',
         Edit('core/joint.py', '        kept = kept[-DETACHED_LIMIT:]', '        pass'),
         'a configuration does not grow with the number of earlier members',

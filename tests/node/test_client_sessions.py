@@ -128,7 +128,7 @@ async def test_command_that_the_client_marked_as_completed_is_not_applied() -> N
     async with Cluster('ab') as cluster:
         session = await open_session(cluster['a'])
         assert await submit(cluster['a'], session, sequence=3, value=7, lowest=3) == 1
-        with pytest.raises(SessionLost, match='was evicted or the client has marked'):
+        with pytest.raises(SessionLost, match='is marked as finished'):
             await submit(cluster['b'], session, sequence=2, value=8)
         await cluster.until_equal()
         assert cluster.ledgers['a'].entries == cluster.ledgers['b'].entries == [7]

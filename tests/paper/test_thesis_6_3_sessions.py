@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from consensual.raft.core.log import Command, OpenSession
 from consensual.raft.core.messages import Accepted, Propose
-from consensual.raft.core.sessions import Sessions
+from consensual.raft.core.sessions import Rejection, Sessions
 from tests.support.core import leader_core
 
 
@@ -108,6 +108,15 @@ def test_very_large_lowest_pending_sequence_is_handled_quickly(lowest):
 def test_command_of_an_unknown_session_is_not_applied():
     """The session may have expired, so the command may be a duplicate."""
     assert table_with(5).find(command_of(6, 0)) is None
+
+
+def test_table_says_why_a_command_is_rejected():
+    """After `FINISHED`, the other commands of the session can still be applied."""
+    sessions = table_with(5)
+    apply(sessions, command_of(5, 4, lowest=3))
+    commands = command_of(6, 3), command_of(5, 2), command_of(5, 3)
+    reasons = [*map(sessions.rejection_of, commands)]
+    assert reasons == [Rejection.NO_SESSION, Rejection.FINISHED, None]
 
 
 def test_least_recently_used_session_is_evicted():

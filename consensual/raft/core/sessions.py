@@ -11,6 +11,7 @@ nodes have the same ones. The driver defines the type of an outcome.
 from collections import OrderedDict
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from enum import Enum, auto
 from typing import Generic, Optional, TypeVar
 
 from consensual.raft.core.log import Command, payload_count
@@ -21,11 +22,21 @@ CAPACITY = 1024
 """Maximum number of sessions. Opening one more evicts the least recently used session."""
 
 
+class Rejection(Enum):
+    """Why a command in the log is not applied. Any later copy of it is rejected, too."""
+
+    NO_SESSION = auto()
+    """Its session was evicted, or never existed. No other command is applied in it any more."""
+
+    FINISHED = auto()
+    """Its number is below its session's `lowest_pending`. Higher numbers are still applied."""
+
+
 def acknowledge(session_id: int, newest: int) -> Command:
     """Return a command that makes all nodes drop the stored outcomes of a session.
 
     The command is not applied, because its own number is below the `lowest_pending` that it sets.
-    So its action does not matter.
+    So its action does not matter. Lower numbers are finished, too, even if they were never applied.
 
     newest: the number of the last command whose outcome is dropped.
     """
@@ -37,7 +48,8 @@ def acknowledge(session_id: int, newest: int) -> Command:
 class Session(Generic[Outcome]):
     """The outcomes of one client's commands, kept for retries.
 
-    lowest_pending: the client has received the outcomes of all commands with lower numbers.
+    lowest_pending: commands with lower numbers are finished: they are not applied any more, and
+        their outcomes are dropped. The client raises it, or the leader does; see `acknowledge`.
     outcomes: the outcomes of applied commands from `lowest_pending` on, by the commands' numbers.
     """
 
@@ -102,8 +114,7 @@ class Sessions(Generic[Outcome]):
         If the session has an outcome for the command already, this is a retry: the caller must use
         that outcome and not apply the command again.
 
-        None means that the session is unknown or was evicted, or that the outcome was dropped. Then
-        the command may have been applied before.
+        After None, `rejection_of` has the reason. The command may have been applied before.
 
         For a batch, the session is returned unless all its outcomes were dropped. The caller
         must leave out the commands below the session's `lowest_pending`.
@@ -118,3 +129,10 @@ class Sessions(Generic[Outcome]):
             session.forget_below(command.lowest_pending)
         last = command.sequence + payload_count(command) - 1
         return session if last >= session.lowest_pending else None
+
+    def rejection_of(self, command: Command) -> Optional[Rejection]:
+        """Return why a single command is not applied, or None. Call `find` with its entry first."""
+        session = self._sessions.get(command.session)
+        if session is None:
+            return Rejection.NO_SESSION
+        return Rejection.FINISHED if command.sequence < session.lowest_pending else None

@@ -448,9 +448,9 @@ class Applier:
         session = self._sessions.find(batch)
         if session is None or batch.sequence < session.lowest_pending:
             for command in unpack(batch):
-                if session is None or command.sequence < session.lowest_pending:
+                if (reason := self._sessions.rejection_of(command)) is not None:
                     for part in self.parts:
-                        part.command_rejected(command)
+                        part.command_rejected(command, reason)
         if session is None:
             self._sessions.batched += payload_count(batch) - 1
             return None

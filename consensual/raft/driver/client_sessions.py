@@ -79,7 +79,8 @@ class ClientSessions:
 
         Raises `UnknownAction`, `InvalidParameters`, `Overloaded` and `NodeStopped`. The future
         receives the errors of `Node.execute`, and `SessionLost` if this copy of the command was not
-        applied: the session is unknown or evicted, or another command had a higher `lowest`.
+        applied: the session is unknown or evicted, another command had a higher `lowest`, or the
+        leader has dropped the session's results up to this command or a later one.
         """
         run = self._running()
         text = admit(action, text, self._applier.prepared, self._node_id, parameters.check)

@@ -17,7 +17,7 @@ from consensual.raft.core.command_batches import pack
 from consensual.raft.core.configuration import Member
 from consensual.raft.core.log import Command, OpenSession
 from consensual.raft.core.messages import Accepted, Propose, Reply
-from consensual.raft.core.sessions import Session
+from consensual.raft.core.sessions import Rejection, Session
 from consensual.raft.driver.command_check import CommandCheck
 from consensual.raft.driver.entry_commands import AppliedCommands
 from consensual.raft.driver.leader_requests import LeaderCall, LeaderRequests
@@ -95,14 +95,19 @@ class CommandRequests(LeaderRequests[PendingCommand]):
     it is in `_pending` until it is applied. `_unsent` has the pending commands that have to be
     sent, or sent again. `_duplicates` are further calls for a command that is pending.
 
-    This node's session is evicted if too many others are opened. Example: the session has the id
-    10. Entry 40 opens another one, which evicts it. Entry 50 has a command of session 10, so all
-    nodes reject it. Then:
+    A command of this node gets a new number only if no copy with the old one was applied, or ever
+    will be. No copy of a pending command was applied so far: that would have completed the call.
+    What can still be applied depends on the `Rejection`. Examples, with this node's session 10:
 
-    - If this node applied all entries itself, no earlier copy of the command was applied: that
-      would have completed the call. So the command is sent again in a new session.
-    - If a snapshot replaced the entries up to 45, one of them may have been such a copy. In a new
-      session the command could be applied twice, so its call fails with `OutcomeUnknown`.
+    - Entry 40 opens another session, which evicts 10. Entry 50 has command 7, and is rejected. All
+      pending commands are sent again in a new session.
+    - A leader accepts command 7 and loses it. The request with 8 is late, and reaches the same node
+      when it leads again. The leader drops the large result of 8, which finishes 7, too; see
+      `retained_results`. Entry 50 has 7 and 9: 7 is rejected, and 9 is applied. So only 7 gets a
+      new number.
+
+    If a snapshot replaces the entries before 50, it does not show whether one of them has applied
+    command 7. So the call fails with `OutcomeUnknown`.
     """
 
     def __init__(self, runtime: RaftRuntime, check: CommandCheck) -> None:
@@ -144,7 +149,7 @@ class CommandRequests(LeaderRequests[PendingCommand]):
     def submit_numbered(self, command: Command, timeout: float) -> PendingCommand:
         """Add a command that a client has numbered, and may have sent to any node before.
 
-        The future receives `SessionLost` if the session is unknown or was evicted.
+        The future receives `SessionLost` if the command is rejected; see `Rejection`.
         """
         call = self.submit(command.action, command.parameters, timeout)
         call.payload, call.key = command, (command.session, command.sequence)
@@ -294,21 +299,22 @@ class CommandRequests(LeaderRequests[PendingCommand]):
                     summary = summarise_failure(outcome.error)
                     self._runtime.logger.info('entry %d: %s', index, summary)
 
-    def command_rejected(self, command: Command) -> None:
-        """Handle a command whose session did not accept it; see `Sessions.find`.
+    def command_rejected(self, command: Command, reason: Rejection) -> None:
+        """Send a rejected command of this node again under a new number.
 
-        A command of this node is sent again in a new session. A client's gets `SessionLost`.
+        A client's command gets `SessionLost`: only the client knows whether it has sent it before.
         """
         call = self._pending.get((command.session, command.sequence))
         if call is None:
             return
-        if command.session == self._session:
-            # The other reason for a rejection is a number below `lowest_pending`. But neither this
-            # node nor `RetainedResults` marks a pending command as finished: a node's commands get
-            # into the log in the order of their numbers. So the session was evicted.
+        if command.session != self._session:
+            self._resolve(call, Outcome(None, SessionLost(_LOST[reason])))
+        elif reason is Rejection.NO_SESSION:
             self._leave_session(is_all_seen=True)
         else:
-            self._resolve(call, Outcome(None, SessionLost(_LOST)))
+            self._withdraw(call)
+            self._backlog[call] = None
+            self._runtime.schedule()
 
     def session_opened(self, index: int, request_id: str) -> None:
         """Use the new session, if this node requested it for itself or for a client."""
@@ -364,16 +370,20 @@ class CommandRequests(LeaderRequests[PendingCommand]):
         for call in list(self._pending.values()):
             if isinstance(call.payload, Command) and call.payload.session == old_session:
                 if is_all_seen or not call.is_proposed:
-                    del self._pending[call.key]
-                    self._pending_size -= call.size
-                    call.payload = call.key = None
-                    call.is_proposed = False
+                    self._withdraw(call)
                     to_resend[call] = None
                 else:
                     self._resolve(call, Outcome(None, OutcomeUnknown(_FORGOTTEN)))
         self._backlog = to_resend | self._backlog
         self._unsent = deque(call for call in self._unsent if call.key is not None)
         self._runtime.schedule()
+
+    def _withdraw(self, call: PendingCommand) -> None:
+        """Take the number from a pending command that was not applied under it, and cannot be."""
+        del self._pending[call.key]
+        self._pending_size -= call.size
+        call.payload = call.key = None
+        call.is_proposed = False
 
     # Completed and failed calls.
 
@@ -440,11 +450,16 @@ class CommandRequests(LeaderRequests[PendingCommand]):
 # Do not advise callers to check the state first: the command can still be applied after the check.
 _ADVICE = 'repeat it only if applying it twice does no harm'
 _FORGOTTEN = (
-    'the command may or may not have been applied: its session was evicted or erased before this '
-    f'node learned the outcome; {_ADVICE}'
+    'the command may or may not have been applied: its session was evicted or erased, or its '
+    f'result was dropped, before this node learned the outcome; {_ADVICE}'
 )
-_LOST = (
-    'this copy of the command was not applied, because its session was evicted or the client has '
-    'marked the command as finished; an earlier copy may have been applied. Send it in a new '
-    'session only if it was never sent before'
-)
+_LOST = {
+    reason: (
+        f'this copy of the command was not applied, because {cause}; an earlier copy may have been '
+        'applied. Send it in a new session only if it was never sent before'
+    )
+    for reason, cause in {
+        Rejection.NO_SESSION: 'its session was evicted or is unknown',
+        Rejection.FINISHED: 'it is marked as finished, by the client or to drop large results',
+    }.items()
+}

@@ -18,6 +18,7 @@ from msgspec import Struct, json
 from yarl import URL
 
 from consensual.raft.core.log import Command
+from consensual.raft.core.sessions import Rejection
 from consensual.raft.driver.member_reports import (
     MemberReport,
     MemberReports,
@@ -79,7 +80,7 @@ class Divergence(RunPart):
         checksums.is_watched = False
         self._is_stopped = False
 
-    def command_rejected(self, command: Command) -> None:
+    def command_rejected(self, command: Command, _reason: Rejection) -> None:
         """Handle the checksums, or the right state, that a node has written to the log."""
         if command.session == 0 and command.action == OUTCOMES:
             self._handle_outcomes(command.parameters)

@@ -9,6 +9,7 @@ Example, with the session 10::
     95  command 7, lowest pending is 8     this is not applied, and all nodes drop the result
 
 If the command is sent again after that, it is not applied, and its caller gets `OutcomeUnknown`.
+Command 6 is not applied any more either, if 7 has overtaken it; see `CommandRequests`.
 Nodes of any release obey such an entry. It is not sent until release 2 is in use (`core.program`).
 """
 
@@ -21,7 +22,7 @@ from msgspec import json
 from consensual.raft.core.log import Command, OpenSession
 from consensual.raft.core.messages import Propose
 from consensual.raft.core.program import changes_of
-from consensual.raft.core.sessions import CAPACITY, Session, acknowledge
+from consensual.raft.core.sessions import CAPACITY, Rejection, Session, acknowledge
 from consensual.raft.driver.entry_commands import AppliedCommands
 from consensual.raft.driver.outcome_checksums import CONSTANTS
 from consensual.raft.driver.processors import Outcome
@@ -113,7 +114,7 @@ class RetainedResults(RunPart):
         size = OVERHEAD * len(applied.sequences) + applied.size
         self._size += kept.add(applied.sequences[-1], applied.lowest_pending, size)
 
-    def command_rejected(self, command: Command) -> None:
+    def command_rejected(self, command: Command, _reason: Rejection) -> None:
         """Handle a command that was not applied: it can be an acknowledgement."""
         if (kept := self._sessions.get(command.session)) is not None:
             self._size += kept.forget_below(command.lowest_pending)

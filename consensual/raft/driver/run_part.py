@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 
 from consensual.raft.core.log import Command, Reconfiguration
-from consensual.raft.core.sessions import Session
+from consensual.raft.core.sessions import Rejection, Session
 from consensual.raft.driver.entry_commands import AppliedCommands
 from consensual.raft.driver.processors import Outcome
 from consensual.raft.errors import ConsensualError
@@ -21,8 +21,8 @@ class RunPart:
     def commands_applied(self, index: int, applied: AppliedCommands, /) -> None:
         """Handle the outcomes of some or all commands in the entry at `index`."""
 
-    def command_rejected(self, command: Command, /) -> None:
-        """Handle a command that is skipped: its session is unknown, or has marked it finished."""
+    def command_rejected(self, command: Command, reason: Rejection, /) -> None:
+        """Handle a command that is not applied. Every marker in session 0 is such a command."""
 
     def session_opened(self, index: int, request_id: str, /) -> None:
         """Handle a new client session. Its id is `index`, the entry that opened it."""

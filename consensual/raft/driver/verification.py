@@ -22,6 +22,7 @@ from typing import Optional
 from yarl import URL
 
 from consensual.raft.core.log import Command
+from consensual.raft.core.sessions import Rejection
 from consensual.raft.driver.command_requests import CommandRequests
 from consensual.raft.driver.member_reports import (
     MemberReport,
@@ -63,7 +64,7 @@ class Verifier(RunPart):
         # For each marker of this node, by number: the index whose state is compared, once known.
         self._indexes: dict[int, Optional[int]] = {}
 
-    def command_rejected(self, command: Command) -> None:
+    def command_rejected(self, command: Command, _reason: Rejection) -> None:
         """Begin to compute the digest of the state, if the log has a marker here."""
         if command.session != 0 or command.action != MARKER:
             return

@@ -1,0 +1,121 @@
+"""Commands are applied once, although a later one of their session was applied first (thesis §6.3).
+
+The leader drops large results by marking all commands up to them as finished. That includes an
+earlier command that a leader has accepted and lost, and that its node will send again.
+"""
+
+import asyncio
+from collections.abc import Awaitable
+from typing import Any
+
+import pytest
+
+from consensual.raft import MessageKind, Node
+from consensual.raft.driver.retained_results import LIMIT
+from consensual.raft.errors import OutcomeUnknown, SessionLost
+from tests.node.snapshotting_cluster import SnapshottingCluster
+from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, Cluster, Deliver, answer, cut
+from tests.support.marks import in_virtual_time
+
+pytestmark = in_virtual_time
+
+PROCESSORS = {'read': 'x'.__mul__}
+"""A command that returns a string of a given length."""
+
+PROPOSE = [MessageKind.PROPOSE]
+
+
+async def start(call: Awaitable[Any]) -> 'asyncio.Future[Any]':
+    """Start a call, and let its node send it."""
+    future = asyncio.ensure_future(call)
+    await asyncio.sleep(HEARTBEAT)
+    return future
+
+
+async def accept_and_lose(
+    cluster: Cluster, node: Node, call: Awaitable[Any]
+) -> 'asyncio.Future[Any]':
+    """Start a call. Its node gets the reply of a leader that accepts it, but no log has it."""
+    replies: list[Any] = []
+
+    async def record(deliver: Deliver) -> Any:
+        replies.append(await deliver())
+        return replies[-1]
+
+    cluster.network.add(record, kinds=PROPOSE)
+    await node.execute('add', 'first')
+    cluster.network.add(answer(replies[-1]), kinds=PROPOSE)
+    future = await start(call)
+    cluster.network.heal()
+    return future
+
+
+async def send_all_again(cluster: Cluster) -> None:
+    """Change the leader, so that the nodes send all their pending commands again."""
+    assert await cluster.leader.transfer_leadership(cluster.followers[1].url) is None
+    cluster.network.heal()
+
+
+async def entries_of(cluster: Cluster) -> list[list[str]]:
+    """Return the sorted entries of each node's ledger, once all nodes have applied everything."""
+    await asyncio.sleep(ELECTION_TIMEOUT)
+    await cluster.until_equal()
+    return [sorted(ledger.entries) for ledger in cluster.ledgers.values()]
+
+
+@pytest.mark.parametrize('padding', [0, 30_000], ids=['in one batch', 'in two entries'])
+async def test_overtaken_command_and_a_later_one_are_applied_once(padding: int) -> None:
+    """The first is rejected, and gets a new number. The session still exists for the second."""
+    async with Cluster('abc', processors=PROCESSORS) as cluster:
+        node = cluster.followers[0]
+        lost = await accept_and_lose(cluster, node, node.execute('add', 'lost', timeout=60))
+        cluster.network.add(cut, receiver=cluster.name_of(node))
+        large = await start(node.execute('read', LIMIT + 1, timeout=60))
+        cluster.network.add(cut, kinds=PROPOSE)
+        text = 'next' + 'x' * padding
+        later = await start(node.execute('add', text, timeout=60))
+        await send_all_again(cluster)
+        assert (await lost, len(await large), await later) == (3, LIMIT + 1, 2)
+        assert await entries_of(cluster) == [['first', 'lost', text]] * 3
+
+
+async def test_overtaken_command_is_not_sent_again_if_a_snapshot_may_contain_it() -> None:
+    """The snapshot shows only that it is finished. The later command keeps its number."""
+    async with SnapshottingCluster('abc', processors=PROCESSORS) as cluster:
+        node, leader = cluster.followers[0], cluster.leader
+        lost = await accept_and_lose(cluster, node, node.execute('add', 'lost', timeout=60))
+        cluster.network.add(cut, receiver=cluster.name_of(node))
+        large = await start(node.execute('read', LIMIT + 1, timeout=60))
+        later = await start(node.execute('add', 'next', timeout=60))
+        # After this time without a reply, the leader does not keep entries for the node.
+        await asyncio.sleep(3 * ELECTION_TIMEOUT)
+        await cluster.fill(cluster.name_of(leader))
+        await leader.take_snapshot()
+        cluster.network.heal()
+        for call in lost, large:
+            with pytest.raises(OutcomeUnknown, match='its result was dropped'):
+                await call
+        assert await later == 2
+        await cluster.until_equal()
+        assert cluster.ledgers[cluster.name_of(node)].entries[:3] == ['first', 'next', 0]
+
+
+async def test_only_the_overtaken_command_of_a_client_is_rejected() -> None:
+    async with Cluster('abc', processors=PROCESSORS) as cluster:
+        node = cluster.followers[0]
+        session = await node.client_sessions.open_session(timeout=5.0).future
+
+        async def send(sequence: int, action: str, text: str) -> Any:
+            return await node.client_sessions.execute(
+                action, text, session=session, sequence=sequence, lowest=0, timeout=60.0
+            ).future
+
+        lost = await accept_and_lose(cluster, node, send(0, 'add', '"lost"'))
+        await send(1, 'read', f'{LIMIT + 1}')
+        cluster.network.add(cut, kinds=PROPOSE)
+        later = await start(send(2, 'add', '"next"'))
+        await send_all_again(cluster)
+        with pytest.raises(SessionLost, match='is marked as finished'):
+            await lost
+        assert await later == 2
+        assert await entries_of(cluster) == [['first', 'next']] * 3
