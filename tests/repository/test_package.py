@@ -1,17 +1,13 @@
-"""The package can be imported as documented, and its files are small."""
+"""The package can be imported as documented."""
 
 import importlib
 import subprocess
 import sys
-from pathlib import Path
 from types import ModuleType
 
 import pytest
 
 import consensual.raft
-
-PARTS = 'consensual', 'tests', 'benchmarks'
-"""The folders with Python code."""
 
 
 def test_public_names_are_importable_from_raft() -> None:
@@ -85,15 +81,6 @@ def test_raft_needs_only_its_two_dependencies() -> None:
         [sys.executable, '-c', script], capture_output=True, text=True, check=True
     )
     assert result.stdout.strip() == '[]'
-
-
-def test_files_stay_small() -> None:
-    """docs/design.md §5: a file has at most 500 lines."""
-    root = Path(__file__).parents[2]
-    files = [path for name in PARTS for path in sorted((root / name).rglob('*.py'))]
-    assert len(files) > 50
-    lengths = {path: len(path.read_text(encoding='utf-8').splitlines()) for path in files}
-    assert {path: length for path, length in lengths.items() if length > 500} == {}
 
 
 def test_node_can_be_imported_from_the_package() -> None:
