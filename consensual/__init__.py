@@ -26,5 +26,5 @@ else:
         },
     )
 
-__version__ = '0.5.0-alpha'
+__version__ = '0.6.0-alpha'
 __all__ = ['TLS', 'BlockingCluster', 'Cluster', 'Node', 'command', 'context', 'query']

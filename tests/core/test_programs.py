@@ -176,11 +176,14 @@ def test_request_for_a_program_that_the_members_do_not_have_any_more_fails():
     assert refusal.reason == 'NotInUse'
 
 
-def test_member_two_releases_ahead_brings_the_next_one_into_use():
-    """It cannot write what is in use, so the cluster would accept no commands."""
-    leader = leading(Q, None)
-    report(leader, Q, Q, replace(Q, release=3))
-    assert in_use(leader) == Q
+def test_release_that_skips_another_one_waits_a_day_too():
+    """It can write all earlier formats, so the way back to release 1 stays open."""
+    later = replace(Q, release=3)
+    leader = leading(later, None)
+    report(leader, later, later, later, age=DAY - 1)
+    assert in_use(leader) is None
+    report(leader, later, later, later, age=DAY)
+    assert in_use(leader) == later
 
 
 def test_each_later_configuration_repeats_the_program():

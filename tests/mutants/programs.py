@@ -98,8 +98,8 @@ IN_USE = (
         'request_brings_anything_into_use',
         Edit(
             UPGRADES,
-            '    if requested != target and not is_needed:',
-            '    if requested is None and not is_needed:',
+            '    if requested != target:',
+            '    if requested is None:',
         ),
         'an operator requests a certain program (docs/design.md §4)',
         0,
@@ -107,17 +107,6 @@ IN_USE = (
             TEST,
             'test_request_for_a_program_that_the_members_do_not_have_any_more_fails',
         ),
-    ),
-    Mutant(
-        'member_two_releases_ahead_waits',
-        Edit(
-            UPGRADES,
-            '    is_needed = max(program.release for program in programs) > release + 1',
-            '    is_needed = False',
-        ),
-        'a member that cannot write what is in use leaves no choice (docs/design.md §4)',
-        0,
-        killed_by=(TEST, 'test_member_two_releases_ahead_brings_the_next_one_into_use'),
     ),
     # The log says what is in use.
     Mutant(

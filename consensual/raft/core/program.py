@@ -23,7 +23,7 @@ from msgspec import Struct
 
 from consensual.raft.core import shapes
 
-RELEASE = 2
+RELEASE = 3
 """The number of this release. `consensual N` names all that release N changes in messages, entries,
 state and files."""
 

@@ -68,8 +68,7 @@ def choose_program(
     - The user's part of a program comes into use as soon as all members have it.
     - A new release waits for `UPGRADE_DELAY`, because no member can be downgraded afterwards.
     - If a member was started with `hold`, both wait until an operator requests them.
-    - Nothing waits if an operator has requested the program. Nor if a member is two releases ahead
-      of the release in use, because that member cannot write the old formats.
+    - Nothing waits if an operator has requested the program.
 
     used: the program in use now.
     requested: the program that an operator has requested, if any.
@@ -78,8 +77,7 @@ def choose_program(
     if len(programs) < len(reports) or (target := smallest(programs, used)) is None:
         return None
     release = 1 if used is None else used.release
-    is_needed = max(program.release for program in programs) > release + 1
-    if requested != target and not is_needed:
+    if requested != target:
         if any(report.is_held for report in reports):
             return None
         is_new = min(report.age for report in reports) < UPGRADE_DELAY
