@@ -4,7 +4,6 @@ from asyncio import sleep
 from collections import deque
 from collections.abc import Generator
 from dataclasses import KW_ONLY, InitVar
-from functools import cached_property
 from itertools import islice
 from typing import Any, ClassVar, Optional, get_origin
 
@@ -15,6 +14,7 @@ from consensual.objects.defaults import default_of_attribute
 from consensual.objects.description import Attribute
 from consensual.objects.methods import type_hints
 from consensual.objects.normal_form import SCALARS
+from consensual.objects.records import is_cached
 from consensual.objects.used_shape import Narrow
 from consensual.raft import SupportsSnapshot
 from consensual.raft.driver.batches import Batches, Divided, join
@@ -32,6 +32,8 @@ NOT_ATTRIBUTES = type(KW_ONLY), InitVar
 
 class Attributes:
     """The state of one object: all its attributes, or what its own `snapshot` returns.
+
+    The value of a `cached_property` is not state, unless the class annotates its name.
 
     Raises `TypeError` if the attributes cannot be replicated.
     """
@@ -52,11 +54,6 @@ class Attributes:
                 is_data = isinstance(value, CONTAINERS) or type(value) in SCALARS
                 if is_data and name not in hints and not name.isupper() and name[:2] != '__':
                     raise self._missing_annotation(name, value)  # constants have capital names
-                if isinstance(value, cached_property):
-                    raise TypeError(
-                        f'{self._class}.{name} is a cached_property, which keeps its value when a '
-                        'command changes the object: use a property'
-                    )
         self._check_names()
         for name, value in self._values().items():
             try:
@@ -82,7 +79,7 @@ class Attributes:
 
     def _check_names(self) -> None:
         for name, value in attributes_of(self._instance).items():
-            if name not in self._copiers:
+            if name not in self._copiers and not is_cached(type(self._instance), name):
                 raise self._missing_annotation(name, value)
         for name in self._copiers:
             if not hasattr(self._instance, name):
@@ -125,21 +122,6 @@ class Attributes:
             (name, self._copiers[name].view(value, comparison, is_complete=is_complete))
             for name, value in self._values().items()
         )
-
-    def encode(self) -> dict[str, bytes]:
-        """Return the attributes as JSON texts for `undo`; quicker than `view`."""
-        try:
-            return {name: msgspec.json.encode(value) for name, value in self._values().items()}
-        except (TypeError, ValueError, OverflowError, RecursionError):
-            return {}  # a command has stored what JSON cannot represent; see `view`
-
-    def undo(self, before: dict[str, bytes]) -> str:
-        """Reset attributes that differ from `before`, a result of `encode`. Return their names."""
-        after = self.encode()
-        changed = [name for name, text in before.items() if after.get(name) != text]
-        for name in changed:
-            setattr(self._instance, name, self._copiers[name].restore(before[name]))
-        return ', '.join(f'{self._class}.{name}' for name in changed)
 
     def decode(self, state: Any, *, is_complete: bool = False) -> Generator[None, None, Any]:
         """Return the values for `write`, yielding between short steps. Changes nothing.
@@ -215,9 +197,13 @@ class Attributes:
         """Replace the state of the object."""
         if isinstance(self._instance, SupportsSnapshot):
             self._instance.restore(values)
-        else:
-            for name, value in values.items():
-                setattr(self._instance, name, value)
+            return
+        for name, value in values.items():
+            setattr(self._instance, name, value)
+        # What a `cached_property` has computed belongs to the state that was replaced.
+        for name in attributes_of(self._instance).keys() - self._copiers.keys():
+            if is_cached(type(self._instance), name):
+                del vars(self._instance)[name]
 
 
 def _default_of(type_: type, name: str, copier: Copier[Any]) -> bytes:

@@ -7,13 +7,9 @@ functions work through each list, which is several times as fast as a Python loo
 from collections.abc import Callable, Iterator
 from datetime import datetime, time
 from enum import Enum
-from functools import cache
 from itertools import chain, compress, repeat
 from operator import attrgetter, is_, itemgetter
-from sys import getrefcount
-from typing import Any, Optional
-
-import msgspec
+from typing import Any
 
 from consensual.objects.normal_form import CONSTANTS
 from consensual.objects.records import slots_of
@@ -28,15 +24,6 @@ TEXT_PER_VALUE = 256
 _CONTAINERS = dict, list, tuple, set, frozenset
 _flatten = chain.from_iterable
 _zone_of = attrgetter('tzinfo', 'fold')
-
-
-def _most_references(values: list[Any]) -> int:
-    return max(map(getrefcount, values))
-
-
-_sample: list[Any] = [[]]
-_ONE_REFERENCE = _most_references([*_sample])
-"""The reference count of an object that is only in its container and in one column."""
 
 
 def is_small(value: Any) -> bool:
@@ -66,30 +53,20 @@ def is_small(value: Any) -> bool:
     return True
 
 
-def are_exact_copies(
-    values: list[Any], copies: list[Any], other_references: Optional[int], *, can_share: bool
-) -> bool:
-    """Return True if `Comparison` would accept all copies; False if it must check each one.
-
-    A mutable object must not be in two places of a state. Its reference count shows if it can be.
+def are_exact_copies(values: list[Any], copies: list[Any], objects: list[list[Any]]) -> bool:
+    """Return True if the copies have the same types and values; False if that is not certain.
 
     values, copies: lists of the same length.
-    other_references: how many temporary containers refer to each value, besides `values`. None if
-        the container of the values may itself be in two places.
-    can_share: whether a frozen record may be in two places. A tuple or frozenset always may.
+    objects: gets the containers and records that were found, in lists of one type each. The caller
+        checks whether one of them is in two places.
     """
-    alone = 0 if other_references is None else _ONE_REFERENCE + other_references
     try:
-        return _are_exact(values, copies, alone, can_share=can_share)
+        return _are_exact(values, copies, objects)
     except (AttributeError, KeyError):  # objects of one class have different attributes
         return False
 
 
-def _are_exact(values: list[Any], copies: list[Any], alone: int, *, can_share: bool) -> bool:
-    """Compare one column with its copy; see `are_exact_copies`.
-
-    alone: the reference count of a value that is in only one place; 0 if all count as shared.
-    """
+def _are_exact(values: list[Any], copies: list[Any], objects: list[list[Any]]) -> bool:
     types = [*map(type, values)]
     if types != [*map(type, copies)]:
         return False
@@ -98,12 +75,7 @@ def _are_exact(values: list[Any], copies: list[Any], alone: int, *, can_share: b
         return values == copies
     if len(kinds) > 1:
         return all(
-            _are_exact(
-                _select(values, types, kind),
-                _select(copies, types, kind),
-                alone and alone + 1,  # the list from `_select` adds a reference
-                can_share=can_share,
-            )
+            _are_exact(_select(values, types, kind), _select(copies, types, kind), objects)
             for kind in kinds
         )
     kind: Any = kinds.pop()
@@ -111,11 +83,7 @@ def _are_exact(values: list[Any], copies: list[Any], alone: int, *, can_share: b
         return values == copies
     if issubclass(kind, datetime | time):
         return values == copies and [*map(_zone_of, values)] == [*map(_zone_of, copies)]
-    is_alone = _most_references(values) == alone
-    if not is_alone and not (
-        is_constant(kind) and (can_share or issubclass(kind, tuple | frozenset))
-    ):
-        return False
+    objects.append(values)
     if issubclass(kind, _CONTAINERS) and [*map(len, values)] != [*map(len, copies)]:
         return False
     if issubclass(kind, set | frozenset):  # their items have no order, so they cannot be paired
@@ -124,10 +92,7 @@ def _are_exact(values: list[Any], copies: list[Any], alone: int, *, can_share: b
     if hasattr(values[0], '__dict__') and len({*map(len, map(vars, chain(values, copies)))}) > 1:
         return False
     return all(
-        _are_exact(
-            [*read(values)], [*read(copies)], _ONE_REFERENCE if is_alone else 0, can_share=can_share
-        )
-        for read in _readers_of(values[0])
+        _are_exact([*read(values)], [*read(copies)], objects) for read in _readers_of(values[0])
     )
 
 
@@ -156,15 +121,3 @@ def _names_of(record: Any) -> list[str]:
 def _select(values: list[Any], types: list[type], kind: type) -> list[Any]:
     """Return the values that have exactly this type."""
     return [*compress(values, map(is_, types, repeat(kind)))]
-
-
-@cache
-def is_constant(kind: Any) -> bool:
-    """Return whether a type of container or record is immutable. Its contents may be mutable."""
-    if kind.__eq__ is object.__eq__:
-        return False  # its objects are not equal to their copies
-    if issubclass(kind, msgspec.Struct):
-        return bool(kind.__struct_config__.frozen)
-    if parameters := getattr(kind, '__dataclass_params__', None):
-        return bool(parameters.frozen)
-    return issubclass(kind, tuple | frozenset)

@@ -1,36 +1,55 @@
 """`Comparison`: checks that a copy of a value would behave as the value does; see `copying`."""
 
-from collections.abc import Callable, Iterator, Mapping
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
 from datetime import datetime, time
 from enum import Enum
-from functools import cache, cached_property
+from functools import cache, partial
 from math import isfinite
-from sys import getrefcount
 from typing import Any, Optional
 
-from msgspec import json, structs
+from msgspec import Struct, json, structs
 
-from consensual.objects.columns import are_exact_copies, is_constant
+from consensual.objects.columns import are_exact_copies
 from consensual.objects.defaults import default_of
 from consensual.objects.normal_form import CONSTANTS, SCALARS
-from consensual.objects.records import attributes_of
-
-type_of: Callable[[object], Any] = type
-"""`type`, but typed to return `Any`: mypy rejects `type(value)` as an argument of `is_constant`."""
-
+from consensual.objects.records import attributes_of, is_cached
 
 MANY = 16
 """If a container has more values than this, they are compared all at once; see `columns`."""
 
+_OBJECT_SIZE = object.__basicsize__
+"""No two objects are closer in memory than this many bytes."""
 
-def _pair(parts: list[Any], copies: list[Any]) -> Iterator[tuple[Any, Any, int]]:
-    """Return an iterator of each part, its copy, and the number of references to the part."""
-    return zip(parts, copies, map(getrefcount, parts), strict=True)
+_PAGE_SIZE = 4096
+_MAX_MARK = 255
 
 
-_sample: list[Any] = [[]]
-_ONE_REFERENCE = next(_pair([*_sample], [None]))[2]
-"""What `_pair` counts for an object that is only in its container."""
+class Places:
+    """The objects that were found in a state, by identity, each with the name of its place.
+
+    It has one byte for each address at which an object can be: in CPython, `id` is the address. A
+    dict of millions of ids would block the event loop when it grows, and again when it is freed.
+
+    The objects must stay alive as long as this is used.
+    """
+
+    def __init__(self) -> None:
+        self._pages: defaultdict[int, bytearray] = defaultdict(partial(bytearray, _PAGE_SIZE))
+        self._marks: dict[str, int] = {}  # by name: the byte of its objects, from 1 on
+
+    def add(self, ids: Sequence[int], name: str) -> Optional[tuple[int, str]]:
+        """Record objects. Return the id and the earlier place of the first one that is known."""
+        mark = self._marks.setdefault(name, min(len(self._marks) + 1, _MAX_MARK))
+        pages = self._pages
+        for each in ids:
+            slot = each // _OBJECT_SIZE
+            page = pages[slot // _PAGE_SIZE]
+            slot %= _PAGE_SIZE
+            if found := page[slot]:
+                return each, 'the state' if found == _MAX_MARK else [*self._marks][found - 1]
+            page[slot] = mark
+        return None
 
 
 class Comparison:
@@ -41,20 +60,16 @@ class Comparison:
     change the other.
 
     owners: for the id of each object that was found already, the name of its place in the state.
-    variables: for the id of each object in a variable outside of the state, the variable's name.
-    identity: the name of a method that compares objects by `is`, or ''. With such a method, a
-        frozen record must not be in two places either.
+    shares_frozen: a frozen record may be in two places even if it is not equal to its copy.
     """
 
     def __init__(
-        self,
-        owners: Optional[Mapping[int, str]] = None,
-        variables: Optional[Mapping[int, str]] = None,
-        identity: str = '',
+        self, owners: Optional[Mapping[int, str]] = None, *, shares_frozen: bool = False
     ) -> None:
-        self._owners = {**(owners or {})}
-        self._variables = variables or {}
-        self._identity = identity
+        self._places = Places()
+        for each, name in (owners or {}).items():
+            self._places.add([each], name)
+        self._shares_frozen = shares_frozen
         self._name = ''
 
     def check(self, name: str, value: Any, copy: Any) -> None:
@@ -72,23 +87,25 @@ class Comparison:
         """Like `check`, for some items of a large value. `part` is a new dict or list of them."""
         self._name = name
         try:
-            self._compare_contents(part, copy, other_references=1)
+            self._compare_contents(part, copy)
         except RecursionError as error:
             raise ValueError(f'{name} is nested too deeply') from error
 
-    def check_owner(self, name: str, value: Any) -> None:
-        """Record where an object is. Raises `ValueError` if it must not be in two places but is."""
-        self._name = name
-        if not self._can_share(type_of(value)):
-            self._check_owner(value)
+    def check_owners(self, name: str, values: list[Any]) -> None:
+        """Record where objects of one type are. Raises `ValueError` if one is in two places."""
+        kind: Any = type(values[0])
+        if _is_frozen(kind) and (self._shares_frozen or kind.__eq__ is not object.__eq__):
+            return
+        if found := self._places.add([*map(id, values)], name):
+            value = next(each for each in values if id(each) == found[0])
+            raise ValueError(
+                f'{value!r:.200} is in {found[1]} and again in {name}. In a copy, it would be two '
+                'objects: keep it in one place, and refer to it by a key'
+            )
 
-    def _can_share(self, kind: Any) -> bool:
-        return is_constant(kind) and (not self._identity or issubclass(kind, tuple | frozenset))
-
-    def _compare(self, value: Any, copy: Any, *, is_alone: bool = False) -> None:
-        """Compare two values. `is_alone`: the value can be reached in only one way."""
-        kind = type_of(value)
-        if kind is not type_of(copy):
+    def _compare(self, value: Any, copy: Any) -> None:
+        kind = type(value)
+        if kind is not type(copy):
             raise self._difference(value, copy)
         if kind in CONSTANTS or issubclass(kind, Enum):
             if value != copy:
@@ -96,54 +113,24 @@ class Comparison:
         elif issubclass(kind, datetime | time):
             if (value, value.tzinfo, value.fold) != (copy, copy.tzinfo, copy.fold):
                 raise self._difference(value, copy)
-        elif is_alone:
-            self._compare_contents(value, copy)
-        elif self._can_share(kind):
-            # An immutable value may be in two places. A list in it is then shared, too, although
-            # the list has only one reference.
-            self._compare_contents(value, copy, is_shared=True)
         else:
-            self._check_owner(value)
+            self.check_owners(self._name, [value])
             self._compare_contents(value, copy)
 
-    def _compare_contents(
-        self, value: Any, copy: Any, *, other_references: int = 0, is_shared: bool = False
-    ) -> None:
-        """Compare what two values contain.
-
-        other_references: 1 if `value` is a temporary container, which also refers to the items.
-        is_shared: `value` may be in two places.
-        """
+    def _compare_contents(self, value: Any, copy: Any) -> None:
         parts, copies = _parts_of(value, copy)
         if len(parts) != len(copies):
             raise self._difference(value, copy)
-        others = None if is_shared else other_references
-        if len(parts) > MANY and are_exact_copies(
-            parts, copies, others, can_share=not self._identity
-        ):
+        objects: list[list[Any]] = []
+        if len(parts) > MANY and are_exact_copies(parts, copies, objects):
+            for values in objects:
+                self.check_owners(self._name, values)
             return
-        # The reference count of a part that is only in `value`. 0 matches no part.
-        alone = 0 if is_shared else _ONE_REFERENCE + other_references
-        for part, other, references in _pair(parts, copies):
+        for part, other in zip(parts, copies, strict=True):
             if type(part) not in SCALARS:
-                self._compare(part, other, is_alone=references == alone)
+                self._compare(part, other)
             elif type(part) is not type(other) or part != other:
                 raise self._difference(part, other)
-
-    def _check_owner(self, value: Any) -> None:
-        owner = self._owners.get(id(value)) or self._variables.get(id(value))
-        if owner is not None:
-            if is_constant(type_of(value)):
-                advice = f'compare it by `==` in {self._identity}(), and not by `is`'
-            elif id(value) in self._variables:
-                advice = 'let the command store a copy of the variable, as `copy.deepcopy` makes it'
-            else:
-                advice = 'keep it in one place, and refer to it by a key'
-            raise ValueError(
-                f'{value!r:.200} is in {owner} and again in {self._name}. In a copy, it would be '
-                f'two objects: {advice}'
-            )
-        self._owners[id(value)] = self._name
 
     def _difference(self, value: Any, copy: Any) -> ValueError:
         if isinstance(value, float) and not isfinite(value):
@@ -166,24 +153,25 @@ def _parts_of(value: Any, copy: Any) -> tuple[list[Any], list[Any]]:
     attributes, others = attributes_of(value), attributes_of(copy)
     if [*attributes] == [*others]:
         return [*attributes.values()], [*others.values()]
-    if attributes.keys() != others.keys():
-        cached = [name for name in attributes if _is_cached(type(value), name)]
-        if cached and not is_constant(type_of(value)):
-            raise ValueError(
-                f'{type(value).__name__}.{cached[0]} is a cached_property, which keeps its value '
-                'when a command changes the object. In a copy, it would be computed again: use a '
-                'property'
-            )
-        for name in cached:
-            attributes.pop(name)
+    for name in attributes.keys() | others.keys():
+        if is_cached(type(value), name):
+            attributes.pop(name, None)
             others.pop(name, None)
     if attributes.keys() != others.keys():
         return [sorted(attributes)], [sorted(others)]  # so that the error shows the names
     return [*attributes.values()], [others[name] for name in attributes]
 
 
-def _is_cached(type_: Any, name: str) -> bool:
-    return isinstance(getattr(type_, name, None), cached_property)
+@cache
+def _is_frozen(kind: Any) -> bool:
+    """Return whether a type of container or record is immutable. Its contents may be mutable."""
+    if issubclass(kind, Struct):
+        return bool(kind.__struct_config__.frozen)
+    if parameters := getattr(kind, '__dataclass_params__', None):
+        return bool(parameters.frozen)
+    if properties := getattr(kind, '__attrs_props__', None):  # since attrs 25.4
+        return bool(properties.is_frozen)
+    return issubclass(kind, tuple | frozenset)
 
 
 @cache

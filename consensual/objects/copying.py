@@ -167,7 +167,7 @@ class Copier(Generic[T]):
             and self._inner
             and (fields := self._layout.read_fields(value, is_complete=is_complete))
         ):
-            comparison.check_owner(self.name, value)
+            comparison.check_owners(self.name, [value])
             return Divided(
                 (key, self._inner[key].view(item, comparison, is_complete=is_complete))
                 for key, item in fields.items()
@@ -195,7 +195,7 @@ class Copier(Generic[T]):
     def _view_parts(
         self, value: Any, comparison: Comparison, *, is_complete: bool
     ) -> Iterator[bytes | LargeItem]:
-        comparison.check_owner(self.name, value)
+        comparison.check_owners(self.name, [value])
         for part, is_large in divide(value):
             if not is_large or not self._inner:
                 state = self._view_part(part, comparison.check_part, is_complete=is_complete)

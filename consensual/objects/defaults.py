@@ -14,13 +14,11 @@ from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
 from functools import partial
-from types import FunctionType, ModuleType, NoneType
+from types import CodeType, FunctionType, ModuleType, NoneType
 from typing import Any, NamedTuple, Optional
 from uuid import UUID
 
 import msgspec
-
-from consensual.objects.nested_calls import names_in
 
 _SCALARS = bool, int, float, str, bytes, Decimal, UUID, date, datetime, time, timedelta, timezone
 _CONTAINERS = list, dict, set, frozenset, tuple, bytearray
@@ -71,7 +69,8 @@ def _is_constant(value: Any, seen: set[int]) -> bool:
     """Return whether a value, or what a function or class returns, is the same in all processes.
 
     False if that is not certain. It is certain for literals, containers, records, and functions
-    that use nothing else.
+    that use nothing else. The answer is a part of the shape, which logs contain: with another
+    answer for the same factory, an unchanged program would not open its data.
 
     seen: the ids of the functions and classes that were visited, to end recursion.
     """
@@ -88,7 +87,7 @@ def _is_constant(value: Any, seen: set[int]) -> bool:
         return True
     seen.add(id(value))
     if isinstance(value, FunctionType):
-        names = names_in(value.__code__)
+        names = _names_in(value.__code__)
         known = {**vars(builtins), **value.__globals__}
         used = [known[name] for name in names if name in known]
         modules = [each for each in used if isinstance(each, ModuleType)]
@@ -109,3 +108,9 @@ def _is_constant(value: Any, seen: set[int]) -> bool:
     return all(default.is_constant for default in defaults) and _is_constant(
         getattr(value, '__post_init__', None), seen
     )
+
+
+def _names_in(code: CodeType) -> set[str]:
+    """Return the names of all attributes and globals that the code uses, also in nested code."""
+    inner = (_names_in(each) for each in code.co_consts if isinstance(each, CodeType))
+    return set(code.co_names).union(*inner)

@@ -15,7 +15,7 @@ from msgspec import UNSET, inspect
 from consensual.objects.columns import is_small
 from consensual.objects.defaults import default_of
 from consensual.objects.normal_form import fill_in_own_defaults
-from consensual.objects.records import annotation_of, attributes_of
+from consensual.objects.records import annotation_of, attributes_of, is_cached
 from consensual.objects.restoring import ARRAYS
 from consensual.raft.driver.batches import SIZE, Batches
 
@@ -48,7 +48,9 @@ class Layout:
         if is_complete:
             fill_in_own_defaults(value)
         attributes = attributes_of(value)
-        if attributes.keys() != {*self.names.values()}:
+        if {name for name in attributes if not is_cached(self.kind, name)} != {
+            *self.names.values()
+        }:
             return {}
         fields = {key: attributes[name] for key, name in self.names.items()}
         return {} if any(item is UNSET for item in fields.values()) else fields
@@ -127,8 +129,6 @@ def divide(value: Any) -> Iterator[tuple[Any, bool]]:
     """Yield pairs `(part, is_large)`. Each part is a new dict or list with a few of the items.
 
     `is_large` is True for a part with a single item that is too large to be copied at once.
-
-    Only the value and the part may refer to an item: `Comparison` counts the references.
     """
     keys, waiting = iter(value), list[Any]()
     start, size = 0, SIZE

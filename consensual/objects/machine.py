@@ -7,7 +7,6 @@ Marked methods have `@command` or `@query`, and a part is an object with such me
 """
 
 import logging
-from collections import ChainMap
 from collections.abc import Awaitable, Generator, Iterable, Mapping
 from functools import cached_property, partial
 from typing import Any, Optional, Union
@@ -20,11 +19,9 @@ from consensual.objects.copying import Comparison, attributes_of
 from consensual.objects.decimal_context import isolate, run_as_usual, warn_if_unusual
 from consensual.objects.description import describe
 from consensual.objects.methods import Method, ReplicatedPart, has_methods
-from consensual.objects.outer_variables import find_outer
 from consensual.objects.programs import Programs
-from consensual.objects.query_check import QueryCheck
 from consensual.objects.used_shape import Narrow, UsedShape, find_used_shape
-from consensual.raft import Processor, SupportsSnapshot
+from consensual.raft import Processor
 from consensual.raft.core.program import Program
 from consensual.raft.driver.batches import Deferred, Divided, is_large, join
 from consensual.raft.driver.parameters import SIZE_LIMIT
@@ -65,9 +62,7 @@ class MethodMachine:
                     self.processors[name] = self._processor(part.instance, method, name)
                 else:
                     self.queries[name] = self._query(part.instance, method)
-        self._initial = msgspec.json.encode(
-            self._view(Comparison(self._owners)).join()
-        )  # raises `ValueError` if a copy of the state would behave differently
+        self._initial = msgspec.json.encode(self._read_initial())
         if len(self._initial) + len(SET_INITIAL_STATE) > SIZE_LIMIT:
             raise ValueError(
                 f'the initial state is too large: {len(self._initial)} bytes as JSON, and at most '
@@ -211,6 +206,17 @@ class MethodMachine:
 
         return answer
 
+    def _read_initial(self) -> State:
+        """Return the state. Raises `ValueError` if a copy could behave differently."""
+        try:
+            return self._view(Comparison(self._owners)).join()
+        except ValueError as error:
+            # Programs of release 1 may begin with a part, or a frozen record without `==`, in two
+            # places. The nodes do not differ by that, because all of them begin with a copy.
+            state = self._view(Comparison(shares_frozen=True)).join()
+            logger.warning('the object begins with a copy of its initial state: %s', error)
+            return state
+
     def _view(self, comparison: Comparison) -> Divided:
         """Return the state. Raises `ValueError` if a copy could behave differently."""
         state = Divided(
@@ -266,11 +272,6 @@ class ObjectMachine(MethodMachine):
         self.has_initial_state = False
         if '"decimal"' in self.shape:
             warn_if_unusual()
-        types: list[Any] = [type(part.instance) for part in self.parts]
-        self._outer = [find_outer(each) for each in types if not issubclass(each, SupportsSnapshot)]
-        for outer in self._outer:
-            if outer.iterator:
-                logger.warning(_explain_iterator(outer.iterator))
         self.commands = sorted(self.processors)
         self.check_command = _refuse
         for name in self.commands:
@@ -286,9 +287,6 @@ class ObjectMachine(MethodMachine):
         for name, service in self._services.items():
             for action, processor in service.processors.items():
                 self.processors[f'@{name}.{action}'] = processor
-        check = QueryCheck(self._attributes.values())
-        for name, query in self.queries.items():
-            self.queries[name] = partial(check.run, query, name)
         self.queries['@locks.lease'] = self.locks.queries['lease']  # for clients that wait
 
     def _check(self, action: str) -> None:
@@ -297,13 +295,7 @@ class ObjectMachine(MethodMachine):
     def view(self) -> Any:
         """Return the state; see `SupportsViews`."""
         services = {name: service.snapshot() for name, service in self._services.items()}
-        # Variables outside of the object are not in a snapshot; see `outer_variables`. So refuse
-        # one if a command uses an outer iterator, or if the state shares an object with a variable.
-        if iterators := [each.iterator for each in self._outer if each.iterator]:
-            raise ValueError(_explain_iterator(iterators[0]))
-        variables = [each.find_objects() for each in self._outer]
-        identity = ' and '.join(each.identity for each in self._outer if each.identity)
-        parts = self._view(Comparison(self._owners, ChainMap(*variables), identity))
+        parts = self._view(Comparison(self._owners))
         return Divided(has_initial_state=self.has_initial_state, parts=parts, **services)
 
     def restore_in_steps(self, value: Any) -> Generator[None, None, None]:
@@ -353,13 +345,6 @@ class ObjectMachine(MethodMachine):
         apply.complete = complete  # type: ignore[attr-defined]
         apply.narrow = narrow  # type: ignore[attr-defined]
         return apply
-
-
-def _explain_iterator(text: str) -> str:
-    return (
-        f'{text}. It begins again after a restart, so there are no snapshots, and the log keeps '
-        'all commands: count in an attribute of the object'
-    )
 
 
 def _refuse(action: str) -> None:

@@ -7,7 +7,7 @@ Every node (for a query, one node) then calls the original function with argumen
 import inspect
 from collections.abc import Callable, Coroutine, Mapping
 from copy import deepcopy
-from functools import cache, cached_property, partial, wraps
+from functools import cached_property, partial, wraps
 from typing import Any, Concatenate, Optional, ParamSpec, Protocol, TypeVar, get_type_hints
 from weakref import WeakValueDictionary
 
@@ -15,7 +15,6 @@ import msgspec
 from msgspec.structs import astuple
 
 from consensual.objects.copying import Copier
-from consensual.objects.nested_calls import nested_calls
 from consensual.objects.normal_form import SCALARS
 from consensual.objects.restoring import runs_code
 from consensual.raft import Context
@@ -226,9 +225,7 @@ class ReplicatedPart:
         self.prefix = prefix
         self.caller: Optional[Caller] = None  # while it is connected
         self._was_connected = False
-        type_: Any = type(instance)
-        methods = _methods_of(type_)
-        _check_nested_calls(type_)
+        methods = _methods_of(type(instance))
         self.methods = {prefix + name: method for name, method in methods.items()}
         self.actions: dict[Method, str] = {}
         for name, method in methods.items():
@@ -281,19 +278,6 @@ def _methods_of(type_: type) -> dict[str, Method]:
                 'it another name'
             )
     return found
-
-
-@cache
-def _check_nested_calls(type_: Any) -> None:
-    """Raise `TypeError` for a command or query that calls another one: it would fail half-way."""
-    for method in _methods_of(type_).values():
-        for text, called in nested_calls(method.function, type_):
-            if hasattr(called, MARK):
-                other: Method = getattr(called, MARK)
-                raise TypeError(
-                    f'{method.name} cannot call {text}(), which goes through the cluster: move the '
-                    f'code of {other.name} to a method without a mark, and call that in both'
-                )
 
 
 def type_hints(annotated: Any, name: str) -> dict[str, Any]:

@@ -1,6 +1,6 @@
 """Reads the annotations and attributes of records, such as dataclasses, and copies records."""
 
-from functools import cache
+from functools import cache, cached_property
 from inspect import get_annotations
 from typing import Any, TypeVar, get_args, get_origin, get_type_hints, is_typeddict
 
@@ -53,6 +53,11 @@ def attributes_of(instance: object) -> dict[str, Any]:
         if hasattr(instance, name):
             attributes[name] = getattr(instance, name)
     return attributes
+
+
+def is_cached(type_: type, name: str) -> bool:
+    """Return whether an attribute is a `cached_property`, which a copy computes by itself."""
+    return isinstance(getattr(type_, name, None), cached_property)
 
 
 @cache

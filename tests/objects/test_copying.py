@@ -195,13 +195,12 @@ def test_state_can_have_objects_without_equality() -> None:
     Copier(WithoutEquality, 'the value').view(WithoutEquality(3), Comparison())
 
 
-def test_cached_property_is_allowed_only_if_it_cannot_change() -> None:
-    """Otherwise, a restored node would compute it again, and the others would not."""
-    box, frozen = Box([1]), FrozenBox((1,))
-    assert (box.total, frozen.total) == (1, 1)
-    Copier(FrozenBox, 'the box').view(frozen, Comparison())
-    with pytest.raises(ValueError, match=r'Box\.total is a cached_property.*: use a property'):
-        Copier(Box, 'the box').view(box, Comparison())
+@pytest.mark.parametrize('count', [1, 100])
+def test_value_of_a_cached_property_is_not_a_part_of_the_state(count: int) -> None:
+    boxes, frozen = [Box([1]) for _ in range(count)], FrozenBox((1,))
+    assert (boxes[-1].total, frozen.total) == (1, 1)
+    assert Copier(FrozenBox, 'the box').view(frozen, Comparison()) == {'items': [1]}
+    assert Copier(list[Box], 'the boxes').view(boxes, Comparison()) == [{'items': [1]}] * count
 
 
 def compare(**values: Any) -> None:
@@ -219,6 +218,15 @@ def test_object_in_two_places_is_found() -> None:
         compare(first=[tree], numbers=[*range(200_000)], second={'x': tree})
     with pytest.raises(ValueError, match=r'^Tree.* is in only and again in only'):
         compare(only=[tree, Tree('b', [tree])])
+
+
+def test_object_in_two_places_is_found_among_very_many_attributes() -> None:
+    values = {f'a{number}': [number] for number in range(300)}
+    compare(**values)
+    with pytest.raises(ValueError, match=r'^\[7\] is in a7 and again in last'):
+        compare(**values, last=values['a7'])
+    with pytest.raises(ValueError, match=r'^\[299\] is in the state and again in last'):
+        compare(**values, last=values['a299'])
 
 
 def test_values_that_cannot_be_changed_can_be_in_two_places() -> None:

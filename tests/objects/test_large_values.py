@@ -265,5 +265,3 @@ def test_list_in_a_tuple_that_is_in_two_places_is_found(number: int) -> None:
 def test_many_values_that_cannot_be_changed_can_be_one_object() -> None:
     points = [Point(0.0)] * MANY
     write(list[Point], points)
-    with pytest.raises(ValueError, match=r'compare it by `==` in move\(\)'):
-        join(Copier(list[Point], 'the value').view(points, Comparison(identity='move')))

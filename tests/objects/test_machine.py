@@ -68,23 +68,51 @@ def test_attribute_of_the_class_needs_an_annotation() -> None:
         ObjectMachine(Inventory())
 
 
-def test_cached_property_is_refused() -> None:
-    """It would keep its value after the next command."""
+@dataclass
+class Prices:
+    items: dict[str, int] = field(default_factory=dict)
 
-    @dataclass
-    class Inventory:
-        items: dict[str, int] = field(default_factory=dict)
+    @cached_property
+    def total(self) -> int:
+        return sum(self.items.values())
 
-        @cached_property
-        def total(self) -> int:
-            return sum(self.items.values())
+    @command
+    def add(self, name: str) -> None:
+        self.items[name] = 1
+        vars(self).pop('total', None)
+
+
+def test_cached_property_is_not_in_a_snapshot() -> None:
+    machine = started(prices := Prices({'tea': 2}))
+    assert prices.total == 2
+    assert machine.snapshot()['parts'] == {'': {'items': {'tea': 2}}}
+
+
+def test_cached_property_is_computed_again_when_the_state_is_replaced() -> None:
+    machine = started(prices := Prices({'tea': 2}))
+    assert prices.total == 2
+    machine.restore(started(Prices({'tea': 5})).snapshot())
+    assert prices.total == 5
+    machine.reset()
+    assert prices.total == 2
+
+
+def test_cached_property_with_an_annotation_is_state() -> None:
+    class Visitors:
+        names: list[str]
+
+        @cached_property  # type: ignore[no-redef]
+        def names(self) -> list[str]:
+            return []
 
         @command
         def add(self, name: str) -> None:
-            self.items[name] = 1
+            self.names.append(name)
 
-    with pytest.raises(TypeError, match=r'Inventory.total is a cached_property.*: use a property'):
-        ObjectMachine(Inventory())
+    machine = started(Visitors())
+    apply(machine, 'add', {'name': 'ann'})
+    ObjectMachine(restored := Visitors()).restore(machine.snapshot())
+    assert restored.names == ['ann']
 
 
 def test_container_itself_is_refused() -> None:

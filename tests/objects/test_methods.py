@@ -1,13 +1,12 @@
-"""`Method`: the arguments of a call as JSON. `ReplicatedPart`: which methods are refused."""
-
-import asyncio
-from collections.abc import Coroutine
-from typing import Any
+"""`Method`: the arguments of a call as JSON, and calls inside of a command."""
 
 import pytest
 
-from consensual.objects import command, query
-from consensual.objects.methods import Method, ReplicatedPart
+from consensual.objects import command
+from consensual.objects.methods import Method
+from consensual.raft.errors import ProcessorFailed, WaitingInsideProcessor
+from tests.objects.clusters import one_node
+from tests.support.marks import in_virtual_time
 
 
 def left(_self: object, item: str, *, least: int = 0) -> int:
@@ -31,65 +30,21 @@ class Plain:
         self.count += count
         return self.count
 
-    @query
-    def read(self) -> int:
+
+class Careful(Plain):
+    @command
+    def add_twice(self, *, is_nested: bool) -> int:
+        if is_nested:
+            self.add(2)  # type: ignore[unused-coroutine]
+        self.count += 2
         return self.count
 
-    def later(self) -> Coroutine[Any, Any, int]:
-        return self.add()
 
-
-class WithSuper(Plain):
-    @command
-    def add(self, count: int = 1) -> int:  # type: ignore[override]
-        self.count += 1
-        return super().add(count)  # type: ignore[return-value]
-
-
-class WithSuperOfAClass(Plain):
-    @command
-    def add_two(self) -> None:
-        super(WithSuperOfAClass, self).add(2)  # noqa: UP008
-
-
-class WithTheBaseClass(Plain):
-    @command
-    def add_two(self) -> None:
-        Plain.add(self, 2)
-
-
-class WithItself(Plain):
-    @query
-    def double(self) -> int:
-        return sum([self.read() for _ in range(2)])  # type: ignore[misc]
-
-
-@pytest.mark.parametrize(
-    ('type_', 'text'),
-    [
-        (WithSuper, r'WithSuper\.add cannot call super\(\)\.add\(\), .* the code of Plain\.add to'),
-        (WithSuperOfAClass, r'add_two cannot call super\(WithSuperOfAClass, self\)\.add\(\)'),
-        (WithTheBaseClass, r'add_two cannot call Plain\.add\(\)'),
-        (WithItself, r'double cannot call self\.read\(\)'),
-    ],
-)
-def test_method_that_calls_a_marked_one_is_refused_before_it_can_change_the_state(
-    type_: type, text: str
-) -> None:
-    with pytest.raises(TypeError, match=text):
-        ReplicatedPart(type_(), '')
-
-
-def test_other_calls_with_the_name_of_a_command_are_accepted() -> None:
-    """The items of the set, the function that the mark wraps, and a call after the command."""
-
-    class Names(Plain):
-        names: set[str] = set()  # noqa: RUF012
-
-        @command
-        def add_name(self, name: str) -> None:
-            self.names.add(name)
-            self.add.__wrapped__(self, 1)  # type: ignore[attr-defined]
-            asyncio.get_running_loop().call_soon(lambda: self.add(1))
-
-    assert 'add_name' in ReplicatedPart(Names(), '').methods
+@pytest.mark.asyncio
+@in_virtual_time[1]
+async def test_call_of_another_command_fails_only_when_it_is_made() -> None:
+    async with one_node(Careful()) as cluster:
+        with pytest.raises(ProcessorFailed) as failure:
+            await cluster.state.add_twice(is_nested=True)
+        assert isinstance(failure.value.__cause__, WaitingInsideProcessor)
+        assert await cluster.state.add_twice(is_nested=False) == 2

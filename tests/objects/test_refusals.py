@@ -1,0 +1,145 @@
+"""An object or a snapshot is refused only for a fact about the state, and never for its code."""
+
+import logging
+from dataclasses import dataclass, field
+from itertools import count
+from typing import Any, ClassVar, Optional
+
+import attrs
+import pytest
+
+from consensual.objects import command, query
+from consensual.objects.machine import ObjectMachine
+from tests.objects.test_machine import apply, started
+
+PAPERS = ['white', 'black']
+messages = count(1)
+
+
+@dataclass(frozen=True)
+class Card:
+    name: str
+
+
+@attrs.frozen
+class Suit:
+    name: str
+
+
+@dataclass(frozen=True, eq=False)
+class Seat:
+    row: int
+
+
+@dataclass
+class Table:
+    papers: list[str] = field(default_factory=list)
+    cards: list[Card] = field(default_factory=list)
+    suits: list[Suit] = field(default_factory=list)
+    seats: list[Seat] = field(default_factory=list)
+
+    USUAL: ClassVar[list[str]] = ['grey']
+
+    @command
+    def store_constant(self) -> None:
+        self.papers = PAPERS
+
+    @command
+    def store_constant_of_the_class(self) -> None:
+        self.papers = self.USUAL
+
+    @command
+    def count_messages(self) -> None:
+        logging.getLogger('table').debug('message %d', next(messages))
+
+    @command
+    def share_frozen_records(self) -> None:
+        self.cards, self.suits = [Card('ace')] * 2, [Suit('hearts')] * 2
+        assert self.cards is not self.suits  # type: ignore[comparison-overlap]
+
+    @command
+    def share_record_without_equality(self) -> None:
+        self.seats = [Seat(1)] * 2
+
+    @query
+    def list_papers(self) -> int:
+        return len(self.papers)
+
+
+@pytest.mark.parametrize(
+    'action',
+    ['store_constant', 'store_constant_of_the_class', 'count_messages', 'share_frozen_records'],
+)
+def test_correct_command_ends_no_snapshots(action: str, caplog: pytest.LogCaptureFixture) -> None:
+    machine = started(table := Table())
+    apply(machine, action, {})
+    ObjectMachine(restored := Table()).restore(machine.snapshot())
+    assert (restored, caplog.text) == (table, '')
+
+
+def test_record_without_equality_in_two_places_has_no_snapshot() -> None:
+    """The two seats are equal, and their copies would not be."""
+    machine = started(Table())
+    apply(machine, 'share_record_without_equality', {})
+    with pytest.raises(ValueError, match=r'is in Table\.seats and again in Table\.seats'):
+        machine.snapshot()
+
+
+def test_query_does_not_read_the_rest_of_the_state() -> None:
+    reads = []
+
+    class Watched(Table):
+        def __getattribute__(self, name: str) -> Any:
+            reads.append(name)
+            return super().__getattribute__(name)
+
+    machine = started(Watched())
+    reads.clear()
+    assert (machine.queries['list_papers']({}), reads) == (0, ['papers'])
+
+
+@dataclass
+class Account:
+    balance: int = 0
+
+    @command
+    def deposit(self, amount: int) -> None:
+        self.balance += amount
+
+
+@dataclass
+class Shop:
+    account: Optional[Account]
+
+    @command
+    def close(self) -> None:
+        self.account = None
+
+
+@dataclass
+class App:
+    account: Account
+    shop: Shop
+
+
+def test_part_in_another_part_begins_as_a_copy(caplog: pytest.LogCaptureFixture) -> None:
+    """As in release 1. Later it would be a copy only on the nodes that restore a snapshot."""
+    account = Account(3)
+    machine = started(app := App(account, Shop(account)))
+    assert 'is in App.account and again in Shop.account' in caplog.text
+    apply(machine, 'account.deposit', {'amount': 1})
+    assert app == App(Account(4), Shop(Account(3)))
+    app.shop.account = account
+    with pytest.raises(ValueError, match=r'is in App\.account and again in Shop\.account'):
+        machine.snapshot()
+
+
+def test_frozen_record_in_two_places_of_the_initial_state_begins_as_two() -> None:
+    machine = started(Table(seats=[Seat(1)] * 2))
+    assert machine.snapshot()['parts']['']['seats'] == [{'row': 1}] * 2
+
+
+def test_list_in_two_places_of_the_initial_state_is_refused() -> None:
+    empty: list[Any] = []
+    with pytest.raises(ValueError, match=r'is in Table\.papers and again in Table\.cards'):
+        ObjectMachine(Table(empty, empty))
