@@ -10,6 +10,7 @@ from consensual.lazy_names import load_lazily
 
 if TYPE_CHECKING:
     from consensual.testing import faults
+    from consensual.testing import hash_order as hash_order
     from consensual.testing.copies.check import CopiesDiffer, check_commands
     from consensual.testing.faults.schedules import ScheduledFault, draw_schedule, schedule_faults
     from consensual.testing.invariants.checker import InvariantViolation

@@ -1,19 +1,26 @@
 """pytest plugin: provides the fixture `cluster`, and saves a trace when a test fails.
 
-pytest loads it automatically if the package is installed.
+pytest loads it in every run if the package is installed, also in other projects. So this module
+imports the testing kit only when a test uses it.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Generator, Iterator
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 import pytest
 
-from consensual.testing.hash_order import find_difference
-from consensual.testing.invariants.checker import InvariantViolation
-from consensual.testing.simulation.simulated_node import Made
-from consensual.testing.simulation.simulation import InvariantsBroken, Simulation
+from consensual import testing  # imports each of its names at the first use
 
-_SIMULATIONS = pytest.StashKey[dict[Simulation, int]]()
+if TYPE_CHECKING:
+    from consensual.testing.simulation.simulated_node import Made
+    from consensual.testing.simulation.simulation import Simulation
+
+_CHECK_COMMANDS = 'consensual_check_commands'
+"""The name of the option that turns `_CommandCheck` on."""
+
+_SIMULATIONS = pytest.StashKey['dict[Simulation, int]']()
 """The key of a test's simulations in its stash, where the hooks below find them.
 
 The dict maps each simulation to the number of its violations that were already reported.
@@ -45,7 +52,7 @@ def cluster(request: pytest.FixtureRequest) -> Iterator[MakeCluster]:
     simulations: dict[Simulation, int] = request.node.stash.setdefault(_SIMULATIONS, {})
 
     def make(make_machine: Callable[[], Made], nodes: int = 3, **options: Any) -> Simulation[Made]:
-        simulation = Simulation(make_machine, **options)
+        simulation = testing.Simulation(make_machine, **options)
         simulations[simulation] = 0
         simulation.start_cluster(nodes)
         return simulation
@@ -59,6 +66,21 @@ def cluster(request: pytest.FixtureRequest) -> Iterator[MakeCluster]:
             simulation.close()
 
 
+def pytest_addoption(parser: pytest.Parser) -> None:
+    """Add `--consensual-check-commands`, and the same setting for the configuration file."""
+    text = 'apply the commands of simulated clusters again in two other processes, and compare them'
+    parser.getgroup('consensual').addoption(
+        '--consensual-check-commands', action='store_true', dest=_CHECK_COMMANDS, help=text
+    )
+    parser.addini(_CHECK_COMMANDS, text, type='bool', default=False)
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    """Add the hooks that start other processes, if the user has asked for them."""
+    if config.getoption(_CHECK_COMMANDS) or config.getini(_CHECK_COMMANDS):
+        config.pluginmanager.register(_CommandCheck(), _CHECK_COMMANDS)
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> Generator[None, Any, Any]:
     """Fail the test if an invariant was violated; save traces if the test fails."""
@@ -70,21 +92,37 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> Generator[None, Any, Any]
             pyfuncitem.stash[_SIMULATIONS][simulation] = len(simulation.broken)
         raise
     _check_invariants(pyfuncitem)
-    for simulation, _ in _simulations_with_names(pyfuncitem):
-        simulation.remember_commands()
-    _check_order_of_sets()
     return result
 
 
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_teardown() -> Generator[None, Any, Any]:
-    """Run the check of `hash_order` for simulations that a fixture has closed after the test.
+class _CommandCheck:
+    """Fails a test if a command's effect depends on the process; see `hash_order`.
 
-    Otherwise a difference in them would be found later, and fail the next test.
+    It is registered after this module, so its wrappers run around those of the module.
     """
-    result = yield
-    _check_order_of_sets()
-    return result
+
+    @pytest.hookimpl(wrapper=True)
+    def pytest_pyfunc_call(self, pyfuncitem: pytest.Function) -> Generator[None, Any, Any]:
+        """Check the simulations of the fixture `cluster`, and those whose `with` block ended."""
+        result = yield
+        for simulation in pyfuncitem.stash.get(_SIMULATIONS, {}):
+            simulation.remember_commands()
+        self._check()
+        return result
+
+    @pytest.hookimpl(wrapper=True)
+    def pytest_runtest_teardown(self) -> Generator[None, Any, Any]:
+        """Check the simulations that fixtures have closed, which would else fail the next test."""
+        result = yield
+        self._check()
+        return result
+
+    def _check(self) -> None:
+        if (difference := testing.hash_order.find_difference()) is not None:
+            violation = testing.InvariantViolation(
+                'applied_is_the_same_everywhere', 0.0, difference
+            )
+            raise testing.InvariantsBroken([violation])
 
 
 def _check_invariants(item: pytest.Function) -> None:
@@ -93,16 +131,9 @@ def _check_invariants(item: pytest.Function) -> None:
         reported = item.stash[_SIMULATIONS][simulation]
         if len(simulation.broken) > reported:
             item.stash[_SIMULATIONS][simulation] = len(simulation.broken)
-            raise InvariantsBroken(simulation.broken[reported:], simulation.leave_trace(file))
-
-
-def _check_order_of_sets() -> None:
-    """Raise `InvariantsBroken` if a command's effect depends on the process; see `hash_order`."""
-    difference = find_difference()
-    if difference is not None:
-        raise InvariantsBroken(
-            [InvariantViolation('applied_is_the_same_everywhere', 0.0, difference)]
-        )
+            raise testing.InvariantsBroken(
+                simulation.broken[reported:], simulation.leave_trace(file)
+            )
 
 
 def _simulations_with_names(item: pytest.Function) -> Iterator[tuple[Simulation, str]]:

@@ -191,16 +191,6 @@ class Parcel:
     id: UUID = field(default_factory=uuid4)
 
 
-@found('parcels.* is .* leaves out a field whose default', ('add', Parcel('tea')))
-@dataclass
-class ClientWithoutId:
-    parcels: dict[str, str] = field(default_factory=dict)
-
-    @command
-    def add(self, parcel: Parcel) -> None:
-        self.parcels[parcel.name] = str(parcel.id)
-
-
 @found(r"parcels\[0\]\['id'\] is .* calls urandom\(\) in careless_classes", ('add', 'tea'))
 @dataclass
 class CommandMakesId:
@@ -209,25 +199,6 @@ class CommandMakesId:
     @command
     def add(self, name: str) -> None:
         self.parcels.append(Parcel(name))
-
-
-@dataclass
-class Reading:
-    value: int
-    year: int = field(init=False)
-
-    def __post_init__(self) -> None:
-        self.year = time.localtime().tm_year
-
-
-@found(r"readings\[0\]\['year'\] is 2", ('add', Reading(5)))
-@dataclass
-class ComputedField:
-    readings: list[Reading] = field(default_factory=list)
-
-    @command
-    def add(self, reading: Reading) -> None:
-        self.readings.append(reading)
 
 
 # The order of sets, and `python -O`

@@ -86,11 +86,9 @@ class ConstantWithoutCopy:
 HISTORY = []
 
 
-@found('the commands change the global variable HISTORY', ('put', 'a'))
+@found('raises IndexError on another.* global variable HISTORY', ('put', 'a'), ('undo',))
 @dataclass
 class HistoryOutside:
-    """The calls do not show it, but `undo` will find nothing after a restart."""
-
     content: str = ''
 
     @command
@@ -106,7 +104,7 @@ class HistoryOutside:
 total = 0
 
 
-@found('the commands change the global variable total', ('add', 1))
+@found('last is 2 on one, and 1 on another.* global variable .*total', ('add', 1))
 @dataclass
 class GlobalStatement:
     last: int = 0
@@ -115,7 +113,37 @@ class GlobalStatement:
     def add(self, amount: int) -> None:
         global total
         total += amount
-        self.last = amount
+        self.last = total
+
+
+numbers = count(1)
+
+
+@found('last is 2 on one, and 1 on another.* global variable numbers', ('write',))
+@dataclass
+class NumberFromIterator:
+    """One call is enough, because all calls are made twice."""
+
+    last: int = 0
+
+    @command
+    def write(self) -> None:
+        self.last = next(numbers)
+
+
+@found('theme.* class attribute SharedTheme.USUAL', ('reset',), ('paint', 'red'))
+@dataclass
+class SharedTheme:
+    USUAL: ClassVar[dict[str, str]] = {'paper': 'grey'}
+    theme: dict[str, str] = field(default_factory=dict)
+
+    @command
+    def reset(self) -> None:
+        self.theme = self.USUAL
+
+    @command
+    def paint(self, colour: str) -> None:
+        self.theme['paper'] = colour
 
 
 workers = cycle(['ann', 'bob', 'cid'])
@@ -244,6 +272,23 @@ class IsForRecords:
         self.cards.append(self.top)
 
 
+NO_CARD = Card('')
+
+
+@found('it returns True on one, and False on another.* Use `==`', ('clear',), ('is_clear',))
+@dataclass
+class IsInQuery:
+    top: Card = NO_CARD
+
+    @command
+    def clear(self) -> None:
+        self.top = NO_CARD
+
+    @query
+    def is_clear(self) -> bool:
+        return self.top is NO_CARD
+
+
 @found('changes is .* when the object is a copy', ('set', 'a'), ('set', 'b'))
 class CountsAssignments:
     changes: int
@@ -315,6 +360,16 @@ class QuerySorts:
     def top(self) -> int:
         self.scores.sort(reverse=True)
         return self.scores[0]
+
+
+@found(r"take.* is a query, but has changed names from \['ann'\] to \[\]", ('take',))
+@dataclass
+class QueryChangesAndRaises:
+    names: list[str] = field(default_factory=lambda: ['ann'])
+
+    @query
+    def take(self) -> str:
+        raise LookupError(self.names.pop())
 
 
 @found('a thread or the event loop', ('reserve', 'a1'))
@@ -404,7 +459,7 @@ class Store:
         self.account.balance -= price
 
 
-@found('is in SharedPart.account and again in SharedPart.store', ('store.buy', 3))
+@found('is in SharedPart.account and again in Store.account', ('store.buy', 3))
 class SharedPart:
     def __init__(self) -> None:
         self.account = Account()

@@ -134,7 +134,7 @@ def test_class_can_be_defined_in_a_function(limit: int) -> None:
         @command
         def remember(self, name: str) -> int:
             seen.append(name)
-            return len(self.items) % limit
+            return len(seen) % limit
 
     check_commands(Local, [('add', 'a')] * 5)
     with pytest.raises(CopiesDiffer, match='the variable seen outside of Local'):

@@ -127,7 +127,7 @@ def test_part_that_is_also_in_another_part_is_refused() -> None:
     counter = Counter()
     with (
         Simulation(lambda: Pair(counter, Sum(counter))) as simulation,  # type: ignore[arg-type]
-        pytest.raises(ValueError, match=r'is in Pair\.left and again in Pair\.right'),
+        pytest.raises(ValueError, match=r'is in Pair\.left and again in Sum\.counter'),
     ):
         simulation.start_cluster(1)
 

@@ -225,6 +225,7 @@ class PytestRun:
         (folder / 'test_it.py').write_text(TESTS, encoding='utf-8')
         options = ['-p', 'pytest_asyncio.plugin', '-p', 'consensual.testing.plugin']
         options += ['-p', 'no:cacheprovider', '--junitxml=report.xml']
+        options += ['--consensual-check-commands']
         options += ['-o', 'asyncio_default_fixture_loop_scope=function']
         self.output = run_python(
             '-m',
@@ -366,6 +367,76 @@ def test_tests_with_the_same_seed_have_their_own_traces(run: PytestRun) -> None:
 
 def test_failure_without_a_trace_shows_the_seed(run: PytestRun) -> None:
     assert 'seed 21; no trace was recorded (is_traced=False)' in run.failures['test_untraced']
+
+
+def run_pytest(folder: Path, source: str, *options: str) -> str:
+    """Run one file of tests with the plugin, and return the output."""
+    (folder / 'test_it.py').write_text(source, encoding='utf-8')
+    return run_python('-m', 'pytest', '-qs', *options, folder=folder, **NO_PLUGINS).stdout
+
+
+PLUGIN = '-p', 'consensual.testing.plugin'
+
+UNRELATED = """
+import atexit, sys
+
+def test_nothing():
+    atexit.register(lambda: print(*sys.modules))
+"""
+
+
+def test_run_that_does_not_use_the_plugin_imports_no_part_of_the_kit(tmp_path: Path) -> None:
+    without, with_plugin = (
+        {*run_pytest(tmp_path, UNRELATED, *options).splitlines()[-1].split()}
+        for options in ((), PLUGIN)
+    )
+    assert with_plugin - without == {
+        'consensual',
+        'consensual.lazy_names',
+        'consensual.log_text',
+        'consensual.old_names',
+        'consensual.testing',
+        'consensual.testing.plugin',
+    }
+
+
+COUNTS_PROCESSES = """
+import atexit, sys
+from consensual.testing import Simulation
+from tests.testing.correct_machines import Notes, RestoreTakesValueApart
+
+events = []
+sys.addaudithook(lambda name, _: name in ('subprocess.Popen', 'os.fork') and events.append(name))
+atexit.register(lambda: print(len(events), 'processes'))
+
+def write(simulation):
+    for number in range(70):
+        simulation['n1'].execute('write', {'text': str(number)}).result()
+
+def test_with_block():
+    with Simulation(Notes) as simulation:
+        simulation.start_cluster(3)
+        write(simulation)
+
+def test_fixture(cluster):
+    write(cluster(RestoreTakesValueApart))
+"""
+
+
+@pytest.mark.parametrize(
+    ('options', 'is_asked'),
+    [
+        ((), False),
+        (('--consensual-check-commands',), True),
+        (('-o', 'consensual_check_commands=true'), True),
+    ],
+)
+def test_correct_machines_pass_and_other_processes_start_only_on_request(
+    options: tuple[str, ...], tmp_path: Path, *, is_asked: bool
+) -> None:
+    *_, summary, processes = run_pytest(tmp_path, COUNTS_PROCESSES, *PLUGIN, *options).splitlines()
+    assert summary.startswith('2 passed in')
+    assert (processes != '0 processes') == is_asked
 
 
 def test_package_metadata_registers_the_plugin(tmp_path: Path) -> None:

@@ -7,17 +7,13 @@ from inspect import iscoroutine
 from operator import attrgetter
 from typing import Any, TypeVar
 
-import msgspec
-from msgspec import inspect
-
 from consensual.objects.machine import MethodMachine
 from consensual.objects.methods import Method
 from consensual.raft import Context
-from consensual.raft.driver.processors import text_for_log
 from consensual.testing.copies import definitions
 from consensual.testing.copies.comparison import find_difference
-from consensual.testing.copies.process import Call, apply
-from consensual.testing.simulation.simulated_object import check_parts
+from consensual.testing.copies.process import Call, Request, apply
+from consensual.testing.simulation.simulated_object import object_machine
 
 State = TypeVar('State')
 
@@ -33,8 +29,8 @@ def check_commands(
 
     The calls are made on two copies of the object. The first copy never stops. The second is
     restored from a snapshot after each call, in a process that seems to run on another host, 20
-    years later. Then both copies get all calls again, without the arguments and fields whose
-    default is made by a function: a client can leave those out.
+    years later. Then both copies get all calls again, to show what the first ones have left in
+    variables and caches outside of the state.
 
     make_object: returns the object that is passed to `Cluster`, such as its class.
     calls: the calls of commands and queries, in order. Each is the name of a method with its
@@ -47,8 +43,7 @@ def check_commands(
     if definitions.is_other_process:
         raise definitions.ReachedCheckError
     made = make_object()
-    check_parts(made)
-    machine = MethodMachine(made)
+    machine = object_machine(made)
     initial = machine.initial
     caller = _Caller(machine)
     for part in machine.parts:
@@ -60,11 +55,17 @@ def check_commands(
         for part in machine.parts:
             part.disconnect()
     make = make_object if isinstance(make_object, type) else partial(_same, make_object())
-    difference = find_difference(
-        definitions.dumps(make), initial, caller.calls + caller.repeated_calls()
-    )
+    twice = [
+        call._replace(context=_context_of(index)) for index, call in enumerate(caller.calls * 2, 1)
+    ]
+    difference = find_difference(Request(definitions.dumps(make), initial, twice))
     if difference is not None:
         raise CopiesDiffer(difference)
+
+
+def _context_of(index: int) -> Context:
+    """Return the context of a call: term 1, and one call every 0.1 s."""
+    return Context(index, 1, index / 10)
 
 
 def _same(value: State) -> State:
@@ -99,56 +100,9 @@ class _Caller:
 
     async def call(self, action: str, method: Method, packed: Any) -> None:
         """Apply a command or query. Its result and errors are compared later."""
-        index = len(self.calls) + 1
-        call = Call(
-            action, bytes(packed).decode(), Context(index, 1, index / 10), not method.is_command
-        )
+        text = bytes(packed).decode()
+        if method.is_command:
+            text = method.packer.complete(text)  # as the node that sends it does
+        call = Call(action, text, _context_of(len(self.calls) + 1), not method.is_command)
         self.calls.append(call)
         await apply(self._machine, call)
-
-    def repeated_calls(self) -> list[Call]:
-        """Return the calls once more, as a client may shorten them; see `_without_defaults`."""
-        methods = {
-            name: each for part in self._machine.parts for name, each in part.methods.items()
-        }
-        repeated = []
-        for call in self.calls:
-            index, text = call.context.index + len(self.calls), call.arguments
-            if not call.is_query:
-                type_ = inspect.type_info(methods[call.name].packer.type)
-                shortened = _without_defaults(type_, msgspec.json.decode(text))
-                text = text_for_log(
-                    call.name,
-                    msgspec.json.encode(shortened).decode(),
-                    self._machine.processors[call.name],
-                )
-            repeated.append(
-                call._replace(
-                    arguments=text,
-                    context=Context(index, 1, index / 10),
-                    is_shortened=text != call.arguments,
-                )
-            )
-        return repeated
-
-
-def _without_defaults(type_: Any, value: Any) -> Any:
-    """Return a JSON value without the fields whose default is made by a function, at any depth.
-
-    type_: the type of the value, from `msgspec.inspect.type_info`.
-    """
-    if isinstance(type_, inspect.UnionType):
-        records = [each for each in type_.types if hasattr(each, 'fields')]
-        type_ = records[0] if len(records) == 1 else type_
-    if isinstance(value, list) and hasattr(type_, 'item_type'):
-        return [_without_defaults(type_.item_type, item) for item in value]
-    if isinstance(value, dict) and isinstance(type_, inspect.DictType):
-        return {key: _without_defaults(type_.value_type, item) for key, item in value.items()}
-    if isinstance(value, dict) and hasattr(type_, 'fields'):
-        fields = {field.encode_name: field for field in type_.fields}
-        return {
-            name: _without_defaults(fields[name].type, item) if name in fields else item
-            for name, item in value.items()
-            if name not in fields or fields[name].default_factory is msgspec.NODEFAULT
-        }
-    return value

@@ -1,7 +1,9 @@
 """Finds variables outside of an object that its commands change.
 
 Such variables, like globals and class attributes, are not in the snapshots of a replicated object.
-So after a restart, their values differ from those on other nodes.
+So after a restart, their values differ from those on other nodes. That is harmless if no result or
+state depends on them, as with a counter for log messages. So this scan only explains a difference
+that was found by its effect.
 """
 
 import sys
@@ -10,7 +12,6 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import is_dataclass
 from datetime import date, timedelta
-from itertools import count
 from pathlib import Path
 from random import Random
 from types import CodeType, FunctionType, ModuleType
@@ -22,7 +23,7 @@ from consensual.testing.copies.definitions import is_library
 
 CONTAINERS = dict, list, set, deque, bytearray
 CONSTANTS = str, int, float, bytes, date, timedelta, UUID
-DATA = (*CONTAINERS, str, int, float, tuple, count, Random)
+DATA = (*CONTAINERS, str, int, float, tuple, Random)
 """Types whose changes are found. Other objects, such as loggers, may change."""
 
 
@@ -30,17 +31,16 @@ class HiddenState:
     """The variables outside of an object that its class can use.
 
     Function calls are followed by their names, so there may be a few more variables than those that
-    commands really use. `find_changes` reports only what has changed.
+    commands really use.
 
     types: the class of the object, or the classes of its attributes that have commands or queries.
     constants: the `repr` of each variable with an immutable value, by the variable's description.
     """
 
     def __init__(self, types: Iterable[type]) -> None:
-        self._getters: dict[str, Callable[[], Any]] = {}  # by the description of the variable
         self._names: set[str] = set()  # all global and attribute names that the visited code uses
         self.constants: dict[str, str] = {}
-        self._suspects: dict[str, Callable[[], bool]] = {}  # see `find_suspects`
+        self._suspects: dict[str, Callable[[], bool]] = {}  # by the description of the variable
         self._seen: dict[int, object] = {}  # the visited functions, classes and modules, by id
         self._owners: list[type | ModuleType] = []  # their attributes in `_names` are watched
         for type_ in types:
@@ -49,29 +49,10 @@ class HiddenState:
             for name in self._names & vars(owner).keys():
                 what = 'class attribute' if isinstance(owner, type) else 'variable'
                 self._add(f'the {what} {owner.__name__}.{name}', vars(owner).get, name)
-        self._before = self._copy_all()
-
-    def find_changes(self) -> list[str]:
-        """Return descriptions of the variables that have changed since `__init__`.
-
-        A variable that was None is ignored: it is assumed to be initialised at its first use.
-        """
-        after = self._copy_all()
-        return [
-            name
-            for name, value in self._before.items()
-            if value is not None and after[name] != value
-        ]
 
     def find_suspects(self) -> list[str]:
-        """Return descriptions of what else can differ after a restart, but is often harmless.
-
-        These are caches with content, iterators, and objects of the user that have changed.
-        """
+        """Return descriptions of iterators, used caches, and variables changed since `__init__`."""
         return [name for name, is_suspect in self._suspects.items() if is_suspect()]
-
-    def _copy_all(self) -> dict[str, Any]:
-        return {name: _copy_if_possible(get()) for name, get in self._getters.items()}
 
     def _add(self, description: str, get: Callable[..., Any], *arguments: Any) -> None:
         """Watch the variable that `get(*arguments)` reads, and what its value refers to."""
@@ -86,11 +67,14 @@ class HiddenState:
                 and _is_of_user(type(value))
                 and hasattr(value, '__dict__')
             ):
-                before = _copy_if_possible(vars(value))
-                self._suspects[description] = lambda: _copy_if_possible(vars(value)) != before
-            if isinstance(value, DATA):
-                self._getters.setdefault(description, lambda: get(*arguments))
+                self._watch(description, lambda: vars(value))
+            elif isinstance(value, DATA):
+                self._watch(description, lambda: get(*arguments))
             self._visit_value(value)
+
+    def _watch(self, description: str, get: Callable[[], Any]) -> None:
+        before = _copy_if_possible(get())
+        self._suspects.setdefault(description, lambda: _copy_if_possible(get()) != before)
 
     def _visit_value(self, value: Any) -> None:
         """Find the variables that a function, a class or a module can use."""
@@ -184,7 +168,7 @@ def _copy(value: Any) -> Any:
         return [*map(_copy, value.items())]
     if isinstance(value, list | set | frozenset | deque | tuple):
         return [*map(_copy, value)]
-    if isinstance(value, count | bytearray):
+    if isinstance(value, bytearray):
         return repr(value)
     if isinstance(value, Random):
         return value.getstate()

@@ -32,7 +32,6 @@ class Host:
         self._owner = 0  # the id of the process that started the child
         self._start_time = 0.0
         self._is_busy = False  # an answer is unread; stays True if `end` was interrupted
-        atexit.register(self._close)
 
     def __repr__(self) -> str:
         return f'Host({self._hash_seed}, {self._arguments})'
@@ -75,6 +74,7 @@ class Host:
 
     def _start(self) -> None:
         self._close()
+        atexit.register(self._close)
         self._start_time = time.time()
         paths = os.pathsep.join(_absolute_path())
         self._owner = os.getpid()
@@ -94,6 +94,7 @@ class Host:
     def _close(self) -> None:
         if self._process is None:
             return
+        atexit.unregister(self._close)
         for pipe in self._process.stdin, self._process.stdout:
             if pipe is not None:
                 with suppress(BrokenPipeError):

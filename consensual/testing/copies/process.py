@@ -21,12 +21,9 @@ from typing import Any, NamedTuple, Optional, TypeVar
 
 import msgspec
 
-from consensual.objects.copying import Comparison
 from consensual.objects.machine import MethodMachine
-from consensual.objects.methods import Method
 from consensual.raft import Context, SupportsSnapshot
 from consensual.raft.core.log import Entry, NoOp
-from consensual.raft.driver.batches import join
 from consensual.raft.driver.processors import ProcessorCall, current_processor, prepare
 from consensual.testing.copies import another_host, definitions
 from consensual.testing.copies.hidden_state import HiddenState
@@ -51,14 +48,12 @@ class Call(NamedTuple):
 
     arguments: as JSON text.
     context: the position in the log and the time.
-    is_shortened: a client has left out arguments or fields whose default is made by a function.
     """
 
     name: str
     arguments: str
     context: Context
     is_query: bool = False
-    is_shortened: bool = False
 
 
 class Request(NamedTuple):
@@ -69,7 +64,7 @@ class Request(NamedTuple):
     state: a snapshot to begin with; None for the initial state.
     restarts: whether to restore the state from a snapshot after each call, in a new process.
     differences: the names of the `another_host.DIFFERENCES` that are turned on.
-    explains: whether to fill in `Step.inputs`. This takes longer.
+    explains: whether to fill in `Step.inputs`, `Report.suspects` and `Report.constants`.
     """
 
     make: bytes
@@ -87,6 +82,7 @@ class Step(NamedTuple):
     outcome: the result as JSON types, or the name of the exception's class.
     has_raised: whether the call raised an exception.
     state: the state after the call, as JSON types. None if the state machine has no snapshots.
+    effect: the three as one text, which must be the same on all nodes; see `_effect_of`.
     problem: the text of the error if the snapshot of the state has failed; otherwise ''.
     inputs: sentences on the clocks, random numbers and changed global variables that the call used;
         see `OutsideInputs`. '' without `Request.explains`.
@@ -96,6 +92,7 @@ class Step(NamedTuple):
     outcome: Any
     has_raised: bool
     state: Any
+    effect: bytes
     problem: str
     inputs: str
     sleep: float
@@ -105,8 +102,7 @@ class Report(NamedTuple):
     """The answer to a request.
 
     initial: the state before the first call.
-    hidden: the variables outside of the object that the calls have changed.
-    suspects: further variables that can differ after a restart; see `HiddenState.find_suspects`.
+    suspects: variables outside of the object that can differ after a restart; see `HiddenState`.
     constants: the constants outside of the object that the calls can use; see `HiddenState`.
     is_changed_later: the state has changed after the last call had returned.
     error: why the calls could not be applied.
@@ -114,7 +110,6 @@ class Report(NamedTuple):
 
     steps: list[Step]
     initial: Any = None
-    hidden: Sequence[str] = ()
     suspects: Sequence[str] = ()
     constants: Mapping[str, str] = {}
     is_changed_later: bool = False
@@ -185,16 +180,11 @@ def _answer(make: Callable[[], Any], request: Request) -> Report:
     machine = plain_machine(made, request.initial)
     state = request.state if request.state is not None else _read(machine)[0]
     if not (request.restarts and isinstance(machine, SupportsSnapshot)):
-        parts = [part.instance for part in getattr(machine, 'parts', ())]
-        variables = HiddenState(map(type, parts or [machine]))
+        types = map(type, _parts_of(machine) or [machine])
+        variables = HiddenState(types if request.explains else ())
         if request.state is not None:
-            machine.restore(request.state)
+            _restore(machine, request.state)
         steps = asyncio.run(_apply_all(machine, request))
-        hidden, suspects = variables.find_changes(), variables.find_suspects()
-        # Only a replicated object has parts. A plain state machine of a test may change outside
-        # variables on purpose, for example to record its calls. So these are only suspects.
-        if not parts:
-            hidden, suspects = [], hidden + suspects
         # Commands may have started threads, which change the state later.
         threads = [each for each in threading.enumerate() if each is not threading.main_thread()]
         for thread in threads:
@@ -203,7 +193,9 @@ def _answer(make: Callable[[], Any], request: Request) -> Report:
             steps[-1].state,
             steps[-1].problem,
         )
-        return Report(steps, state, hidden, suspects, variables.constants, is_changed_later)
+        return Report(
+            steps, state, variables.find_suspects(), variables.constants, is_changed_later
+        )
     # Imitate restarts: each fork begins with the last snapshot, and applies `length` calls.
     steps, length = [], max(1, ceil(len(request.calls) / MOST_RESTARTS))
     for start in range(0, len(request.calls), length):
@@ -211,7 +203,7 @@ def _answer(make: Callable[[], Any], request: Request) -> Report:
         last = steps[-1].state if steps else state
 
         def apply_part(part: Request = part, last: Any = last) -> list[Step]:
-            machine.restore(last)
+            _restore(machine, last)
             # Starting an event loop takes longer than a command. A replicated object needs no loop.
             run = _run if isinstance(machine, MethodMachine) else asyncio.run
             return run(_apply_all(machine, part))
@@ -242,11 +234,12 @@ async def _apply_all(machine: Any, request: Request) -> list[Step]:
         state, problem = _read(machine)
         used = str(inputs) if request.explains else ''
         sleep_time = another_host.take_sleep()
-        steps.append(Step(outcome, has_raised, state, problem, used, sleep_time))
+        effect = _effect_of(machine, outcome, state, has_raised=has_raised)
+        steps.append(Step(outcome, has_raised, state, effect, problem, used, sleep_time))
         if problem:
             break
         if request.restarts and isinstance(machine, SupportsSnapshot):
-            machine.restore(state)
+            _restore(machine, state)
     return steps
 
 
@@ -267,20 +260,33 @@ async def apply(machine: Any, call: Call) -> tuple[Any, bool]:
         result = processor.function(processor.decode(call.arguments), **keywords)
         if isawaitable(result):
             result = await result
-        return _canonical(machine, call.name, result), False
+        # The methods of an object return JSON types, the same for equal results in all processes.
+        return result if isinstance(machine, MethodMachine) else fingerprint(result), False
     except (Exception, CancelledError, SystemExit) as error:  # noqa: BLE001 - the outcome
         return type(error).__name__, True
     finally:
         current_processor.reset(token)
 
 
-def _canonical(machine: Any, name: str, result: Any) -> Any:
-    """Return a result as JSON types. Equal results give the same, whatever the order of sets."""
-    for part in getattr(machine, 'parts', ()):
-        if name in part.methods:
-            method: Method = part.methods[name]
-            return join(method.result.view(method.unpack_result(result), Comparison()))
-    return fingerprint(result)
+def _parts_of(machine: Any) -> list[object]:
+    """Return the objects with marked methods; none for a plain state machine."""
+    return [part.instance for part in machine.parts] if isinstance(machine, MethodMachine) else []
+
+
+def _effect_of(machine: Any, outcome: Any, state: Any, *, has_raised: bool) -> bytes:
+    """Return `Step.effect`.
+
+    The order of a dict counts in the attributes of an object, where later commands see it. It does
+    not count in what the user's own `snapshot` returns, as in the comparison of real nodes.
+    """
+    is_own = any(isinstance(each, SupportsSnapshot) for each in _parts_of(machine) or [machine])
+    text = msgspec.json.encode(state, order='deterministic' if is_own else None)
+    return msgspec.json.encode([outcome, has_raised]) + text
+
+
+def _restore(machine: SupportsSnapshot, state: Any) -> None:
+    """Restore a copy of a state, because the state machine may keep and change the value."""
+    machine.restore(msgspec.json.decode(msgspec.json.encode(state)))
 
 
 def _read(machine: Any) -> tuple[Any, str]:

@@ -11,10 +11,9 @@ import msgspec
 
 from consensual.leases import PREFIX
 from consensual.machines import Lock
-from consensual.objects.copying import Comparison, attributes_of
 from consensual.objects.machine import MethodMachine
 from consensual.objects.methods import Method, has_methods
-from consensual.raft import SupportsSnapshot
+from consensual.raft.core.program import Program
 from consensual.raft.driver.batches import Divided
 
 if TYPE_CHECKING:
@@ -37,23 +36,16 @@ def plain_machine(made: Any, initial_state: Any) -> Any:
     made: what the test's `make_machine` returned.
     initial_state: see `Environment`.
     """
-    if not is_replicated_object(made):
-        return made
-    machine = MethodMachine(made)
+    return object_machine(made, initial_state) if is_replicated_object(made) else made
+
+
+def object_machine(instance: object, initial_state: Any = None) -> MethodMachine:
+    """Return the state machine of an object, as in a cluster whose nodes all have this version."""
+    machine = MethodMachine(instance)
     if initial_state is not None:
         machine.begin_with(initial_state)
+    machine.use(Program(shape=machine.shape))
     return machine
-
-
-def check_parts(instance: object) -> None:
-    """Raise `ValueError` if two parts of the object share a mutable value.
-
-    A copy of the object, as from a snapshot, would have two separate values instead.
-    """
-    comparison = Comparison()
-    for name, part in attributes_of(instance).items():
-        if has_methods(part) and not isinstance(part, SupportsSnapshot):
-            comparison.check(f'{type(instance).__name__}.{name}', part, part)
 
 
 class SimulatedObject(MethodMachine):
@@ -66,7 +58,6 @@ class SimulatedObject(MethodMachine):
     """
 
     def __init__(self, instance: object, node: 'SimulatedNode', world: 'Environment') -> None:
-        check_parts(instance)
         super().__init__(instance)
         self.instance = instance
         self.locks = Lock()
