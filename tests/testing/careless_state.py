@@ -10,7 +10,7 @@ import threading
 import time
 from collections import defaultdict
 from dataclasses import dataclass, field
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from itertools import count, cycle
 from typing import Any, ClassVar, Optional
 
@@ -234,6 +234,48 @@ class CachedPrices:
         return sum(map(self.look_up, items))
 
 
+@found(
+    'total.* it returns 3 on one, and 7 on another.* `cached_property`',
+    *[('add', 3), ('total',), ('add', 4), ('total',)],
+)
+@dataclass
+class OutdatedTotal:
+    prices: list[int] = field(default_factory=list)
+
+    @cached_property
+    def _total(self) -> int:
+        return sum(self.prices)
+
+    @command
+    def add(self, price: int) -> None:
+        self.prices.append(price)
+
+    @query
+    def total(self) -> int:
+        return self._total
+
+
+@dataclass
+class Basket:
+    prices: list[int] = field(default_factory=list)
+
+    @cached_property
+    def total(self) -> int:
+        return sum(self.prices)
+
+
+@found('due is 3 on one, and 6 on another.* `cached_property`', ('add', 3))
+@dataclass
+class OutdatedTotalOfARecord:
+    basket: Basket = field(default_factory=Basket)
+    due: int = 0
+
+    @command
+    def add(self, price: int) -> None:
+        self.basket.prices.append(price)
+        self.due = self.basket.total
+
+
 # Copies of the object
 
 
@@ -306,6 +348,25 @@ class CountsAssignments:
     @command
     def set(self, value: str) -> None:
         self.value = value
+
+
+@dataclass(frozen=True, eq=False)
+class Seat:
+    row: int
+
+
+@found('is in Theatre.seats and again in Theatre.best', ('build',))
+@dataclass
+class Theatre:
+    """Without `eq`, `==` compares by identity."""
+
+    seats: list[Seat] = field(default_factory=list)
+    best: Optional[Seat] = None
+
+    @command
+    def build(self) -> None:
+        self.best = Seat(1)
+        self.seats.append(self.best)
 
 
 @found('Water.litres contains 0, which would be 0.0', ('add', 2.5), ('reset',))
@@ -428,7 +489,25 @@ class IndirectCall:
         self.serve(count)
 
 
-# Refused before the first call, by the errors of `Cluster`
+@found('sell.* calls another command or query', ('sell', 3))
+class DirectCall(IndirectCall):
+    @command
+    def sell(self, count: int) -> None:
+        super().take(count)
+
+
+@found('is_empty.* calls another command or query', ('is_empty',))
+class QueryCallsQuery(IndirectCall):
+    @query
+    def count(self) -> int:
+        return self.left
+
+    @query
+    def is_empty(self) -> bool:
+        return self.count() == 0
+
+
+# Refused before the first call
 
 
 @found('which would be {} in a copy', ('count', 'a'))

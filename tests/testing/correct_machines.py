@@ -294,6 +294,8 @@ OBJECTS = (
     Diary,
     OwnSnapshots,
     LoggingDiary,
+    CachingDiary,
+    DiaryThatDropsItsCache,
     DiaryWithConstant,
 )
 """Each has the command `write(text)` and the query `read()`."""

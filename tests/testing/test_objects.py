@@ -113,8 +113,10 @@ def test_object_without_marked_methods_is_refused() -> None:
         simulation.start_cluster(1)
 
 
-def test_part_that_is_also_in_another_part_is_refused() -> None:
-    """In a cluster, these would be two counters."""
+def test_part_that_is_also_in_another_part_becomes_two_objects(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    """With a warning, as in a `Cluster`."""
 
     @dataclass
     class Sum:
@@ -124,12 +126,15 @@ def test_part_that_is_also_in_another_part_is_refused() -> None:
         def add(self, amount: int) -> None:
             self.counter.total += amount
 
-    counter = Counter()
-    with (
-        Simulation(lambda: Pair(counter, Sum(counter))) as simulation,  # type: ignore[arg-type]
-        pytest.raises(ValueError, match=r'is in Pair\.left and again in Sum\.counter'),
-    ):
-        simulation.start_cluster(1)
+    def make() -> Pair:
+        counter = Counter()
+        return Pair(counter, Sum(counter))  # type: ignore[arg-type]
+
+    with Simulation(make) as simulation:
+        (node,) = simulation.start_cluster(1)
+        node.call(node.machine.right.add(2)).result()
+        assert (node.machine.left.total, node.machine.right.counter.total) == (0, 2)
+    assert 'is in Pair.left and again in Sum.counter' in caplog.text
 
 
 def test_lock_of_a_simulated_cluster_is_part_of_snapshots() -> None:

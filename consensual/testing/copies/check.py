@@ -7,9 +7,12 @@ from inspect import iscoroutine
 from operator import attrgetter
 from typing import Any, TypeVar
 
+from consensual.objects.attributes import Attributes
+from consensual.objects.copying import Comparison, attributes_of
 from consensual.objects.machine import MethodMachine
-from consensual.objects.methods import Method
+from consensual.objects.methods import Method, has_methods
 from consensual.raft import Context
+from consensual.raft.driver.batches import join
 from consensual.testing.copies import definitions
 from consensual.testing.copies.comparison import find_difference
 from consensual.testing.copies.process import Call, Request, apply
@@ -43,6 +46,7 @@ def check_commands(
     if definitions.is_other_process:
         raise definitions.ReachedCheckError
     made = make_object()
+    _check_parts(made)
     machine = object_machine(made)
     initial = machine.initial
     caller = _Caller(machine)
@@ -61,6 +65,18 @@ def check_commands(
     difference = find_difference(Request(definitions.dumps(make), initial, twice))
     if difference is not None:
         raise CopiesDiffer(difference)
+
+
+def _check_parts(instance: object) -> None:
+    """Raise `ValueError` if a part of the object is in another part, too.
+
+    A `Cluster` only warns, and begins with two separate objects. So no later call would show it.
+    """
+    parts = {name: part for name, part in attributes_of(instance).items() if has_methods(part)}
+    owners = {id(part): f'{type(instance).__name__}.{name}' for name, part in parts.items()}
+    comparison = Comparison(owners)
+    for part in parts.values():
+        join(Attributes(part).view(comparison))
 
 
 def _context_of(index: int) -> Context:
