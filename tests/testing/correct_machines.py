@@ -133,6 +133,25 @@ class AssertsWhatHolds(Notes):
         return super().write(note | {'index': context.index})
 
 
+class HasNamesOfTheKit(Notes):
+    parts = 'nut', 'bolt'
+    instance = 'first'
+
+
+class Refuses(Notes):
+    """Each exception is the outcome of its command, also one that is no `Exception`."""
+
+    def write(self, note: Any) -> Any:
+        errors = ValueError, SystemExit, asyncio.CancelledError
+        raise errors[super().write(note) % len(errors)](note['text'])
+
+
+class AwaitsAndRefuses(Refuses):
+    async def write(self, note: Any) -> Any:
+        await asyncio.sleep(0)
+        return super().write(note)
+
+
 MACHINES = (
     Notes,
     RestoreTakesValueApart,
@@ -145,6 +164,9 @@ MACHINES = (
     HasTuples,
     SetAsDict,
     AssertsWhatHolds,
+    HasNamesOfTheKit,
+    Refuses,
+    AwaitsAndRefuses,
 )
 """Each has the command `write`, whose parameters are a dict with a `text`."""
 

@@ -1,12 +1,14 @@
 """No check of the testing kit accuses a program that follows the rules."""
 
+from contextlib import nullcontext, suppress
 from typing import Any
 
 import pytest
 
+from consensual.raft.errors import ProcessorFailed
 from consensual.testing import InvariantsBroken, Simulation, check_commands, settle
 from consensual.testing.hash_order import find_difference
-from tests.testing.correct_machines import MACHINES, OBJECTS, Calendar, Notes, Visit
+from tests.testing.correct_machines import MACHINES, OBJECTS, Calendar, Notes, Refuses, Visit
 
 TEXTS = [f'note {letter} of {letter * 2}' for letter in 'qwertyuiopasdfghjklzxcvbnm0123456789']
 """More than `MOST_RESTARTS`, so that a restarted process applies several commands."""
@@ -26,7 +28,8 @@ def simulate(type_: type, texts: list[str]) -> None:
         for start in range(0, len(texts), 3):
             calls = [n1.execute('write', {'text': text}) for text in texts[start : start + 3]]
             for call in calls:
-                call.result()
+                with suppress(ProcessorFailed) if issubclass(type_, Refuses) else nullcontext():
+                    call.result()
             if type_ in OBJECTS:
                 n1.query('read').result()
             if start == 9:

@@ -146,7 +146,7 @@ class InstrumentedMachine:
                 keywords = {'context': context} if wants_context else {}
                 with _local_time(self._time_zone), self._inputs.recorded():
                     result = processor(parameters, **keywords)
-            except (Exception, CancelledError) as error:
+            except (Exception, CancelledError, SystemExit) as error:
                 self._report(fingerprint(error), has_raised=True)
                 raise
             if inspect.isawaitable(result):  # an async processor has no result yet
@@ -164,7 +164,7 @@ class InstrumentedMachine:
     async def _await_and_report(self, result: Awaitable[Any]) -> Any:
         try:
             value = await result
-        except (Exception, CancelledError) as error:
+        except (Exception, CancelledError, SystemExit) as error:
             # If the node cancels the processor at its shutdown, the command has no result. A
             # processor may also raise CancelledError by itself, which is a result like any other.
             if not (isinstance(error, CancelledError) and is_being_cancelled()):
