@@ -262,7 +262,7 @@ async def upgrade(client: RestClient, options: argparse.Namespace) -> int:
 
     See "Upgrade, node by node" in docs/operations.md.
     """
-    result = await client.ask('POST', '/upgrade', timeout=options.timeout)
+    result = await client.ask('POST', '/upgrade', timeout=options.timeout, operation='true')
     print(printable(f'in use: {result["in_use"]}'))
     return DONE
 
@@ -317,6 +317,8 @@ async def run_action_or_query(
     """Run an action or a query of the state machine; return its result. Raises `RequestError`."""
     # Commands that only write do not have the option --local.
     query: dict[str, Any] = {'consistency': 'local'} if getattr(options, 'local', False) else {}
+    if name == 'upgrade':  # the same route upgrades the cluster
+        query['operation'] = 'false'
     path = f'/{quote(name, safe="")}'
     return await client.ask('POST', path, parameters, timeout=options.timeout, **query)
 

@@ -7,7 +7,7 @@ third token, the peer token, which is never sent: see `handshake`.
 import hmac
 import re
 import ssl
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from functools import lru_cache
 from ipaddress import ip_address
 from typing import Any, Optional
@@ -24,6 +24,9 @@ _HOST = re.compile(r'(?:\[([0-9a-f:.]+)\]|([^][:/@?#\s]+))(?::\d*)?|([0-9a-f:.]+
 
 SESSION_COOKIE = 'consensual_session'
 """Name of the login cookie that `Access.check_page` reads. See `Access.make_session`."""
+
+DASHBOARD_CHECK = web.RequestKey[Callable[[Any], None]]('dashboard_check')
+"""In a request of the node's own dashboard: the function that checks its login."""
 
 
 class InsecureAddress(InvalidParameters):
@@ -110,23 +113,24 @@ class Access:
         matches = [equals_secret(given, token.decode()) for token in tokens]
         return any(matches)
 
-    # The node's own web page uses neither of the next two methods. They are public, for the pages
-    # of applications.
-
     def make_session(self, request: web.BaseRequest) -> str:
         """Return the value of `SESSION_COOKIE`, for a request that `check_client` has allowed.
 
-        The cookie only allows a browser to read what the node's web page shows, and does not reveal
-        the token. All nodes with the same tokens accept it in `check_page`.
+        The cookie is for pages of the application, and does not reveal the token. All nodes with
+        the same tokens accept it in `check_page`. The node's dashboard has its own sessions.
         """
         _, _, token = request.headers.get('Authorization', '').partition(' ')
         return _session_of(token.strip().encode('utf-8', 'surrogateescape'))
 
     def check_page(self, request: web.BaseRequest) -> None:
-        """Check that the node's own web page makes the request, with a login if a token is set.
+        """Check that a web page of this site makes the request, with a login if a token is set.
 
-        Raises `HTTPUnauthorized` or `HTTPForbidden`.
+        Override it to change who may read the node's dashboard. Raises `HTTPUnauthorized` or
+        `HTTPForbidden`.
         """
+        if (check := request.get(DASHBOARD_CHECK)) is not None:
+            check(request)
+            return
         self.check_host(request)
         refuse_foreign_cookie(request)
         session = request.cookies.get(SESSION_COOKIE, '')
@@ -143,7 +147,8 @@ class Access:
 class OwnAccess(Access):
     """Adapts an object that the application passes to `Rest` in place of an `Access`.
 
-    The object only needs the method `check_client`, which checks all requests except public ones.
+    The object only needs the method `check_client`, which then checks all requests except public
+    ones. Its other checks are used if it has them.
     """
 
     def __init__(self, access: Any) -> None:
@@ -154,7 +159,22 @@ class OwnAccess(Access):
         """See `Access`."""
         self._access.check_client(request)
 
-    check_operator = check_page = check_client
+    def check_operator(self, request: web.BaseRequest) -> None:
+        """See `Access`."""
+        getattr(self._access, 'check_operator', self.check_client)(request)
+
+    def check_page(self, request: web.BaseRequest) -> None:
+        """See `Access`."""
+        getattr(self._access, 'check_page', super().check_page)(request)
+
+    def check_host(self, request: web.BaseRequest) -> None:
+        """See `Access`."""
+        getattr(self._access, 'check_host', super().check_host)(request)
+
+    @property
+    def needs_token(self) -> bool:
+        """See `Access`."""
+        return bool(getattr(self._access, 'needs_token', False))
 
 
 def encode_token(token: Optional[str], kind: str) -> Optional[bytes]:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Optional
 from aiohttp import web
 
 from consensual import raft
-from consensual.http.access import Access, OwnAccess, refuse_foreign_page
+from consensual.http.access import DASHBOARD_CHECK, Access, OwnAccess, refuse_foreign_page
 from consensual.http.backups import Backups
 from consensual.http.event_streams import EventStreams
 from consensual.http.limits import ATTACH_LIMIT, MAX_LAG
@@ -116,8 +116,8 @@ class Rest:
             web.get('/events', self._wrap(self._streams.serve), allow_head=False),
             web.get('/backup', self._wrap(self._backups.serve, check=operator), allow_head=False),
             web.get('/', self._wrap_public(page.index)),
-            web.get('/page/state', self._wrap(page.state, check=page.check)),
-            web.get('/page/keys', self._wrap(page.keys, check=page.check)),
+            web.get('/page/state', self._wrap(page.state, check=self._check_page)),
+            web.get('/page/keys', self._wrap(page.keys, check=self._check_page)),
             web.post('/page/session', self._wrap(page.log_in)),
             web.delete('/page/session', self._wrap_public(page.log_out)),
             web.get('/page/{file}', self._wrap_public(page.file)),
@@ -126,9 +126,35 @@ class Rest:
             web.post('/leadership', self._wrap(self.transfer_leadership, check=operator)),
             web.post('/snapshot', self._wrap(self.take_snapshot, check=operator)),
             web.post('/verification', self._wrap(self.verify, check=operator)),
-            web.post('/upgrade', self._wrap(self.upgrade, check=operator)),
+            web.post('/upgrade', self._route_upgrade()),
             web.post('/{name}', self._wrap(self.call)),
         ]
+
+    def _route_upgrade(self) -> Handler:
+        """Return the handler of `POST /upgrade`: the operation, or a call of the state machine.
+
+        Applications had commands with this name before the route existed. The two handlers need
+        different tokens, so the choice is made before the body is read.
+        """
+        operation = self._wrap(self.upgrade, check=self._access.check_operator)
+        call = self._wrap(self.call)
+
+        async def handle(request: web.Request) -> web.StreamResponse:
+            choice = request.query.get('operation')
+            is_call = choice == 'false' or (
+                choice is None and request.body_exists and self._has_own_upgrade
+            )
+            return await (call if is_call else operation)(request)
+
+        return handle
+
+    @property
+    def _has_own_upgrade(self) -> bool:
+        return 'upgrade' in self._node.processors or 'upgrade' in self._node.queries
+
+    def _check_page(self, request: web.Request) -> None:
+        request[DASHBOARD_CHECK] = self._dashboard.check
+        self._access.check_page(request)  # an application may override it
 
     def _wrap_public(self, handler: Handler) -> Handler:
         """Return a handler for requests that need no token."""
@@ -272,7 +298,17 @@ class Rest:
         return json_response(await self._node.operations.verify(timeout=timeout))
 
     async def upgrade(self, request: web.Request) -> web.StreamResponse:
-        """Enable the features that all members support. Return the new `NodeStatus.in_use`."""
+        """Enable the features that all members support. Return the new `NodeStatus.in_use`.
+
+        Raises `InvalidParameters` if the request could also be a call of the state machine.
+        """
+        if self._has_own_upgrade and not bool_parameter(request, 'operation'):
+            # Do not guess: neither the upgrade nor the command can be undone.
+            raise InvalidParameters(
+                'nothing was done, because the state machine also has a command or query '
+                "'upgrade': add ?operation=true to upgrade the cluster, or send a body, such as "
+                'null, to call the state machine'
+            )
         timeout = timeout_of(request, VERIFICATION_TIMEOUT, ATTACH_LIMIT)
         return json_response({'in_use': await self._node.operations.upgrade(timeout=timeout)})
 
@@ -281,7 +317,7 @@ class Rest:
 
         An action is the name of a command. It takes precedence over a query with the same name.
         """
-        name = request.match_info['name']
+        name = request.match_info.get('name', 'upgrade')  # see `_route_upgrade`
         timeout = timeout_of(request, CALL_TIMEOUT)
         is_action = name in self._node.processors
         if not is_action and name not in self._node.queries:

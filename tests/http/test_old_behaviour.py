@@ -1,0 +1,127 @@
+"""What a program of an earlier release adds to the HTTP routes of a node still takes effect."""
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Any
+
+import pytest
+from aiohttp import web
+
+from consensual.cli.rest_client import DONE
+from consensual.http import Access
+from consensual.raft import Node, communication
+from tests.cli.served_cluster import Output, cluster_served, consensual
+from tests.http.serving import Guarded, ask, served
+
+pytestmark = pytest.mark.asyncio
+
+AS_CLIENT = {'Authorization': 'Bearer sesame'}
+AS_OPERATOR = {'Authorization': 'Bearer melon'}
+
+
+def two_tokens() -> Access:
+    return Access(client_token='sesame', operator_token='melon')  # noqa: S106
+
+
+@asynccontextmanager
+async def node_with(**processors: Any) -> AsyncIterator[Node]:
+    sender = communication.Sender([], {})
+    async with Node.from_url('memory://a', sender=sender, processors=processors) as node:
+        assert await node.solo() is None
+        yield node
+
+
+# A command with the name of the route `POST /upgrade`.
+
+
+@pytest.mark.parametrize(
+    ('path', 'body'), [('/upgrade', {'plan': 'gold'}), ('/upgrade?operation=false', None)]
+)
+async def test_client_calls_a_command_named_upgrade(path: str, body: Any) -> None:
+    async with (
+        node_with(upgrade=lambda parameters: ['applied', parameters]) as node,
+        served(node, access=two_tokens()) as client,
+    ):
+        answer = await ask(client, 'POST', path, body, headers=AS_CLIENT)
+    assert answer[:3] == (200, None, ['applied', body])
+
+
+async def test_request_that_could_mean_either_upgrade_is_rejected() -> None:
+    applied: list[Any] = []
+    async with node_with(upgrade=applied.append) as node, served(node) as client:
+        answer = await ask(client, 'POST', '/upgrade')
+    assert (answer.status, applied) == (400, [])
+    assert '?operation=true' in str(answer.error)
+
+
+async def test_only_an_operator_upgrades_a_cluster_with_a_command_named_upgrade() -> None:
+    applied: list[Any] = []
+    async with (
+        node_with(upgrade=applied.append) as node,
+        served(node, access=two_tokens()) as client,
+    ):
+        rejected = await ask(client, 'POST', '/upgrade?operation=true', headers=AS_CLIENT)
+        accepted = await ask(client, 'POST', '/upgrade?operation=true', headers=AS_OPERATOR)
+        assert (rejected.status, accepted.result) == (403, {'in_use': node.status.in_use})
+    assert applied == []
+
+
+async def test_command_line_reaches_both_the_command_and_the_operation(capsys: Output) -> None:
+    async with cluster_served(1, processors={'upgrade': lambda _: 'applied'}) as (node,):
+        assert await consensual('call', 'upgrade', '--node', node.url) == DONE
+        assert await consensual('upgrade', '--node', node.url) == DONE
+        assert capsys.readouterr().out == f'"applied"\nin use: {node.status.in_use}\n'
+
+
+# Access control of the application.
+
+
+class Delegating:
+    """Not a subclass of `Access`, but it has all its attributes."""
+
+    def __init__(self, access: Access) -> None:
+        self._access = access
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._access, name)
+
+
+async def test_object_in_place_of_an_access_keeps_clients_from_operating() -> None:
+    async with node_with() as node, served(node, access=Delegating(two_tokens())) as client:
+        as_client = await ask(client, 'POST', '/', headers=AS_CLIENT)
+        as_operator = await ask(client, 'POST', '/', headers=AS_OPERATOR)
+    assert (as_client.status, as_operator.status) == (403, 200)
+
+
+async def test_object_in_place_of_an_access_checks_the_host_of_public_requests() -> None:
+    async with node_with() as node, served(node, access=Delegating(Access())) as client:
+        answer = await ask(client, 'GET', '/health', headers={'Host': 'not-allowed'})
+    assert answer.status == 403
+
+
+class StaffOnly(Guarded):
+    """The dashboard needs a header in addition to the login."""
+
+    def check_page(self, request: web.BaseRequest) -> None:
+        super().check_page(request)
+        if 'Staff' not in request.headers:
+            raise web.HTTPForbidden
+
+
+@pytest.mark.parametrize('access', [StaffOnly(), Delegating(StaffOnly())])
+async def test_dashboard_obeys_an_override_of_check_page(access: Any) -> None:
+    async with node_with() as node, served(node, access=access) as client:
+        without_login = await ask(client, 'GET', '/page/state', headers={'Staff': 'yes'})
+        await ask(client, 'POST', '/page/session', headers=AS_CLIENT)
+        without_header = await ask(client, 'GET', '/page/state')
+        with_both = await ask(client, 'GET', '/page/state', headers={'Staff': 'yes'})
+    assert (without_login.status, without_header.status, with_both.status) == (401, 403, 200)
+
+
+async def test_dashboard_obeys_an_override_of_check_client() -> None:
+    class Closed(Access):
+        def check_client(self, request: web.BaseRequest) -> None:
+            raise web.HTTPForbidden(reason=f'{request.path} is closed')
+
+    async with node_with() as node, served(node, access=Closed()) as client:
+        assert (await ask(client, 'GET', '/page/state')).status == 403
