@@ -91,6 +91,18 @@ def _ip_address_of(url: URL) -> Union[IPv4Address, IPv6Address, None]:
     return getattr(address, 'ipv4_mapped', None) or address
 
 
+def why_unreachable(url: URL) -> str:
+    """Return why other hosts cannot reach a node at 0.0.0.0 or ::; '' for any other address."""
+    address = _ip_address_of(url)
+    if address is None or not address.is_unspecified:
+        return ''
+    return (
+        f'nodes on other hosts cannot reach {url}: for each host, this address means the host '
+        f'itself. Use {url.scheme}://HOST:{url.port} with the name or IP address of the host. To '
+        f'listen on all addresses, add --bind 0.0.0.0:{url.port}'
+    )
+
+
 def duration(value: Union[float, str]) -> float:
     """Return seconds, from a number or from a text such as '90s', '15m', '1h' or '1d'.
 
@@ -342,27 +354,20 @@ class Config:
     def check_urls(self) -> None:
         """Raise `ConfigError` if this node or a peer has a URL at which others cannot reach it.
 
-        For each host, 0.0.0.0 and :: mean the host itself. So they work only if a node stays alone,
-        or if all nodes are on one host. Do not call this for a node with data: it keeps its URL.
+        For each host, 0.0.0.0 and :: mean the host itself. So they are rejected if the settings
+        name another host. Do not call this for a node with data: it keeps its URL.
         """
         others = {*self.peers, *self.join} - {self.url}
-        if not others and (self.solo or self.restore is not None):
-            return  # the node stays alone
         addresses = {url: _ip_address_of(url) for url in (self.url, *others)}
-        if others and all(
+        if all(
             url.host == 'localhost'
             or (address is not None and (address.is_loopback or address.is_unspecified))
             for url, address in addresses.items()
         ):
-            return  # all nodes are on this host
+            return  # all known nodes are on this host
         for url in (self.url, *self.peers):
-            address = addresses[url]
-            if address is not None and address.is_unspecified:
-                raise ConfigError(
-                    f'other nodes cannot reach {url}: for each host, this address means the host '
-                    f'itself. Use {url.scheme}://HOST:{url.port} with the name or IP address of '
-                    f'the host. To listen on all addresses, add --bind 0.0.0.0:{url.port}'
-                )
+            if problem := why_unreachable(url):
+                raise ConfigError(problem)
 
     def secrets(self) -> Secrets:
         """Read the tokens. Raises `ConfigError`."""

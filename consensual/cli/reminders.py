@@ -6,6 +6,7 @@ from typing import Optional
 
 from yarl import URL
 
+from consensual.cli.config import why_unreachable
 from consensual.raft import Node, NodeStatus
 from consensual.raft.driver.validation import id_of
 
@@ -31,6 +32,8 @@ async def remind_while_unavailable(node: Node) -> None:
         elif status.obstacles:
             logger.warning('%s waits for its cluster: %s', node.url, '; '.join(status.obstacles))
         elif status.role == 'detached' and not status.last_index:
+            if problem := why_unreachable(node.url):  # once it has data, it must keep its URL
+                logger.warning('%s', problem)
             logger.warning(
                 '%(url)s has no data and is not in a cluster. If it was a member and lost its '
                 'data, wait: the cluster adds it again once a majority of the voters runs, not '

@@ -85,15 +85,13 @@ def path_of(text: Union[str, Path], folder: Path = Path()) -> Path:
     folder: relative paths are relative to it.
 
     A path that exists is not changed: with earlier releases, a node could have its data in a folder
-    with the name `~`. Any other path raises `ValueError` if it has an invisible or control
-    character.
+    with the name `~`. Any other path raises `ValueError` if it has a control character.
     """
     path = folder / text
     if _exists(path):
         return path
     if any(unicodedata.category(character) == 'Cc' for character in str(text)):
         raise ValueError(f'the path {str(text)!r} contains a control character; {BACKSLASH_ADVICE}')
-    typed(''.join(filter(_is_invisible, str(text))))
     with suppress(RuntimeError):  # there is no such user
         return folder / Path(text).expanduser()
     return path

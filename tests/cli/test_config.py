@@ -1,5 +1,6 @@
 """Configuration of `serve`: command line flags, the TOML file, and token files."""
 
+import asyncio
 from pathlib import Path
 from typing import Any
 
@@ -14,8 +15,10 @@ from consensual.cli.config import (
     node_url,
     read_token,
 )
+from consensual.cli.reminders import FIRST_REMINDER, remind_while_unavailable
 from consensual.cli.state_machine import load_state_machine
 from consensual.machines import KeyValueStore, Lock
+from consensual.raft import Node, communication
 from consensual.tls import TLS
 
 URL_A = URL('http://a:8000')
@@ -134,7 +137,6 @@ def test_new_node_needs_a_url_that_other_hosts_can_reach(host: str) -> None:
     """An unspecified address means the own host. It works alone, and for nodes on one host."""
     url, same_host, other = URL(f'http://{host}:1'), URL('http://127.0.0.1:2'), URL('http://a:2')
     for refused in (
-        {'url': url},
         {'url': url, 'peers': (url, other)},
         {'url': other, 'peers': (url, other)},
         {'url': url, 'solo': True, 'join': (other,)},
@@ -142,6 +144,8 @@ def test_new_node_needs_a_url_that_other_hosts_can_reach(host: str) -> None:
         with pytest.raises(ConfigError, match=r'cannot reach http://.* --bind 0\.0\.0\.0:1'):
             Config(data_dir=Path('data'), **refused).check_urls()
     for accepted in (
+        {'url': url},
+        {'url': url, 'peers': (url,)},
         {'url': url, 'solo': True},
         {'url': url, 'restore': Path('backup')},
         {'url': url, 'peers': (url, same_host)},
@@ -199,3 +203,15 @@ def test_state_machine_is_loaded_by_module_and_factory_name() -> None:
     ):
         with pytest.raises(ConfigError, match=message):
             load_state_machine(name)
+
+
+@pytest.mark.asyncio
+@pytest.mark.looptime
+@pytest.mark.parametrize(('host', 'warnings'), [('0.0.0.0', 1), ('127.0.0.1', 0)])  # noqa: S104 - not bound
+async def test_new_node_without_peers_is_warned_of_a_url_that_other_hosts_cannot_reach(
+    host: str, warnings: int, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with Node.from_url(f'http://{host}:1', sender=communication.Sender([], {})) as node:
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(remind_while_unavailable(node), FIRST_REMINDER + 1)
+    assert caplog.text.count('add --bind 0.0.0.0:1') == warnings

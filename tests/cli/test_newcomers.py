@@ -114,7 +114,7 @@ def test_mistake_is_reported_in_one_line(
         (f'{SERVE} data --state-machine os:getcwd', 'it needs `processors`'),
         (f'{SERVE} data --token-file none', 'none: No such'),
         # Without the check, the state machine would end the command before it listens.
-        ('serve --url http://0.0.0.0:1 --data-dir d --state-machine x', '--bind'),
+        ('serve --url http://0.0.0.0:1 --join http://a:1 --data-dir d --state-machine x', '--bind'),
     ],
 )
 def test_invalid_arguments_are_rejected_before_a_file_is_created(

@@ -50,7 +50,6 @@ def test_other_encodings_are_named_with_the_line(tmp_path: Path) -> None:
             'state-machine = "a\u2013b:C"',
             r'line 2: state-machine: .* an en dash \(.\): type - inst',
         ),
-        ('token-file = "token\u200b"', 'line 2: token-file: .*a zero width space'),
         ('heartbeat = "x"', 'line 2: heartbeat: must be a number'),
     ],
 )
@@ -121,9 +120,8 @@ def test_paths_may_begin_with_the_home_folder(
     assert path_argument('~/data') == Path('~/data')
 
 
-def test_existing_file_may_have_an_unusual_name(tmp_path: Path) -> None:
-    path = tmp_path / 'my\xa0token’s'  # noqa: RUF001
-    with pytest.raises(Exception, match='no-break space'):
-        path_argument(str(path))
-    path.touch()
+@pytest.mark.parametrize('name', ['my\xa0token’s', '控え\u3000一/node.db', '9.41\u202fAM.db'])  # noqa: RUF001
+def test_new_file_may_have_special_spaces_in_its_path(tmp_path: Path, name: str) -> None:
+    """Japanese keyboards type them, and the times of some locales contain them."""
+    path = tmp_path / name
     assert path_argument(str(path)) == path
