@@ -142,6 +142,7 @@ LosesUnicode = changing_payloads(
 )
 ShortensLongTexts = changing_payloads('parameters', lambda text: text[: 1 << 16])
 LosesOutgoingVoters = changing_payloads('configuration', lambda old: replace(old, outgoing=()))
+LosesTheProgram = changing_payloads('program', lambda _: None)
 
 
 class RoundsTimes(CorrectStorage):
@@ -203,6 +204,13 @@ class DecodesSnapshotsAsText(CorrectStorage):
         if self.snapshot is not None:
             text = self.snapshot.data.decode(errors='replace')
             self.snapshot = replace(self.snapshot, data=text.encode())
+
+
+class LosesTheProgramOfSnapshots(CorrectStorage):
+    def store_snapshot(self, write: Write) -> None:
+        if (snapshot := write.snapshot) is not None:
+            configuration = replace(snapshot.configuration, program=None)
+            self.snapshot = replace(snapshot, configuration=configuration)
 
 
 class IgnoresSnapshotsAtTheSameIndex(CorrectStorage):

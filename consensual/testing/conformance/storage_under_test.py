@@ -27,6 +27,7 @@ from consensual.raft.core.log import (
     Payload,
     Reconfiguration,
 )
+from consensual.raft.core.program import Program
 from consensual.raft.driver.ports import MessageKind, Sender, Storage, Stored, Write, result_of
 from consensual.raft.errors import ConsensualError, ReceiverUnavailable, StorageLocked
 from consensual.raft.node import Node
@@ -58,6 +59,9 @@ JOINT = Configuration(
     voters=(ALICE, BOB), outgoing=(BOB,), learners=(Member('c', 'memory://c', incarnation=''),)
 )
 """A configuration in the middle of a membership change, in which no field has its default."""
+
+PROGRAM = Program(release=2, shape='{}', changes=('first', 'second'))
+"""The version that a configuration activates. A node that loses it misreads the later entries."""
 
 _numbers = count(1)
 
@@ -403,6 +407,7 @@ def entries_of_every_kind() -> list[Entry]:
             JOINT,
             founding=Founding(peers=(Address('a', 'http://a'),), is_founded=True),
             detached=(TEXT, 'b'),
+            program=PROGRAM,
         ),
     ]
     times = 0.0, 0.1, 1 / 3, 0.25, 5e-324, 1.7976931348623157e308, 1e9 + 1e-7, 2.0, 123456789.12345
@@ -418,7 +423,7 @@ def snapshot_of(index: int, data: bytes = b'state', number: int = 1) -> Snapshot
         time=number / 7,
         configuration_index=index,
         configuration_term=2**40,
-        configuration=Reconfiguration(JOINT, request=TEXT, failure=f'{number}'),
+        configuration=Reconfiguration(JOINT, request=TEXT, failure=f'{number}', program=PROGRAM),
         data=data,
         checksum=crc32(data),
     )
