@@ -3,6 +3,7 @@
 import sys
 from collections.abc import Callable, Mapping
 from importlib import import_module
+from importlib.util import find_spec
 from typing import Any
 
 from consensual.old_names import find_renamed
@@ -14,7 +15,7 @@ def load_lazily(
     """Return the functions `__getattr__` and `__dir__` of a package (PEP 562).
 
     A program then loads only what it uses. For example, a client does not load the code of a node.
-    `__getattr__` also finds the names of earlier releases; see `old_names`.
+    `__getattr__` also finds submodules, and the names of earlier releases; see `old_names`.
 
     modules: maps each public name to the module that defines it. If that module has no attribute
         with this name, the name stands for the module itself.
@@ -22,6 +23,8 @@ def load_lazily(
 
     def get_name(name: str) -> Any:
         if name not in modules:
+            if _is_submodule(package, name):
+                return import_module(f'{package}.{name}')
             return find_renamed(package, name)
         module = import_module(modules[name])
         value = getattr(module, name, module)
@@ -32,3 +35,9 @@ def load_lazily(
         return sorted({*vars(sys.modules[package]), *modules})
 
     return get_name, list_names
+
+
+def _is_submodule(package: str, name: str) -> bool:
+    is_public = name.isidentifier() and not name.startswith('_')
+    is_package = '__path__' in vars(sys.modules[package])
+    return is_public and is_package and find_spec(f'{package}.{name}') is not None

@@ -47,6 +47,12 @@ RENAMED: Mapping[str, Mapping[str, str]] = {
     'schedules': {'strangers': 'spare_nodes'},
 }
 
+HOOKS: Mapping[str, str] = {'Fault': 'befall'}
+"""For a class, the old name of the method that subclasses must implement. The new name calls it.
+
+Any other old name in a subclass is the subclass's own: those names were free in some releases.
+"""
+
 
 def find_renamed(module: str, name: str) -> Any:
     """Return the object that had this name in the module. Raises `AttributeError` if none had.
@@ -77,15 +83,16 @@ def _add_old_attributes(kind: Any, names: Mapping[str, str]) -> None:
         _warn(f'{kind.__name__}.{name}', names[name], 3)
         return getattr(self, names[name])
 
-    # If a subclass overrides a method by its old name, the new name must call that method, too.
-    def rename_overridden(subclass: Any, /, **options: Any) -> None:
+    def rename_implemented(subclass: Any, /, **options: Any) -> None:
         super(kind, subclass).__init_subclass__(**options)
-        for name in names.keys() & vars(subclass).keys():
+        name, own = HOOKS[kind.__name__], vars(subclass)
+        if name in own and names[name] not in own:
             _warn(f'{kind.__name__}.{name}', names[name], 3)
-            setattr(subclass, names[name], vars(subclass)[name])
+            setattr(subclass, names[name], own[name])
 
     kind.__getattr__ = get_attribute
-    kind.__init_subclass__ = classmethod(rename_overridden)
+    if kind.__name__ in HOOKS:
+        kind.__init_subclass__ = classmethod(rename_implemented)
 
 
 def _with_old_parameters(function: Item, names: Mapping[str, str]) -> Item:

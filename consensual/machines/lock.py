@@ -97,7 +97,7 @@ class Lock:
             'release': self._release,
         }
         self.queries: Mapping[str, Processor] = {'holder': self._holder, 'lease': self._lease}
-        self.reset()
+        Lock.reset(self)  # not an override: the subclass has not set its attributes yet
 
     def __repr__(self) -> str:
         return f'Lock({self._table!r})'
