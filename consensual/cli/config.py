@@ -30,6 +30,7 @@ from consensual.cli.text_input import (
     read_text,
     typed,
 )
+from consensual.log_text import escape
 from consensual.raft.driver.validation import hide_credentials
 from consensual.tls import TLS
 
@@ -397,7 +398,8 @@ def read_token(path: Optional[Path], variable: str) -> Optional[str]:
         try:
             text = read_text(path)
         except OSError as error:
-            raise ConfigError(f'cannot read the token file {path}: {error.strerror}') from error
+            text = f'cannot read the token file {escape(source)}: {error.strerror}'
+            raise ConfigError(text) from error
         except ValueError as error:
             raise ConfigError(f'{path}: {error}') from error
     else:

@@ -125,3 +125,8 @@ def test_new_file_may_have_special_spaces_in_its_path(tmp_path: Path, name: str)
     """Japanese keyboards type them, and the times of some locales contain them."""
     path = tmp_path / name
     assert path_argument(str(path)) == path
+
+
+def test_error_shows_an_invisible_character_in_the_name_of_a_token_file(tmp_path: Path) -> None:
+    with pytest.raises(ConfigError, match=r'token\\u200b: No such file'):
+        read_token(tmp_path / 'token\u200b', 'VARIABLE')
