@@ -238,12 +238,14 @@ class KeyValueStore:
     def _delete(self, parameters: Any, *, context: Context) -> Any:
         request = decode('delete', parameters, _Key)
         self._store.begin(context, counts_revisions=False)
-        return {'deleted': self._store.delete(to_latin(request.key))}
+        self._store.expire_key(key := to_latin(request.key), context)
+        return {'deleted': self._store.delete(key)}
 
     def _cas(self, parameters: Any, *, context: Context) -> Any:
         request = decode_text('cas', parameters, _cas_decoder)
         self._store.begin(context, counts_revisions=False)
-        record = self._store.find(to_latin(request.key))
+        self._store.expire_key(key := to_latin(request.key), context)
+        record = self._store.find(key)
         if not _is_as_expected(record, request):
             version = None if record is None else int(record.mod_revision)
             return {'succeeded': False, 'version': version}

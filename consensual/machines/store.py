@@ -125,7 +125,7 @@ class Store:
 
         Once all members run release 2 of this library ('consensual 2' in `Context.changes`), one
         command deletes only some expired keys, the earliest first. The other expired keys stay
-        visible to all commands and queries until a later command deletes them.
+        visible until a later command deletes them; but see `expire_key`.
 
         counts_revisions: False for `put`, `delete` and `cas`; see the docstring of the class.
         """
@@ -144,6 +144,15 @@ class Store:
         self._is_changed = False
         if self._history.is_too_long:
             self._history.trim()  # not while a command runs, as it may read the history
+
+    def expire_key(self, key: str, context: Context) -> None:
+        """Delete a key ahead of the other expired ones if its `ttl` is over. Call it after `begin`.
+
+        Protocol 1 leaves no expired key. In protocol 2, commands find those that are left.
+        """
+        if 'consensual 3' in context.changes and self._key_ends.is_expired(key, self.time):
+            self.delete(key)
+            self._is_changed = False  # each expiry has a revision of its own
 
     def _begin_numbers(self, context: Context, *, counts_revisions: bool) -> None:
         """Begin to count revisions if that is due. In a new epoch, jump to its first revision."""

@@ -14,6 +14,7 @@ import json
 import operator
 from collections.abc import Iterator, Mapping
 from copy import copy
+from math import inf
 from typing import Any, NamedTuple, Optional
 
 from consensual.machines import KeyValueStore
@@ -88,6 +89,8 @@ class SequentialStore:
                 break
             deleted += max(1, len(self.keys_of(name))) if is_lease else 1
             self.end_lease(name) if is_lease else self.change({name: None})
+        if action in ('cas', 'delete') and self.ends.get(parameters['key'], inf) <= time:
+            self.change({parameters['key']: None})
         return getattr(self, action)(**(parameters or {}))
 
     def change(self, writes: Mapping[str, Optional[dict[str, Any]]]) -> None:

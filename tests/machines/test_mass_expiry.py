@@ -66,7 +66,7 @@ def make_store_with_backlog() -> DrivenMachine:
     return store
 
 
-def test_key_that_waits_to_be_deleted_exists_for_every_command() -> None:
+def test_in_protocol_2_a_key_that_waits_to_be_deleted_exists_for_every_command() -> None:
     """No reader has seen that it is gone. So a write replaces it, and can prolong its life."""
     store = make_store_with_backlog()
     for key in 'a', 'b':
@@ -77,6 +77,28 @@ def test_key_that_waits_to_be_deleted_exists_for_every_command() -> None:
     assert keys_of(store) == ['a', 'b']
     store.expire()
     assert keys_of(store) == ['b']
+
+
+@pytest.mark.parametrize(
+    ('action', 'parameters', 'result'),
+    [
+        ('cas', {'value': 2, 'expected': None}, {'succeeded': True, 'version': 305}),
+        ('cas', {'value': 2, 'expected': 1}, {'succeeded': False, 'version': None}),
+        ('delete', {}, {'deleted': False}),
+    ],
+)
+def test_from_protocol_3_on_cas_and_delete_never_find_an_expired_key(
+    action: str, parameters: dict[str, Any], result: dict[str, Any]
+) -> None:
+    """Its expiry has a revision of its own, after those of the 100 earlier keys."""
+    store = make_store_with_backlog()
+    store.in_use |= {'consensual 3'}
+    store.put(key='a', value=1, ttl=101)
+    store.put(key='b', value=1, ttl=1000)
+    assert store.machine.snapshot()['revision'] == 203
+    store.wait(200)
+    assert store.apply(action, {'key': 'a', **parameters}) == result
+    assert store.delete(key='b') == {'deleted': True}
 
 
 def test_lease_that_waits_to_be_deleted_can_be_kept_alive() -> None:
@@ -91,7 +113,10 @@ def test_lease_that_waits_to_be_deleted_can_be_kept_alive() -> None:
     assert store.lease(id=1)['remaining'] == 101
 
 
-@pytest.mark.parametrize('in_use', [frozenset(), frozenset({'consensual 2'})])
+@pytest.mark.parametrize(
+    'in_use',
+    [frozenset(), frozenset({'consensual 2'}), frozenset({'consensual 2', 'consensual 3'})],
+)
 @given(
     commands=st.lists(
         st.tuples(

@@ -240,7 +240,7 @@ def test_transactions_leases_and_watches_are_correct_under_faults(
 ) -> None:
     """Calls are linearizable, watchers miss nothing, and everything expires in time.
 
-    If each command deletes only one key or lease that has expired, the others exist for all calls.
+    If each command deletes only one key or lease that has expired, the others go on existing.
     """
     monkeypatch.setattr('consensual.machines.store.EXPIRY_LIMIT', expiry_limit)
     assert run_with_faults(seed) == {}
