@@ -3,6 +3,7 @@
 from asyncio import sleep
 from collections import deque
 from collections.abc import Generator
+from contextlib import suppress
 from dataclasses import KW_ONLY, InitVar
 from itertools import islice
 from typing import Any, ClassVar, Optional, get_origin
@@ -14,7 +15,7 @@ from consensual.objects.defaults import default_of_attribute
 from consensual.objects.description import Attribute
 from consensual.objects.methods import type_hints
 from consensual.objects.normal_form import SCALARS
-from consensual.objects.records import is_cached
+from consensual.objects.records import is_cached, set_field
 from consensual.objects.used_shape import Narrow
 from consensual.raft import SupportsSnapshot
 from consensual.raft.driver.batches import Batches, Divided, join
@@ -63,6 +64,7 @@ class Attributes:
                     f'{self._class}.{name} cannot be set: commands have to change the object, so '
                     'it cannot be frozen'
                 ) from error
+            self._set(name, value)  # a converter may have changed it
 
     def _check_type(self) -> None:
         """Raise `TypeError` for a class whose objects have a state beside their attributes."""
@@ -104,10 +106,10 @@ class Attributes:
     def _values(self) -> dict[str, Any]:
         return {name: getattr(self._instance, name) for name in self._copiers}
 
-    def view(self, comparison: Comparison, *, is_complete: bool = False) -> Any:
+    def view(self, comparison: Comparison, protocol: int) -> Any:
         """Return the state as JSON types. Large values are read lazily; see `raft.driver.batches`.
 
-        is_complete: see `Copier.view`.
+        protocol: the active protocol version.
 
         Raises `TypeError` or `ValueError` if a copy could behave differently from the state. For a
         large value, the error may come only when that value is read.
@@ -119,15 +121,15 @@ class Attributes:
             return copy
         self._check_names()
         return Divided(
-            (name, self._copiers[name].view(value, comparison, is_complete=is_complete))
+            (name, self._copiers[name].view(value, comparison, protocol))
             for name, value in self._values().items()
         )
 
-    def decode(self, state: Any, *, is_complete: bool = False) -> Generator[None, None, Any]:
+    def decode(self, state: Any, protocol: int) -> Generator[None, None, Any]:
         """Return the values for `write`, yielding between short steps. Changes nothing.
 
         state: a stored result of `view`; `UNSET` if an upgrade has added the object since then.
-        is_complete: as for `view`.
+        protocol: the protocol version under which it was stored.
         """
         if isinstance(self._instance, SupportsSnapshot):
             if state is msgspec.UNSET:
@@ -150,9 +152,9 @@ class Attributes:
             value = state.get(name, msgspec.UNSET)
             if value is msgspec.UNSET:
                 text = _default_of(type(self._instance), name, copier)
-                values[name] = (copier.restore if is_complete else copier.decode)(text)
+                values[name] = copier.restore(text, protocol)
             else:
-                values[name] = yield from copier.restore_in_steps(value, is_complete=is_complete)
+                values[name] = yield from copier.restore_in_steps(value, protocol)
         return values
 
     def complete(self, state: Any) -> Any:
@@ -199,11 +201,19 @@ class Attributes:
             self._instance.restore(values)
             return
         for name, value in values.items():
-            setattr(self._instance, name, value)
+            self._set(name, value)
         # What a `cached_property` has computed belongs to the state that was replaced.
         for name in attributes_of(self._instance).keys() - self._copiers.keys():
             if is_cached(type(self._instance), name):
                 del vars(self._instance)[name]
+
+    def _set(self, name: str, value: Any) -> None:
+        """Set an attribute, also if a validator or converter of the class objects to the value."""
+        with suppress(Exception):
+            setattr(self._instance, name, value)  # the class may observe its attributes
+            if getattr(self._instance, name) is value:
+                return
+        set_field(self._instance, name, value)
 
 
 def _default_of(type_: type, name: str, copier: Copier[Any]) -> bytes:

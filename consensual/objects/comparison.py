@@ -153,8 +153,9 @@ def _parts_of(value: Any, copy: Any) -> tuple[list[Any], list[Any]]:
     attributes, others = attributes_of(value), attributes_of(copy)
     if [*attributes] == [*others]:
         return [*attributes.values()], [*others.values()]
+    is_attrs = hasattr(type(value), '__attrs_attrs__')  # the encoder writes all public attributes
     for name in attributes.keys() | others.keys():
-        if is_cached(type(value), name):
+        if is_cached(type(value), name) and (name[0] == '_' or not is_attrs):
             attributes.pop(name, None)
             others.pop(name, None)
     if attributes.keys() != others.keys():

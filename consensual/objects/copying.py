@@ -10,7 +10,7 @@ a type gives: dicts, lists, strings, numbers, booleans and None.
 
 from collections.abc import Callable, Generator, Iterator
 from contextlib import suppress
-from functools import cached_property
+from functools import cached_property, partial
 from math import isfinite
 from typing import Any, Generic, Optional, TypeVar
 
@@ -26,9 +26,10 @@ from consensual.objects.normal_form import (
     describe_state,
     fill_in_defaults,
 )
-from consensual.objects.records import attributes_of
+from consensual.objects.records import attributes_of, class_of, walk
 from consensual.objects.replicable_types import find_problem, ignores_fields, omits_defaults
-from consensual.objects.restoring import class_of, restore, runs_code, walk
+from consensual.objects.restoring import SETS, find_builder, has_hooks
+from consensual.raft.core.program import RELEASE
 from consensual.raft.driver.batches import (
     SIZE,
     Batches,
@@ -43,8 +44,6 @@ __all__ = ['Comparison', 'Copier', 'attributes_of']
 
 T = TypeVar('T')
 
-_SETS = inspect.SetType, inspect.FrozenSetType
-
 LEVELS = 8
 """A large value is taken apart down to this level. A deeper tree would need too much recursion."""
 
@@ -58,11 +57,14 @@ class Copier(Generic[T]):
     name: what the values are, for error messages.
     level: the depth of nesting, if the values are parts of a large value; see `LEVELS`.
 
-    decode(text): returns the value of a JSON text. Raises `ValueError` if the text does not fit to
-        the type, or has a field that its class does not have.
-    restore(text): returns the value of a text that has all fields, and undoes what `__post_init__`
-        changes in them. Raises `ValueError` if the text does not fit to the type.
+    decode(text): returns a new value, which the hooks of its classes check; see `restoring`. Raises
+        `ValueError` if the text does not fit to the type, or has a field that its class does not
+        have. Raises the errors of hooks.
+    has_hooks: the type contains a class with hooks.
     is_plain: the encoder's own text is that of `describe`: it has all fields, and no sets.
+
+    Several methods take `protocol`, the protocol version of a text. In version 1, a text can lack
+    defaults, and what hooks change in its value counts.
     """
 
     def __init__(self, type_: Any, name: str, level: int = 0) -> None:
@@ -79,14 +81,15 @@ class Copier(Generic[T]):
         checked = walk(info, set(), skips_metadata=True)
         if problem := next(filter(None, map(find_problem, checked)), ''):
             raise TypeError(f'{name} cannot be replicated: {problem}')
-        self._has_sets = any(isinstance(each, _SETS) for each in types)
+        self._has_sets = any(isinstance(each, SETS) for each in types)
         self._has_raw = any(isinstance(each, inspect.RawType) for each in types)
         self._omitting = [each for each in types if omits_defaults(each)]
         self._omits_defaults = bool(self._omitting)
         self._can_lack_defaults = can_lack_defaults(types)
         self.is_plain = not (self._has_sets or self._omits_defaults or self._can_lack_defaults)
-        self.restore = self._restore if runs_code(type_) else self._decode
-        self.decode = self._decode_all if any(map(ignores_fields, types)) else self._decode
+        self.has_hooks = has_hooks(type_)
+        self._ignores_fields = any(map(ignores_fields, types))
+        self.decode = self._decode_all if self._ignores_fields else self._decode
 
     def __repr__(self) -> str:
         return f'Copier({self.name})'
@@ -111,19 +114,19 @@ class Copier(Generic[T]):
 
         Otherwise, each node would fill in a default such as `default_factory=uuid4` for itself.
 
-        Raises `ValueError` if the text does not fit to the type.
+        Raises `ValueError` if the text does not fit to the type. Hooks do not reject it.
         """
-        value = self._decode(text)
+        value = self.restore(text, 1)
         if self._can_lack_defaults:
             fill_in_defaults(value)
         if _encode(value) == text.encode() and not self._omits_defaults:
             return text  # the order of its sets does not matter
-        complete = self.describe(self.decode(text))
+        complete = self.describe(value)
         try:
             # With `price: float = 0`, the default becomes 0.0, as if the caller had passed it.
             return self.describe(self.restore(complete)).decode()
         except ValueError:  # a default such as None does not fit to the type, so leave it out
-            if self.describe(self.decode(text)) != complete:
+            if self.describe(self.restore(text, 1)) != complete:
                 raise
             return text
 
@@ -136,45 +139,50 @@ class Copier(Generic[T]):
             return _encode(describe_state(value, msgspec.json.decode(text)))
         return text
 
-    def _restore(self, text: str | bytes) -> T:
-        """Use the decoder if `__post_init__` changes nothing and raises nothing."""
-        with suppress(ValueError):
-            value = self._decode(text)
-            again = _encode(value)
-            if again == (text.encode() if isinstance(text, str) else text):
-                return value
-            # The order of a set must not decide this, because it differs between nodes.
-            if not self.is_plain and _describes(value, again, text):
-                return value
-        return restore(self.type, text)  # type: ignore[no-any-return]
+    def restore(self, text: str | bytes, protocol: int = RELEASE) -> T:
+        """Return a stored value as it was, whatever hooks say now; see `restoring`.
 
-    def view(self, value: T, comparison: Comparison, *, is_complete: bool = False) -> Any:
+        Raises `ValueError` if the text does not fit to the type. In protocol version 1, also if it
+        has a field that its class does not have: later versions compare the shapes instead.
+        """
+        if not self.has_hooks:
+            return self.decode(text) if protocol == 1 else self._decode(text)
+        with suppress(Exception):  # of a hook; the builder reports the other errors again
+            if protocol == 1:
+                return self.decode(text)
+            value, data = self._decode(text), text.encode() if isinstance(text, str) else text
+            if _encode(value) == data or (not self.is_plain and self.describe(value) == data):
+                return value
+        built: T = find_builder(self.type, protocol)(text)
+        if protocol == 1 and self._ignores_fields:
+            self._check_fields(built, text)
+        return built
+
+    def view(self, value: T, comparison: Comparison, protocol: int = 1) -> Any:
         """Return a value as JSON types, the same for equal values in all processes.
 
         A large value is returned as one of the lazy classes of `raft.driver.batches`.
-
-        is_complete: see `describe_state`. False while nodes of earlier releases may read the view.
 
         Raises `ValueError` if a copy could behave differently; for a large value, when it is read.
         """
         is_large = not is_small(value)
         if type(value) in (dict, list) and (is_large or len(value) > SIZE):  # type: ignore[arg-type]
             if self._layout.kind is type(value):
-                parts = self._view_parts(value, comparison, is_complete=is_complete)
+                parts = self._view_parts(value, comparison, protocol)
                 return Batches(parts, is_dict=isinstance(value, dict))
         elif (
             is_large
             and self._inner
-            and (fields := self._layout.read_fields(value, is_complete=is_complete))
+            and (fields := self._layout.read_fields(value, is_complete=protocol > 1))
         ):
             comparison.check_owners(self.name, [value])
             return Divided(
-                (key, self._inner[key].view(item, comparison, is_complete=is_complete))
+                (key, self._inner[key].view(item, comparison, protocol))
                 for key, item in fields.items()
             )
 
         def view() -> Any:
-            state = self._view_part(value, comparison.check, is_complete=is_complete)
+            state = self._view_part(value, comparison.check, protocol)
             return msgspec.json.decode(state) if isinstance(state, bytes) else state
 
         return Deferred(view) if is_large else view()
@@ -193,12 +201,12 @@ class Copier(Generic[T]):
             return {}
 
     def _view_parts(
-        self, value: Any, comparison: Comparison, *, is_complete: bool
+        self, value: Any, comparison: Comparison, protocol: int
     ) -> Iterator[bytes | LargeItem]:
         comparison.check_owners(self.name, [value])
         for part, is_large in divide(value):
             if not is_large or not self._inner:
-                state = self._view_part(part, comparison.check_part, is_complete=is_complete)
+                state = self._view_part(part, comparison.check_part, protocol)
                 yield state if isinstance(state, bytes) else _encode(state)
                 continue
             key = b''
@@ -206,17 +214,14 @@ class Copier(Generic[T]):
                 keys = join(self._inner['keys'].view(dict.fromkeys(part), Comparison()))
                 key = _encode(keys).removeprefix(b'{').removesuffix(b'null}')
             (item,) = part.values() if isinstance(part, dict) else part
-            yield LargeItem(
-                key, self._inner['item'].view(item, comparison, is_complete=is_complete)
-            )
+            yield LargeItem(key, self._inner['item'].view(item, comparison, protocol))
 
-    def _view_part(
-        self, value: Any, check: Callable[[str, Any, Any], None], *, is_complete: bool
-    ) -> Any:
+    def _view_part(self, value: Any, check: Callable[[str, Any, Any], None], protocol: int) -> Any:
         """Return a value as JSON text, or as JSON types."""
+        is_complete = protocol > 1
         if is_complete and self._can_lack_defaults:
             fill_in_defaults(value)
-        decode = self.restore if is_complete else self._decode
+        decode = partial(self.restore, protocol=protocol) if self.has_hooks else self._decode
         text, copy = self._copy(value, decode)
         check(self.name, value, copy)
         if not (self._has_sets or self._has_raw or (is_complete and self._omits_defaults)):
@@ -230,7 +235,7 @@ class Copier(Generic[T]):
         )
         # The snapshot gets this state, and not the text that was checked. For most types, they
         # differ only in the order of sets, which the decoder ignores.
-        if is_complete and (self._omits_defaults or runs_code(self.type)):
+        if is_complete and (self._omits_defaults or self.has_hooks):
             Comparison().check(self.name, value, self._copy(state, decode)[1])
         return state
 
@@ -238,22 +243,22 @@ class Copier(Generic[T]):
         types = (each.cls for each in self._omitting if class_of(each) is struct)
         return all(has_exact_default(each, name) for each in types)
 
-    def restore_in_steps(self, state: Any, *, is_complete: bool) -> Generator[None, None, Any]:
-        """Return the value of a state, in short steps. Raises `ValueError` like `decode`.
+    def restore_in_steps(self, state: Any, protocol: int) -> Generator[None, None, Any]:
+        """Return the value of a state, in short steps. Raises `ValueError` like `restore`.
 
         state: JSON types, `Batches` or `Divided`.
         """
-        decode = self.restore if is_complete else self.decode
+        decode = partial(self.restore, protocol=protocol)
         if isinstance(state, Deferred):
             state = state.make()
         if not is_small(state):
             layout = self._layout
             if layout.has_items(state):
-                return (yield from self._restore_items(state, decode, is_complete=is_complete))
+                return (yield from self._restore_items(state, decode, protocol))
             if layout.has_keys(state) and self._inner:
                 fields = {}
                 for key, item in state.items():
-                    steps = self._inner[key].restore_in_steps(item, is_complete=is_complete)
+                    steps = self._inner[key].restore_in_steps(item, protocol)
                     fields[layout.names[key]] = yield from steps
                 return layout.make_record(fields)
         value = decode(_encode(join(state)))
@@ -261,7 +266,7 @@ class Copier(Generic[T]):
         return value
 
     def _restore_items(
-        self, state: Any, decode: Callable[[bytes], Any], *, is_complete: bool
+        self, state: Any, decode: Callable[[bytes], Any], protocol: int
     ) -> Generator[None, None, Any]:
         kind = self._layout.kind
         value: Any = {dict: dict, set: set, frozenset: set}.get(kind, list)()
@@ -277,9 +282,7 @@ class Copier(Generic[T]):
                     yield
                     continue
                 (item,) = part.values() if kind is dict else part
-                item = yield from self._inner['item'].restore_in_steps(
-                    item, is_complete=is_complete
-                )
+                item = yield from self._inner['item'].restore_in_steps(item, protocol)
                 if kind is dict:
                     (key,) = self._inner['keys'].decode(_encode(dict.fromkeys(part)))
                     value[key] = item
@@ -302,6 +305,10 @@ class Copier(Generic[T]):
         The decoder alone would drop it, for example after the field was renamed in the program.
         """
         value = self._decode(text)
+        self._check_fields(value, text)
+        return value
+
+    def _check_fields(self, value: T, text: str | bytes) -> None:
         again = _encode(value)
         if again != (text.encode() if isinstance(text, str) else text):  # defaults were added?
             lost = {*_paths(msgspec.json.decode(text))} - {*_paths(msgspec.json.decode(again))}
@@ -310,16 +317,6 @@ class Copier(Generic[T]):
                     f'{self.name}: the field {".".join(min(lost))} is stored, but missing in this '
                     'program: keep it in its class, also if it is not used any more'
                 )
-        return value
-
-
-def _describes(value: Any, own: bytes, text: str | bytes) -> bool:
-    """Return whether a text has the normal form of `own`, the encoder's text for the value."""
-    try:
-        first, second = (describe_state(value, msgspec.json.decode(each)) for each in (own, text))
-    except (AttributeError, TypeError, ValueError):  # the text has another structure
-        return False
-    return _encode(first) == _encode(second)
 
 
 def _find_special_number(value: Any) -> Optional[float]:

@@ -18,8 +18,7 @@ from msgspec import inspect
 from consensual.objects.defaults import Default, default_of
 from consensual.objects.methods import Method
 from consensual.objects.normal_form import copy_default, describe_state, fill_in_defaults
-from consensual.objects.records import annotation_of
-from consensual.objects.restoring import class_of
+from consensual.objects.records import annotation_of, class_of
 from consensual.raft.core.narrowing import encode_sorted
 from consensual.raft.core.shape_types import (
     ANY,

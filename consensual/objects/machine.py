@@ -49,6 +49,7 @@ class MethodMachine:
         self.parts = _parts_of(state)
         self.has_initial_state = True
         self._used: Optional[UsedShape] = None  # None while no program is in use
+        self._protocol = 1  # the active protocol version
         self.processors: dict[str, Processor] = {}
         self.queries: dict[str, Processor] = {}
         self._attributes = {part.prefix: Attributes(part.instance) for part in self.parts}
@@ -100,6 +101,7 @@ class MethodMachine:
         is_restoring: `restore` follows, with a state that was written under `program`.
         """
         before = self._used
+        self._protocol = 1 if program is None else program.release
         used = None if program is None else find_used_shape(self.shape, program.shape)
         if is_restoring or before is None or used is None or not self.has_initial_state:
             self._used = used
@@ -146,7 +148,7 @@ class MethodMachine:
 
     def reset(self) -> None:
         """Return to the initial state. No program is in use then."""
-        self._used = None
+        self._used, self._protocol = None, 1
         self._replace(self.initial)
 
     def begin_with(self, initial: State) -> None:
@@ -172,10 +174,14 @@ class MethodMachine:
             return result
 
         def decode(text: str) -> Any:
-            return packer.decode(text) if self._used is None else packer.restore(text)
+            return (
+                packer.decode(text) if self._used is None else packer.restore(text, self._protocol)
+            )
 
         def complete(text: str) -> str:
-            return packer.complete('{}' if text.strip() == 'null' else text)
+            text = '{}' if text.strip() == 'null' else text
+            method.validate(text)
+            return packer.complete(text)
 
         def narrow(text: str, used: str) -> str:
             shape = find_used_shape(self.shape, used)
@@ -220,7 +226,7 @@ class MethodMachine:
     def _view(self, comparison: Comparison) -> Divided:
         """Return the state. Raises `ValueError` if a copy could behave differently."""
         state = Divided(
-            (prefix, attributes.view(comparison, is_complete=self._used is not None))
+            (prefix, attributes.view(comparison, self._protocol))
             for prefix, attributes in self._attributes.items()
         )
         used = self._used
@@ -244,8 +250,7 @@ class MethodMachine:
             raise ValueError(f'the stored state has {unknown}, which this program does not have')
         changes = []
         for prefix, attributes in self._attributes.items():
-            part, is_complete = state.get(prefix, msgspec.UNSET), self._used is not None
-            values = yield from attributes.decode(part, is_complete=is_complete)
+            values = yield from attributes.decode(state.get(prefix, msgspec.UNSET), self._protocol)
             changes.append((attributes, values))
         return changes
 

@@ -16,7 +16,6 @@ from msgspec.structs import astuple
 
 from consensual.objects.copying import Copier
 from consensual.objects.normal_form import SCALARS
-from consensual.objects.restoring import runs_code
 from consensual.raft import Context
 from consensual.raft.driver.parameters import CheckedText
 from consensual.raft.driver.processors import current_processor, is_in_processor
@@ -139,7 +138,7 @@ class Method:
 
     @cached_property
     def _packs_all_fields(self) -> bool:
-        return self.packer.is_plain and not runs_code(self.packer.type)
+        return self.packer.is_plain and not self.packer.has_hooks
 
     @cached_property
     def _hints(self) -> dict[str, Any]:
@@ -165,6 +164,15 @@ class Method:
         except ValueError as error:
             raise InvalidParameters(f'invalid {error}') from error
         return CheckedText(text) if self._packs_all_fields else msgspec.Raw(text)
+
+    def validate(self, text: str) -> None:
+        """Raise `ValueError` if new arguments do not fit, or if a hook of a class rejects them."""
+        try:
+            self.packer.decode(text)
+        except ValueError:
+            raise
+        except Exception as error:  # msgspec converts only `TypeError` and `ValueError`
+            raise ValueError(repr(error)) from error
 
     def bind(self, instance: object) -> Callable[[Any], Any]:
         """Return a function that calls the method of `instance` with a record of `arguments`.
@@ -196,6 +204,8 @@ class Method:
         """Convert a result from JSON types (see `bind`) to the type of its annotation."""
         if type(result) is (self._hints['return'] or type(None)):
             return result
+        if self.result.has_hooks:  # the command is applied, so they must not reject its result
+            return self.result.restore(msgspec.json.encode(result))
         return msgspec.convert(result, self._hints['return'], str_keys=True)
 
 

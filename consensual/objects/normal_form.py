@@ -15,8 +15,7 @@ from uuid import UUID
 import msgspec
 from msgspec import inspect
 
-from consensual.objects.records import annotation_of
-from consensual.objects.restoring import class_of, walk
+from consensual.objects.records import annotation_of, class_of, walk
 from consensual.raft.core.narrowing import sort_set
 
 T = TypeVar('T')

@@ -1,11 +1,39 @@
-"""Reads the annotations and attributes of records, such as dataclasses, and copies records."""
+"""Reads the types, annotations and attributes of records, such as dataclasses."""
 
+from collections.abc import Iterator
 from functools import cache, cached_property
 from inspect import get_annotations
 from typing import Any, TypeVar, get_args, get_origin, get_type_hints, is_typeddict
 
-from msgspec import Struct
+from msgspec import Struct, inspect
 from msgspec.structs import force_setattr
+
+
+def walk(info: Any, seen: set[Any], *, skips_metadata: bool = False) -> Iterator[Any]:
+    """Yield a type and all types that it contains, as `msgspec.inspect` describes them.
+
+    seen: the classes that were visited; pass an empty set.
+    skips_metadata: do not look into types that have a title or a description in `Annotated`.
+    """
+    yield info
+    if skips_metadata and isinstance(info, inspect.Metadata):
+        return
+    if (cls := getattr(info, 'cls', None)) in seen:
+        return  # a class that contains itself
+    if cls is not None:
+        seen.add(cls)
+    inner = [getattr(info, name, None) for name in ('type', 'item_type', 'key_type', 'value_type')]
+    inner += [*getattr(info, 'item_types', ()), *getattr(info, 'types', ())]
+    inner += [field.type for field in getattr(info, 'fields', ())]
+    for part in inner:
+        if isinstance(part, inspect.Type):  # not None, nor the value of a `Literal`
+            yield from walk(part, seen, skips_metadata=skips_metadata)
+
+
+def class_of(info: Any) -> Any:
+    """Return the class of a type, also of a generic one, or None."""
+    cls = getattr(info, 'cls', None)
+    return getattr(cls, '__origin__', cls)
 
 
 @cache
@@ -72,26 +100,6 @@ def slots_of(type_: Any) -> tuple[str, ...]:
     return tuple(name for name in names if name not in ('__dict__', '__weakref__'))
 
 
-def copy_without_code(value: Any) -> Any:
-    """Return a deep copy of a decoded value, without a call of `__post_init__` or `__copy__`."""
-    kind: Any = type(value)
-    if kind is dict:
-        return {key: copy_without_code(item) for key, item in value.items()}
-    if kind in (list, tuple, set, frozenset):
-        return kind(map(copy_without_code, value))
-    if isinstance(value, tuple):  # a `NamedTuple`
-        return tuple.__new__(kind, map(copy_without_code, value))
-    if isinstance(value, Struct):
-        twin = Struct.__copy__(value)  # type: ignore[attr-defined]
-        for name in value.__struct_fields__:
-            force_setattr(twin, name, copy_without_code(getattr(value, name)))
-        if hasattr(value, '__dict__'):
-            vars(twin).update(vars(value))
-        return twin
-    of_attrs = [field.name for field in getattr(kind, '__attrs_attrs__', ())]
-    if fields := getattr(kind, '__dataclass_fields__', of_attrs):
-        twin = object.__new__(kind)
-        for name, item in attributes_of(value).items():  # other attributes may form a cycle
-            object.__setattr__(twin, name, copy_without_code(item) if name in fields else item)
-        return twin
-    return bytearray(value) if kind is bytearray else value
+def set_field(record: Any, name: str, value: Any) -> None:
+    """Set a field without the `__setattr__` of its class, also in a frozen record."""
+    (force_setattr if isinstance(record, Struct) else object.__setattr__)(record, name, value)

@@ -9,7 +9,7 @@ from typing import Any
 
 from msgspec import inspect
 
-from consensual.objects.restoring import class_of
+from consensual.objects.records import class_of
 
 _KEYS = (
     inspect.StrType,

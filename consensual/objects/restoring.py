@@ -1,6 +1,7 @@
-"""Restores dataclasses and other records from JSON exactly, although `__post_init__` runs again.
+"""Restores stored records as they were, whatever the hooks of their classes say now.
 
-A class can use `__post_init__` to check its fields, or to compute some of them. Example::
+Hooks are `__post_init__`, and in an attrs class the validators, `__attrs_pre_init__` and
+`__attrs_post_init__`. They check the fields, or compute some of them. Example::
 
     @dataclass
     class Order:
@@ -13,12 +14,22 @@ A class can use `__post_init__` to check its fields, or to compute some of them.
             self.created = time.time()
 
 An `Order` that one node has made must be the same on all others, also when they are started again
-tomorrow. So after `__post_init__`, the fields get the values that were stored.
+tomorrow. One rule holds for each record: its hooks run, because they may set attributes that are
+not stored. Their errors are ignored, and a stored field that they change is put back.
+
+There are two exceptions. msgspec cannot make a `Struct` whose hook raises. And in data of earlier
+protocol versions, the changes of hooks count; see `_keeps_changes`.
+
+If no hook raises or changes a stored field, this is what msgspec's decoder does, many times faster.
+So `Copier.restore` tries that first.
 """
 
-from collections.abc import Callable, Iterator
+import typing
+from collections.abc import Callable
 from contextlib import suppress
-from functools import cache
+from dataclasses import is_dataclass
+from enum import Enum
+from functools import cache, cached_property, partial
 from types import GenericAlias, UnionType
 from typing import (
     Annotated,
@@ -33,10 +44,18 @@ from typing import (
 )
 
 import msgspec
-from msgspec import inspect
+from msgspec import UNSET, Raw, Struct, inspect
 
 from consensual.objects.defaults import default_of
-from consensual.objects.records import annotation_of, copy_without_code, substitute
+from consensual.objects.normal_form import CONSTANTS, describe_state
+from consensual.objects.records import (
+    annotation_of,
+    attributes_of,
+    class_of,
+    set_field,
+    substitute,
+    walk,
+)
 
 ARRAYS: dict[type, type] = {
     inspect.ListType: list,
@@ -46,83 +65,85 @@ ARRAYS: dict[type, type] = {
 }
 """The collections that are JSON arrays with items of one type, by their `msgspec.inspect` class."""
 
+SETS = inspect.SetType, inspect.FrozenSetType
+
+Text = str | bytes | Raw
+Build = Callable[[Text], Any]
+
+_QUALIFIERS = Final, Required, NotRequired, getattr(typing, 'ReadOnly', Final)
+
 _encode = msgspec.json.Encoder().encode
 _decode = msgspec.json.Decoder().decode
+_split_array = msgspec.json.Decoder(list[Raw]).decode
+_split_object = msgspec.json.Decoder(dict[str, Raw]).decode
+_split = msgspec.json.Decoder(dict[str, Raw] | list[Raw] | str | int | float | bool | None).decode
 _info_of = cache(inspect.type_info)
 
 
-def walk(info: Any, seen: set[Any], *, skips_metadata: bool = False) -> Iterator[Any]:
-    """Yield a type and all types that it contains, as `msgspec.inspect` describes them.
-
-    seen: the classes that were visited; pass an empty set.
-    skips_metadata: do not look into types that have a title or a description in `Annotated`.
-    """
-    yield info
-    if skips_metadata and isinstance(info, inspect.Metadata):
-        return
-    if (cls := getattr(info, 'cls', None)) in seen:
-        return  # a class that contains itself
-    if cls is not None:
-        seen.add(cls)
-    inner = [getattr(info, name, None) for name in ('type', 'item_type', 'key_type', 'value_type')]
-    inner += [*getattr(info, 'item_types', ()), *getattr(info, 'types', ())]
-    inner += [field.type for field in getattr(info, 'fields', ())]
-    for part in inner:
-        if isinstance(part, inspect.Type):  # not None, nor the value of a `Literal`
-            yield from walk(part, seen, skips_metadata=skips_metadata)
+@cache
+def has_hooks(type_: Any) -> bool:
+    """Return whether a type contains a class with hooks."""
+    return any(_hooks_of(class_of(info)) for info in walk(_info_of(type_), set()))
 
 
-def class_of(info: Any) -> Any:
-    """Return the class of a type, also of a generic one, or None."""
-    cls = getattr(info, 'cls', None)
-    return getattr(cls, '__origin__', cls)
+def _is_attrs(cls: Any) -> bool:
+    return hasattr(cls, '__attrs_attrs__') and not is_dataclass(cls)
+
+
+def _hooks_of(cls: Any) -> list[Callable[[Any], object]]:
+    """Return what msgspec's decoder calls with a new record, in order. It calls no converters."""
+    if not _is_attrs(cls):
+        has_hook = hasattr(cls, '__post_init__') and (is_dataclass(cls) or issubclass(cls, Struct))
+        return [cls.__post_init__] if has_hook else []
+    hooks = [
+        getattr(cls, '__attrs_pre_init__', None),
+        *(partial(_validate, field) for field in cls.__attrs_attrs__ if field.validator),
+        getattr(cls, '__attrs_post_init__', None),
+    ]
+    return [hook for hook in hooks if hook is not None]
+
+
+def _validate(field: Any, record: Any) -> None:
+    field.validator(record, field, getattr(record, field.name))
+
+
+def _keeps_changes(cls: Any, protocol: int) -> bool:
+    """Return whether what hooks change in stored fields counts, as on the nodes of that version."""
+    return protocol < (3 if _is_attrs(cls) else 2)
 
 
 @cache
-def runs_code(type_: Any) -> bool:
-    """Return whether a type contains a class with `__post_init__`."""
-    types = walk(_info_of(type_), set())
-    return any(hasattr(class_of(info), '__post_init__') for info in types)
+def find_builder(type_: Any, protocol: int) -> Build:
+    """Return a function that returns the value of a stored JSON text.
 
+    That function raises `ValueError` if the text does not fit to the type. It does not check the
+    length of a collection with hooks in it, so it is no substitute for validating new values.
 
-@cache
-def _decoder(type_: Any) -> Callable[[bytes], Any]:
-    return msgspec.json.Decoder(type_).decode
-
-
-def restore(type_: Any, text: str | bytes) -> Any:
-    """Return the value of a type that was encoded as this JSON text.
-
-    Raises `ValueError` if the text does not fit to the type.
+    protocol: the protocol version under which the text was stored.
     """
-    return _build(type_, _decode(text))
-
-
-def _build(type_: Any, value: Any) -> Any:
-    """Return a value of the type from JSON types."""
     origin, arguments = get_origin(type_), get_args(type_)
-    if origin in (Final, Required, NotRequired):
-        return _build(arguments[0], value)
-    if not runs_code(type_):
-        return _decoder(type_)(_encode(value))
+    if origin in _QUALIFIERS:
+        return find_builder(arguments[0], protocol)
+    if not has_hooks(type_):
+        return msgspec.json.Decoder(type_).decode
     if (inner := _unwrap(type_)) is not None:
-        return _build(inner, value)
+        return find_builder(inner, protocol)
     if origin in (Union, UnionType):
-        members = [each for each in arguments if each is not msgspec.UnsetType]
-        fitting = [each for each in members if runs_code(each) and _fits(each, value)]
-        # Otherwise the value is of a member without `__post_init__`: the decoder is enough.
-        return _build(fitting[0], value) if fitting else _decoder(type_)(_encode(value))
-    match info := _info_of(type_):
-        case inspect.DictType():
-            keys = _decoder(GenericAlias(dict, (arguments[0], None)))(_encode(dict.fromkeys(value)))
-            items = [_build(arguments[1], item) for item in value.values()]
-            return dict(zip(keys, items, strict=True))
-        case inspect.TupleType():
-            return tuple(_build(*pair) for pair in zip(arguments, value, strict=True))
-    for kind, make in ARRAYS.items():
-        if isinstance(info, kind):
-            return make(_build(arguments[0], item) for item in value)
-    return _build_record(info, type_, value)
+        return _union_builder(type_, protocol)
+    info = _info_of(type_)
+    if isinstance(info, inspect.DictType):
+        split = msgspec.json.Decoder(GenericAlias(dict, (arguments[0], Raw))).decode
+        build = find_builder(arguments[1], protocol)
+        return lambda text: {key: build(item) for key, item in split(text).items()}
+    if isinstance(info, inspect.TupleType):
+        builders = [find_builder(each, protocol) for each in arguments]
+        return lambda text: tuple(
+            build(item) for build, item in zip(builders, _split_array(text), strict=True)
+        )
+    if make := ARRAYS.get(type(info)):
+        build = find_builder(arguments[0], protocol)
+        return lambda text: make(map(build, _split_array(text)))
+    return _RecordBuilder(type_, protocol).build
 
 
 def _unwrap(type_: Any) -> Any:
@@ -136,53 +157,187 @@ def _unwrap(type_: Any) -> Any:
     return getattr(type_, '__supertype__', None)  # `NewType`
 
 
-def _fits(type_: Any, value: Any) -> bool:
-    """Return whether a JSON value belongs to this member of a union."""
-    info: Any = _info_of(type_)
+def _union_builder(type_: Any, protocol: int) -> Build:
+    decode = msgspec.json.Decoder(type_).decode
+    members = [
+        (_info_of(each), each)
+        for each in get_args(type_)
+        if each is not msgspec.UnsetType and has_hooks(each)
+    ]
+
+    def build(text: Text) -> Any:
+        parts = _split(text)
+        for info, member in members:
+            if _fits(info, parts):
+                return find_builder(member, protocol)(text)
+        return decode(text)  # the value is of a member without hooks
+
+    return build
+
+
+def _fits(info: Any, parts: Any) -> bool:
+    """Return whether a result of `_split` belongs to this member of a union."""
     if isinstance(info, inspect.Metadata):  # the type has a title or a description
-        info = info.type
-    is_array = isinstance(info, (inspect.NamedTupleType, inspect.TupleType, *ARRAYS))
-    if not isinstance(value, list if is_array or getattr(info, 'array_like', False) else dict):
-        return False
+        return _fits(info.type, parts)
+    if isinstance(info, inspect.UnionType):
+        return any(_fits(each, parts) for each in info.types)
     tag = getattr(info, 'tag', None)
-    return tag is None or tag == value[0 if info.array_like else info.tag_field]
+    if _is_array(info):
+        return isinstance(parts, list) and (tag is None or [*map(_decode, parts[:1])] == [tag])
+    if not isinstance(parts, dict) or not (
+        isinstance(info, inspect.DictType) or hasattr(info, 'fields')
+    ):
+        return False
+    return tag is None or _decode(parts.get(info.tag_field, b'null')) == tag
 
 
-def _build_record(info: Any, type_: Any, value: Any) -> Any:
-    cls = class_of(info)
-    names = {field.encode_name: field.name for field in info.fields}
-    if isinstance(value, list):
-        items = value[1:] if getattr(info, 'tag', None) is not None else value
-        value = dict(zip(names, items, strict=False))
-    fields = {  # in the stored order, which a `TypedDict` keeps
-        names[key]: _build(annotation_of(type_, names[key]), item)
-        for key, item in value.items()
-        if key in names
-    }
-    if isinstance(info, inspect.TypedDictType):
+def _is_array(info: Any) -> bool:
+    is_array = isinstance(info, (inspect.NamedTupleType, inspect.TupleType, *ARRAYS))
+    return is_array or getattr(info, 'array_like', False)
+
+
+class _RecordBuilder:
+    """Restores the records of one class: a dataclass, attrs class, `Struct` or typed collection."""
+
+    def __init__(self, type_: Any, protocol: int) -> None:
+        self._type = type_
+        self._protocol = protocol
+        info: Any = _info_of(type_)
+        self._info = info
+        self._class = class_of(self._info)
+        self._is_array = _is_array(self._info)
+        self._names = {field.encode_name: field.name for field in self._info.fields}
+        self._required = {field.name for field in self._info.fields if field.required}
+        self._hooks = _hooks_of(self._class)
+        self._puts_back = bool(self._hooks) and not _keeps_changes(self._class, protocol)
+        self._has_sets = any(isinstance(each, SETS) for each in walk(self._info, set()))
+
+    @cached_property
+    def _builders(self) -> dict[str, Build]:  # not in `__init__`: a class can contain itself
+        types = {name: annotation_of(self._type, name) for name in self._names.values()}
+        for field in getattr(self._class, '__attrs_attrs__', ()):
+            if types.get(field.name) is Any and field.type is not None:  # `attr.ib(type=…)`
+                types[field.name] = substitute(field.type, self._type)
+        return {name: find_builder(each, self._protocol) for name, each in types.items()}
+
+    def build(self, text: Text) -> Any:
+        """Return the record of a JSON text."""
+        fields = self._read_fields(text)
+        if not self._puts_back:
+            return self._make(fields)
+        undo: dict[str, list[Callable[[], object]]] = {}
+        before = {}
+        for name, value in fields.items():
+            if type(value) not in CONSTANTS:  # a hook can change it in place
+                _remember(value, undo.setdefault(name, []))
+                before[name] = self._describe(value)
+        record = self._make(fields)
+        for name, value in fields.items():
+            now = getattr(record, name, UNSET)
+            if now is value and name not in before:
+                continue
+            # A value with the same JSON text stays, as with the decoder: a tuple for a list, say.
+            if self._describe(now) != (before.get(name) or self._describe(value)):
+                for step in undo.get(name, ()):
+                    step()
+                set_field(record, name, value)
+        return record
+
+    def _describe(self, value: Any) -> bytes:
+        """Return a JSON text that does not depend on the order of sets; b'' if there is none."""
+        try:
+            text = _encode(value)
+            if self._has_sets and type(value) not in CONSTANTS:
+                return _encode(describe_state(value, _decode(text)))
+        except (AttributeError, TypeError, ValueError, OverflowError):
+            return b''
+        return text
+
+    def _read_fields(self, text: Text) -> dict[str, Any]:
+        """Return the stored fields by name, in the stored order, which a `TypedDict` keeps."""
+        info, names = self._info, self._names
+        has_tag = getattr(info, 'tag', None) is not None
+        if self._is_array:
+            items = _split_array(text)[has_tag:]
+            parts = dict(zip(names, items, strict=False))
+            has_unknown = len(items) > len(names)
+        else:
+            parts = _split_object(text)
+            if has_tag:
+                parts.pop(info.tag_field, None)
+            has_unknown = not parts.keys() <= names.keys()
+        is_strict = isinstance(info, inspect.NamedTupleType)
+        if has_unknown and getattr(info, 'forbid_unknown_fields', is_strict):
+            raise ValueError(f'{self._class.__name__} does not have all of the stored fields')
+        fields = {}
+        for key, part in parts.items():
+            if name := names.get(key):
+                try:
+                    fields[name] = self._builders[name](part)
+                except msgspec.ValidationError as error:  # it knows only the path inside of `part`
+                    raise ValueError(f'{self._class.__name__}.{name}: {error}') from error
+        if missing := self._required - fields.keys():
+            raise ValueError(f'{self._class.__name__} is missing required field `{min(missing)}`')
         return fields
-    if isinstance(info, inspect.NamedTupleType):
-        return cls(**fields)
-    # `__post_init__` gets copies, because it can also change the values in the fields.
-    copies = copy_without_code(fields) if hasattr(cls, '__post_init__') else fields
-    if isinstance(info, inspect.StructType):
-        record, change = cls(**copies), msgspec.structs.force_setattr
-    else:
-        record, change = _make_dataclass(info, copies), object.__setattr__
-    for name, item in fields.items():
-        change(record, name, item)
-    return record
+
+    def _make(self, fields: dict[str, Any]) -> Any:
+        """Make a record as the decoder does, but ignore the errors of hooks: they passed once."""
+        cls = self._class
+        if isinstance(self._info, inspect.TypedDictType):
+            return fields
+        if not isinstance(self._info, inspect.DataclassType):
+            try:
+                return cls(**fields)
+            except Exception as error:
+                raise ValueError(
+                    f'{cls.__name__} rejects a stored value with {error!r}. msgspec always runs '
+                    'the `__post_init__` of a Struct: move the check into the command, or make '
+                    f'{cls.__name__} a dataclass'
+                ) from error
+        record, hooks = object.__new__(cls), self._hooks
+        if hasattr(cls, '__attrs_pre_init__') and _is_attrs(cls):
+            _run(hooks[0], record)
+            hooks = hooks[1:]
+        for name, value in fields.items():
+            object.__setattr__(record, name, value)
+        if len(fields) < len(self._names):
+            for field in self._info.fields:
+                if not hasattr(record, field.name):
+                    default = default_of(field)
+                    object.__setattr__(record, field.name, default.make() if default else UNSET)
+        for hook in hooks:
+            _run(hook, record)
+        return record
 
 
-def _make_dataclass(info: Any, fields: dict[str, Any]) -> Any:
-    """Make an object as `__init__` does. Ignore errors of `__post_init__`: it passed once."""
-    record = object.__new__(class_of(info))
-    for field in info.fields:
-        if field.name in fields:
-            object.__setattr__(record, field.name, fields[field.name])
-        elif default := default_of(field):
-            object.__setattr__(record, field.name, default.make())
-    if hasattr(record, '__post_init__'):
-        with suppress(Exception):
-            record.__post_init__()
-    return record
+def _run(hook: Callable[[Any], object], record: Any) -> None:
+    with suppress(Exception):
+        hook(record)
+
+
+def _remember(value: Any, undo: list[Callable[[], object]]) -> None:
+    """Add steps to `undo` that put back, in place, the present contents of a decoded value."""
+    kind: Any = type(value)
+    if kind in CONSTANTS or issubclass(kind, Enum):
+        return
+    items: Any = value
+    if kind in (dict, set):
+        undo += value.clear, partial(value.update, value.copy())
+        items = value.values() if kind is dict else value
+    elif kind in (list, bytearray):
+        undo += value.clear, partial(value.extend, value.copy())
+    elif not issubclass(kind, tuple | frozenset):
+        # Only the fields: other attributes may form a cycle.
+        own = attributes_of(value)
+        fields = {name: own[name] for name in _field_names(kind) if name in own}
+        undo += [partial(set_field, value, name, item) for name, item in fields.items()]
+        items = fields.values()
+    for item in items:
+        _remember(item, undo)
+
+
+@cache
+def _field_names(kind: Any) -> tuple[str, ...]:
+    if _is_attrs(kind):
+        return tuple(field.name for field in kind.__attrs_attrs__)
+    return (*getattr(kind, '__struct_fields__', ()), *getattr(kind, '__dataclass_fields__', ()))

@@ -5,6 +5,7 @@ from io import BytesIO
 from typing import Any
 
 from consensual.objects.copying import Comparison, Copier
+from consensual.raft.core.program import RELEASE
 from consensual.raft.core.sessions import Sessions
 from consensual.raft.driver.batches import Divided
 from consensual.raft.driver.snapshot_codec import (
@@ -15,17 +16,17 @@ from consensual.raft.driver.snapshot_codec import (
 )
 
 
-def write(type_: Any, value: Any, *, is_complete: bool = True) -> list[bytes]:
+def write(type_: Any, value: Any, *, protocol: int = RELEASE) -> list[bytes]:
     """Return the lines of a value that is as deep in the state as an attribute of a `Cluster`."""
-    view = Copier(type_, 'the value').view(value, Comparison(), is_complete=is_complete)
+    view = Copier(type_, 'the value').view(value, Comparison(), protocol)
     return [*encode_in_batches(Divided(parts=Divided(part=Divided(value=view))))]
 
 
-def read(type_: Any, lines: list[bytes], *, is_complete: bool = True) -> tuple[Any, int]:
+def read(type_: Any, lines: list[bytes], *, protocol: int = RELEASE) -> tuple[Any, int]:
     """Return the value of these lines, and the number of steps in which it was restored."""
     data = b''.join(join_lines([*session_lines(Sessions()), *lines]))
     state = decode(BytesIO(data), is_divided=True).state['parts']['part']['value']
-    return count_steps(Copier(type_, 'the value').restore_in_steps(state, is_complete=is_complete))
+    return count_steps(Copier(type_, 'the value').restore_in_steps(state, protocol))
 
 
 def count_steps(steps: Generator[None, None, Any]) -> tuple[Any, int]:

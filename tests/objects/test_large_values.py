@@ -114,14 +114,14 @@ QUICK = 'record', 'set'
 NAMES = [name if name in QUICK else pytest.param(name, marks=pytest.mark.more) for name in LARGE]
 
 
-@pytest.mark.parametrize('is_complete', [False, True])
+@pytest.mark.parametrize('protocol', [1, 3])
 @pytest.mark.parametrize('name', NAMES)
-def test_large_value_is_written_and_restored_in_short_steps(name: str, is_complete: bool) -> None:
+def test_large_value_is_written_and_restored_in_short_steps(name: str, protocol: int) -> None:
     """Each line is decoded at once, and the event loop has no turn within a step."""
     type_, make = LARGE[name]
     value = make()
-    lines = write(type_, value, is_complete=is_complete)
-    restored, steps = read(type_, lines, is_complete=is_complete)
+    lines = write(type_, value, protocol=protocol)
+    restored, steps = read(type_, lines, protocol=protocol)
     assert max(line.count(b',') for line in lines) <= FEW
     assert steps > MANY // FEW
     Comparison().check('the value', value, restored)
@@ -137,8 +137,8 @@ def test_state_and_digest_do_not_depend_on_how_a_value_is_divided(name: str) -> 
     lines = write(type_, value)
     assert b''.join(lines) == whole
     assert compute_digest(iter(lines)) == compute_digest(iter([whole]))
-    assert join(copier.view(value, Comparison(), is_complete=True)) == state
-    restored, steps = count_steps(copier.restore_in_steps(state, is_complete=True))
+    assert join(copier.view(value, Comparison(), protocol=3)) == state
+    restored, steps = count_steps(copier.restore_in_steps(state, protocol=3))
     assert (restored, steps > MANY // FEW) == (value, True)
 
 
@@ -163,7 +163,7 @@ def test_new_fields_of_a_large_record_get_their_defaults_as_in_a_small_one() -> 
 def test_stored_field_that_a_large_record_does_not_have_is_refused() -> None:
     lines = write(LaterShelf, LaterShelf('top', make_items(), 1.0))
     with pytest.raises(ValueError, match='the field notes is stored, but missing'):
-        read(Shelf, lines, is_complete=False)
+        read(Shelf, lines, protocol=1)
 
 
 def test_large_record_with_post_init_is_restored_as_it_was() -> None:
@@ -230,10 +230,10 @@ def test_one_value_among_many_whose_copy_would_differ_is_refused(
     type_: Any, right: Any, wrong: Any, position: int
 ) -> None:
     values = [deepcopy(right) for _ in range(100)]
-    write(list[type_], values, is_complete=False)
+    write(list[type_], values, protocol=1)
     values[position] = deepcopy(wrong)
     with pytest.raises(ValueError, match='the value contains'):
-        write(list[type_], values, is_complete=False)
+        write(list[type_], values, protocol=1)
 
 
 @pytest.mark.parametrize('other', [1, FEW + 99])

@@ -1,7 +1,4 @@
-"""A value that is written to a snapshot is restored exactly. Otherwise no snapshot is written.
-
-`consensual.objects.restoring` builds a value only if `__post_init__` changes it or raises.
-"""
+"""A value that is written to a snapshot is restored exactly. Otherwise no snapshot is written."""
 
 from dataclasses import dataclass, field
 from decimal import Decimal
