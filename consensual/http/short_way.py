@@ -155,6 +155,7 @@ class ShortWayProtocol(HTTPProtocol):
             and request.version == HttpVersion11
             and request.keep_alive
             and not any(name in request.headers for name in _UNUSUAL)
+            and not request.app.on_response_prepare  # `_send` would skip these callbacks
         )
         return (head[: length.start(1)], head[length.end(1) :]) if length and is_usual else None
 
@@ -166,6 +167,7 @@ class ShortWayProtocol(HTTPProtocol):
             type(body) is not bytes  # a stream, or a large body that is sent in pieces
             or response.status != 200
             or len(response.headers) != 1  # it has more headers than Content-Type
+            or response.cookies  # aiohttp adds their headers later
             or self._passed
             or self._is_closing
             or transport is None

@@ -1,17 +1,19 @@
 """What a program of an earlier release adds to the HTTP routes of a node still takes effect."""
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import Any
 
 import pytest
-from aiohttp import web
+from aiohttp import ClientSession, web
 
 from consensual.cli.rest_client import DONE
-from consensual.http import Access
+from consensual.http import Access, Receiver
+from consensual.http.responses import Handler
 from consensual.raft import Node, communication
+from consensual.testing.free_ports import free_url
 from tests.cli.served_cluster import Output, cluster_served, consensual
-from tests.http.serving import Guarded, ask, served
+from tests.http.serving import Guarded, answer_of, ask, served
 
 pytestmark = pytest.mark.asyncio
 
@@ -125,3 +127,49 @@ async def test_dashboard_obeys_an_override_of_check_client() -> None:
 
     async with node_with() as node, served(node, access=Closed()) as client:
         assert (await ask(client, 'GET', '/page/state')).status == 403
+
+
+# A subclass of `Receiver` that adds to the application.
+
+
+@asynccontextmanager
+async def receiver_with(add: Callable[[web.Application], None]) -> AsyncIterator[ClientSession]:
+    """Serve a node with the command `echo`; yield a session that keeps one connection to it."""
+
+    class Extended(Receiver):
+        def install(self, app: web.Application) -> None:
+            super().install(app)
+            add(app)
+
+    url = free_url()
+    sender = communication.Sender([url], {})
+    node = Node.from_url(url, sender=sender, processors={'echo': lambda value: value})
+    async with Extended(node), node, ClientSession(url) as session:
+        assert await node.solo() is None
+        yield session
+
+
+def add_header(app: web.Application) -> None:
+    async def on_prepare(_: web.Request, response: web.StreamResponse) -> None:
+        response.headers['Set-Cookie'] = 'node=a; Path=/'
+
+    app.on_response_prepare.append(on_prepare)
+
+
+def add_cookie(app: web.Application) -> None:
+    @web.middleware
+    async def set_cookie(request: web.Request, handler: Handler) -> web.StreamResponse:
+        response = await handler(request)
+        response.set_cookie('node', 'a')
+        return response
+
+    app.middlewares.append(set_cookie)
+
+
+@pytest.mark.parametrize('add', [add_header, add_cookie])
+async def test_application_can_add_to_the_responses_of_repeated_requests(add: Any) -> None:
+    async with receiver_with(add) as session:
+        for number in range(3):
+            async with session.post('/echo', json=number) as response:
+                assert (await answer_of(response)).result == number
+                assert response.headers.get('Set-Cookie') == 'node=a; Path=/'
