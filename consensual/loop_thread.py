@@ -107,21 +107,26 @@ class LoopThread:
         """Run a coroutine on the loop, and wait for its result."""
         waiting = _Call(call)
         try:
-            self.submit(waiting.run())
-        except (self._error, RuntimeError):
+            running = self._open_loop()
+        except BaseException:
             call.close()
             raise
-        running = self._running
         try:
-            return waiting.result()
+            running.waiting[id(waiting)] = waiting
+            if running.add(waiting.run()):
+                return waiting.result()
         except CancelledError as error:
-            if running is None or running.is_closing:
+            if running.is_closing:
                 raise self.closed_during_call() from error
             raise
         except BaseException:
             with suppress(self._error, RuntimeError):
                 self.submit(waiting.cancel())  # if this thread was interrupted
             raise
+        finally:
+            running.waiting.pop(id(waiting), None)
+        call.close()
+        raise self._closed_error()
 
     def closed_during_call(self) -> Exception:
         """Return the error for a call that was cancelled because the event loop was closed."""
@@ -174,6 +179,7 @@ class LoopThread:
         except BaseException:
             running.stop()  # this thread was interrupted
             raise
+        closing.give_up()  # the thread has ended, so never wait for the outcome
         return closing.result() if is_added else None
 
     def abandon(self) -> None:
@@ -189,10 +195,12 @@ class _RunningLoop:
     is_closing: whether it refuses calls.
     has_ended: whether all calls have ended, and the loop is closed.
     is_forked: whether the thread runs in the parent of this process.
+    waiting: the calls for which threads wait, by id. The end of the loop wakes them all.
     """
 
     def __init__(self, owner: str) -> None:
         self.is_closing = self.has_ended = self.is_forked = False
+        self.waiting: dict[int, _Call[Any]] = {}
         self._owner = owner
         self._loop = new_event_loop()
         self._jobs = _Jobs()
@@ -224,13 +232,23 @@ class _RunningLoop:
         """Let the loop begin a call. Return False, and close the call, if the loop has ended."""
         self._added[id(call)] = call
         with suppress(RuntimeError):  # the loop is closed
-            self._loop.call_soon_threadsafe(self._begin, id(call))
+            self._loop.call_soon_threadsafe(self._begin_unless_ending, id(call))
         # While `_accepts_calls` is True, `_run` will still begin this call, at the latest when the
         # loop ends. Otherwise take the call back. If it is gone, the loop has begun it already.
         if self._accepts_calls or self._added.pop(id(call), None) is None:
             return True
         call.close()
         return False
+
+    def _begin_unless_ending(self, number: int) -> None:
+        # A task that is created during `_end_calls` could be cancelled before its first step, and
+        # then never tell the thread that waits for it. So `add` takes such a call back.
+        if self._accepts_calls:
+            self._begin(number)
+
+    def _stop_unless_ending(self) -> None:
+        if self._accepts_calls:  # otherwise this would interrupt `_end_calls`
+            self._loop.stop()
 
     def _begin(self, number: int) -> None:
         call = self._added.pop(number, None)
@@ -257,8 +275,7 @@ class _RunningLoop:
             if jobs := [wrap_future(job) for job in [*self._jobs.unfinished]]:
                 await wait(jobs)
         finally:
-            if self._accepts_calls:  # otherwise `stop` was called
-                self._loop.stop()
+            self._stop_unless_ending()
 
     def stop(self) -> None:
         """Cancel all calls, and end the thread. Do not wait for jobs in other threads."""
@@ -266,7 +283,7 @@ class _RunningLoop:
         if self.thread.ident is None:  # `start` has failed
             return self._loop.close()
         with suppress(RuntimeError):  # the loop is closed
-            self._loop.call_soon_threadsafe(self._loop.stop)
+            self._loop.call_soon_threadsafe(self._stop_unless_ending)
         return self.thread.join(2 * CLOSE_TIMEOUT)
 
     def wait(self) -> None:
@@ -296,13 +313,17 @@ class _RunningLoop:
                 failure.__cause__ = error
                 return self._start_result.put(failure)
         self._accepts_calls = False
-        for number in [*self._added]:
-            self._begin(number)
-        with suppress(SystemExit, KeyboardInterrupt):  # a call raised it
-            _end_calls(loop)
-        loop.close()
-        self._jobs.shutdown(wait=not self._is_interrupted)
-        self.has_ended = True
+        try:
+            for number in self._added.copy():
+                self._begin(number)
+            with suppress(SystemExit, KeyboardInterrupt):  # a call raised it
+                _end_calls(loop)
+        finally:
+            loop.close()
+            for call in self.waiting.copy().values():
+                call.give_up()  # it may have ignored its cancellation
+            self._jobs.shutdown(wait=not self._is_interrupted)
+            self.has_ended = True
         return None
 
 
@@ -341,7 +362,7 @@ class _Call(Generic[Result]):
 
     def __init__(self, call: Coroutine[Any, Any, Result]) -> None:
         self._call = call
-        self._error: Optional[BaseException] = None
+        self._error: Optional[BaseException] = asyncio.CancelledError()  # until it has ended
         self._task: Optional[Task[Any]] = None
         self._end: SimpleQueue[None] = SimpleQueue()
 
@@ -350,6 +371,7 @@ class _Call(Generic[Result]):
         self._task = current_task()
         try:
             self._result = await self._call
+            self._error = None
         except BaseException as error:  # noqa: BLE001 - passed on to the thread
             self._error = error
         self._end.put(None)
@@ -357,7 +379,11 @@ class _Call(Generic[Result]):
     def drop(self) -> None:
         """Do not run the coroutine. The result is None."""
         self._call.close()
-        self._result = None  # type: ignore[assignment]
+        self._result = self._error = None  # type: ignore[assignment]
+        self._end.put(None)
+
+    def give_up(self) -> None:
+        """Wake the thread, because the loop has ended. An unfinished call counts as cancelled."""
         self._end.put(None)
 
     async def cancel(self) -> None:
