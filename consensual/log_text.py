@@ -7,6 +7,9 @@ Importing this module adds the filter to the loggers of the package; `consensual
 
 import logging
 import re
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
 from typing import Any
 
 MESSAGE_LIMIT, TRACEBACK_LIMIT = 2000, 20_000
@@ -25,6 +28,18 @@ def protect(logger: Any) -> None:
         logger = logger.logger
     if isinstance(logger, logging.Logger):  # programs may pass another object with its methods
         logger.addFilter(_make_own_record_safe)
+
+
+@contextmanager
+def filtering(name: str, keep: Callable[[logging.LogRecord], bool]) -> Iterator[None]:
+    """Filter the records of another package's logger during the block."""
+    logger = logging.getLogger(name)
+    own = partial(keep)  # a new object: other servers in this process may still need their filters
+    logger.addFilter(own)
+    try:
+        yield
+    finally:
+        logger.removeFilter(own)
 
 
 def _make_own_record_safe(record: logging.LogRecord) -> bool:

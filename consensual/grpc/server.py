@@ -12,9 +12,9 @@ import ssl
 from asyncio import Task, create_task, current_task, sleep, wait
 from asyncio import timeout as time_limit
 from collections.abc import Mapping
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack, ExitStack, suppress
 from functools import partial
-from logging import LogRecord, getLogger
+from logging import LogRecord
 from typing import Any, NoReturn, Optional
 
 import grpc
@@ -39,6 +39,7 @@ from consensual.http.etcd.errors import (
 from consensual.http.etcd.streams import MESSAGE_LIMIT, Stream
 from consensual.http.port import count_descriptors
 from consensual.http.receiver import CLOSE_DELAY
+from consensual.log_text import filtering
 from consensual.machines.parameters import REQUEST_LIMIT
 from consensual.raft.errors import ConsensualError, Overloaded
 
@@ -147,10 +148,11 @@ class GrpcServer(grpc.GenericRpcHandler):
         self._call_count = 0  # on authorised connections
         self._server: Optional[aio.Server] = None
         self._observing: Optional[Task[None]] = None
+        self._log_filters = ExitStack()
 
     async def start(self) -> None:
         """Start listening. The node must be running. Raises `OSError`, as `Port.open` does."""
-        getLogger('grpc._cython.cygrpc').addFilter(_is_worth_logging)
+        self._log_filters.enter_context(filtering('grpc._cython.cygrpc', _is_worth_logging))
         # Other processes of this machine must not use up the file descriptors at the inner port.
         # They get an eighth at most.
         limit = 'grpc.max_allowed_incoming_connections', count_descriptors() // 8
@@ -200,6 +202,7 @@ class GrpcServer(grpc.GenericRpcHandler):
             task.cancel()
         if self._tasks:
             await wait(self._tasks)
+        self._log_filters.close()
 
     # calls
 

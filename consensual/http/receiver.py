@@ -3,7 +3,7 @@
 import ssl
 from asyncio import Event, gather, sleep
 from asyncio import timeout as time_limit
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection
 from contextlib import suppress
 from functools import partial
 from logging import LogRecord, getLogger
@@ -25,6 +25,7 @@ from consensual.http.rest import Rest
 from consensual.http.sender import Sender
 from consensual.http.short_way import ShortWayProtocol, answer_repeated_requests
 from consensual.http.unread_answers import UnreadAnswers
+from consensual.log_text import filtering
 from consensual.raft import Receiver as _Receiver
 from consensual.raft.driver.ports import Endpoint
 from consensual.raft.errors import InvalidParameters, NodeStopped
@@ -110,6 +111,7 @@ class Receiver(_Receiver):
             )
         self.etcd: Optional[EtcdApi] = None  # set by `install`; the gRPC port shares it
         self._runner: Optional[web.AppRunner] = None
+        self._own_app: Optional[web.Application] = None  # of `start`; it logs to `server_logger`
         self._port = Port(self._host, port if port is not None else (url.port or 0), ssl)
         # Called by `drain`. Each refuses new requests of one kind, and finishes those in progress.
         self._drains: list[Callable[[float], Awaitable[None]]] = []
@@ -128,11 +130,12 @@ class Receiver(_Receiver):
         app: the application, which must not be running yet. Address and TLS are those of its
             server. Tokens and host names are checked on the routes of the node only.
 
-        When aiohttp logs a malformed request, it quotes headers, which may contain tokens. This
-        method removes the quoted text from the messages of the logger `aiohttp.server`. If your
-        `AppRunner` has another `logger`, remove them there yourself.
+        When aiohttp logs a malformed request, it quotes headers, which may contain tokens. While
+        the application runs, a filter removes the quoted text from the messages of the logger
+        `aiohttp.server`. If your `AppRunner` has another `logger`, remove them there yourself.
         """
-        getLogger('aiohttp.server').addFilter(_hide_malformed_request)
+        if app is not self._own_app:
+            app.cleanup_ctx.append(_filter_server_log)
         requests = RequestsInFlight()
         requests.install(app)
         self._drains.append(requests.drain)
@@ -163,7 +166,7 @@ class Receiver(_Receiver):
         """
         if self.is_running:
             raise RuntimeError(f'the receiver of {self._node.url} is already running')
-        app = web.Application()
+        self._own_app = app = web.Application()
         self.install(app)
         # Repeated requests (see `short_way`) skip the middlewares below, which are per connection.
         short_way = answer_repeated_requests([*app.middlewares])
@@ -182,6 +185,7 @@ class Receiver(_Receiver):
                 ShortWayProtocol,
                 connections,
                 runner.server,
+                logger=server_logger,
                 access_log=None,
                 keepalive_timeout=IDLE_TIMEOUT,
             )
@@ -276,6 +280,11 @@ class RequestsInFlight:
                 self._all_answered.set()
 
 
+async def _filter_server_log(_: web.Application) -> AsyncIterator[None]:
+    with filtering('aiohttp.server', _hide_malformed_request):
+        yield
+
+
 def _hide_malformed_request(record: LogRecord) -> bool:
     """Replace the text of an error that quotes a malformed request by its class name.
 
@@ -287,3 +296,9 @@ def _hide_malformed_request(record: LogRecord) -> bool:
     if error is not None:
         record.msg, record.exc_info = f'{record.msg}: {type(error).__name__}', None
     return True
+
+
+server_logger = getLogger('consensual.http.server')
+"""Receives what aiohttp logs about the connections of a receiver's own port."""
+
+server_logger.addFilter(_hide_malformed_request)

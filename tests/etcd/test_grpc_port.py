@@ -1,6 +1,7 @@
 """The gRPC port: tokens, TLS, limits, health checks and shutdown."""
 
 import asyncio
+import logging
 import socket
 from base64 import b64encode
 from contextlib import suppress
@@ -71,6 +72,12 @@ async def test_backup_needs_the_operator_token() -> None:
         )
         parts = [part async for part in await operator.open('maintenance/snapshot')]
         assert parts[0]['blob'].startswith(b64encode(b'SQLite').decode())
+
+
+async def test_server_removes_its_filter_from_the_logger_of_grpcio() -> None:
+    async with served_store():
+        pass
+    assert logging.getLogger('grpc._cython.cygrpc').filters == []
 
 
 async def test_web_page_is_refused() -> None:

@@ -183,6 +183,18 @@ async def test_token_in_a_malformed_request_is_not_logged(
             writer.close()
     assert 'Error handling request' in caplog.text
     assert CLIENT not in caplog.text
+    assert logging.getLogger('aiohttp.server').filters == []
+
+
+async def test_application_that_ends_leaves_the_log_filter_of_another_one() -> None:
+    apps = web.Application(), web.Application()
+    for app in apps:
+        url = free_url()
+        Receiver(Node.from_url(url, sender=Sender(url))).install(app)
+    async with TestServer(apps[0]):
+        async with TestServer(apps[1]):
+            pass
+        assert len(logging.getLogger('aiohttp.server').filters) == 1
 
 
 async def test_page_of_an_application_can_log_in_with_a_cookie() -> None:
