@@ -2,7 +2,7 @@
 
 import sys
 
-from benchmarks import crowds, durable, machines, memory, network, simulator, size
+from benchmarks import crowds, durable, machines, memory, network, pause, simulator, size
 
 BENCHMARKS = {
     'crowds': crowds,
@@ -10,6 +10,7 @@ BENCHMARKS = {
     'machines': machines,
     'memory': memory,
     'network': network,
+    'pause': pause,
     'simulator': simulator,
     'size': size,
 }

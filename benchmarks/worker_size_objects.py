@@ -76,7 +76,9 @@ class Member(Writer):
 
 
 async def main(url: str, folder: str, peers: list[str], timer: TurnTimer) -> None:
-    cluster = Cluster(url, peers=[url, *peers], state=Shop(), data=folder, timeout=TIMEOUT)
+    cluster = Cluster(
+        url, peers=[url, *peers], state=Shop(), data=folder, timeout=TIMEOUT, may_fork=True
+    )
     await asyncio.sleep(0)
     timer.take_ms()  # without the imports
     await cluster.start()

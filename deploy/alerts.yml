@@ -56,6 +56,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: one write in a hundred takes longer than a heartbeat to become durable."
+      - alert: ConsensualSnapshotFailed
+        expr: consensual_snapshot_failed{job="consensual"} == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.instance }} could not take a snapshot, so its log keeps growing. "consensual status" shows the reason. Remove it, then run "consensual snapshot".'
       - alert: ConsensualLogGrows
         expr: consensual_log_entries{job="consensual"} > 200000
         labels: {severity: warning}

@@ -10,6 +10,7 @@ import gc
 import logging
 import signal
 import sys
+import warnings
 from collections.abc import Coroutine
 from contextlib import suppress
 from os.path import lexists
@@ -39,6 +40,7 @@ from consensual.cli.state_machine import load_state_machine
 from consensual.cli.text_input import path_argument
 from consensual.objects.cluster import file_name
 from consensual.raft import Node, Sender
+from consensual.raft.driver import forked_job
 from consensual.raft.driver.regular_verification import verify_regularly
 from consensual.raft.errors import ConsensualError, StorageError
 
@@ -104,6 +106,8 @@ def run(options: argparse.Namespace) -> int:
         print(f'serve: {error}', file=sys.stderr)
         return MISUSED
     set_up_logging(is_json=config.log_json)
+    # Python 3.12 and later warn of a fork with threads. Those of this process are the library's.
+    warnings.filterwarnings('ignore', category=DeprecationWarning, module=forked_job.__name__)
     raise_file_limit()
     try:
         return asyncio.run(serve(config, secrets, machine))
@@ -148,6 +152,7 @@ async def serve(config: Config, secrets: Secrets, machine: Any) -> int:
             peers=config.peers if config.restore is None else (),
             changes=config.changes,
             hold=config.hold,
+            may_fork=True,
         )
 
     host, port = config.address()

@@ -140,6 +140,8 @@ def _row(status: Status, cluster: Status) -> tuple[str, ...]:
         return (_name(status['url']), '?', *[''] * 6, printable(status['error']))
     indexes = (str(status[field]) for field in INDEX_FIELDS)
     notes = [_note(status, cluster), describe_obstacles(status)]
+    if failure := status.get('snapshot_failure'):  # older versions do not have it
+        notes.append(f'snapshot failed: {failure}')
     if len({each.get('version') for each in cluster['members'] if 'error' not in each}) > 1:
         notes.append(f'version {status.get("version", "before 0.5")}')  # it is reported since 0.5
     return (

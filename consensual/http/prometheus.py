@@ -155,6 +155,7 @@ def _node_metrics(status: NodeStatus, metrics: NodeMetrics) -> Iterator[Metric]:
         ('unapplied_commands', 'Committed commands that are not applied yet.', unapplied),
         ('snapshot_index', 'Index of the last entry in the snapshot.', status.snapshot_index),
         ('snapshot_bytes', 'Size of the snapshot.', metrics.snapshot_size),
+        ('snapshot_failed', '1 if the latest snapshot failed.', bool(status.snapshot_failure)),
         ('log_entries', 'Number of entries in the log.', metrics.log_entries),
     )
     for name, text, value in gauges:

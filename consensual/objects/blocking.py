@@ -49,7 +49,7 @@ class BlockingCluster(BlockingLocks, Generic[S]):
         verify_every: Optional[float] = None,
         changes: Collection[str] = (),
         hold: bool = False,
-        may_fork: bool = True,
+        may_fork: bool = False,
     ) -> None:
         self.state = state
         self._cluster = Cluster(

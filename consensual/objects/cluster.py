@@ -73,8 +73,9 @@ class Cluster(Locks, Generic[S]):
         apart need a longer heartbeat; a log message then suggests a value.
     changes, hold, may_fork: see `Node.from_url`.
     verify_every: seconds between two comparisons of the copies, made by the leader; see `verify`.
-        Default: a day, and a few times after the start while the object is small. With `math.inf`,
-        they are never compared in this way.
+        Default: a day, and a few times after the start while the object is small. Without
+        `may_fork`, the daily comparison skips a large object. With `math.inf`, they are never
+        compared in this way.
 
     Use it as `async with Cluster(…) as cluster`: this waits until the cluster is ready.
 
@@ -97,7 +98,7 @@ class Cluster(Locks, Generic[S]):
         changes: Collection[str] = (),
         hold: bool = False,
         verify_every: Optional[float] = None,
-        may_fork: bool = True,
+        may_fork: bool = False,
     ) -> None:
         from consensual.objects.machine import ObjectMachine  # noqa: PLC0415 - see above
         from consensual.objects.preparation import Preparation  # noqa: PLC0415

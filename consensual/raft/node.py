@@ -75,7 +75,7 @@ class Node:
         logger: logging.Logger,
         loop: Optional[AbstractEventLoop],
         random: Random,
-        may_fork: bool = True,
+        may_fork: bool = False,
     ) -> None:
         self._address = address_of(url)
         self._url = url
@@ -92,7 +92,7 @@ class Node:
             self._address.id, self._make_run, loop=loop, logger=logger, on_end=self._watchers.end
         )
         self._applier = Applier(processors, state_machine, logger, self._lifecycle.fail)
-        self._applier.copies.may_fork &= may_fork
+        self._applier.copies.configure(logger, may_fork=may_fork)
         self._metrics_reporter = MetricsReporter(self._applier)
         self._operations = Operations(url, self._lifecycle, self._applier, settings)
         self._client_sessions = ClientSessions(self._address.id, self._lifecycle, self._applier)
@@ -116,7 +116,7 @@ class Node:
         recorder: Optional[Recorder] = None,
         changes: Collection[str] = (),
         hold: bool = False,
-        may_fork: bool = True,
+        may_fork: bool = False,
     ) -> 'Node':
         """Create a node. Does no I/O and needs no event loop.
 
@@ -142,8 +142,10 @@ class Node:
         changes: names that you give to changes in what your commands do. Processors find a name in
             `Context.changes` once all members have it. See docs/how-to/state-machine.md.
         hold: after an upgrade, keep new commands and changes off until `consensual upgrade` is run.
-        may_fork: copy a large state in a forked process, on Linux. Otherwise commands wait for the
-            copy. See docs/operations.md.
+        may_fork: capture a large state in a forked process, on Linux. By default, calls on this
+            node wait during a capture, which does not count towards their timeouts. Set it only
+            if you know the whole process: the child destroys the `threading.local` values of other
+            threads, which can corrupt their files and databases, and keeps all open files open.
 
         Raises `InvalidAddress` and `InvalidParameters`.
         """

@@ -24,7 +24,10 @@ from consensual.raft.driver.batches import Batches, Divided
 from consensual.raft.errors import NodeStopped, SnapshotFailed
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [
+    pytest.mark.asyncio,
+    pytest.mark.filterwarnings('ignore:This process .* is multi-threaded:DeprecationWarning'),
+]
 
 needs_fork = pytest.mark.skipif(sys.platform != 'linux', reason='other systems copy in slices')
 
@@ -115,7 +118,7 @@ async def begin_backup(node: Node, machine: Words) -> 'asyncio.Task[Any]':
 async def test_large_state_is_copied_by_a_forked_process() -> None:
     """Later commands do not change the copy."""
     machine = Words()
-    async with open_node(machine) as node:
+    async with open_node(machine, may_fork=True) as node:
         machine.on_line = lambda: os.getpid() == parent and pytest.fail('read without a fork')
         parent = os.getpid()
         reading = await begin_backup(node, machine)
@@ -131,7 +134,7 @@ async def test_error_in_the_forked_process_is_raised_to_the_caller() -> None:
         raise ValueError('no words')
 
     machine = Words()
-    async with open_node(machine) as node:
+    async with open_node(machine, may_fork=True) as node:
         machine.on_line = fail
         with pytest.raises(SnapshotFailed, match='raised ValueError'):
             await node.operations.back_up()
@@ -147,7 +150,7 @@ async def test_after_a_forked_process_was_ended_the_next_copy_needs_none() -> No
             os.kill(os.getpid(), signal.SIGKILL)
 
     machine = Words()
-    async with open_node(machine) as node:
+    async with open_node(machine, may_fork=True) as node:
         machine.on_line = end_child
         for _ in range(2):
             with pytest.raises(SnapshotFailed, match='ended early'):
@@ -166,7 +169,7 @@ async def test_code_of_the_program_writes_nothing_in_the_forked_process(
         logging.getLogger('program').critical('logged')
 
     machine = Words()
-    async with open_node(machine) as node:
+    async with open_node(machine, may_fork=True) as node:
         machine.on_line = write
         assert (await (await begin_backup(node, machine)))[1:] == ['one', 'two', 'three']
     assert capfd.readouterr() == ('', '')
@@ -177,7 +180,7 @@ async def test_program_may_ignore_the_end_of_its_children() -> None:
     before = signal.signal(signal.SIGCHLD, signal.SIG_IGN)
     machine = Words()
     try:
-        async with open_node(machine) as node:
+        async with open_node(machine, may_fork=True) as node:
             assert (await (await begin_backup(node, machine)))[1:] == ['one', 'two', 'three']
     finally:
         signal.signal(signal.SIGCHLD, before)
@@ -187,7 +190,7 @@ async def test_program_may_ignore_the_end_of_its_children() -> None:
 async def test_forked_process_ends_with_its_node() -> None:
     parent = os.getpid()
     machine = Words()
-    async with open_node(machine) as node:
+    async with open_node(machine, may_fork=True) as node:
         machine.on_line = lambda: os.getpid() == parent or signal.pause()
         reading = await begin_backup(node, machine)
         await node.stop()
@@ -200,7 +203,7 @@ async def test_forked_process_ends_with_its_node() -> None:
 
 async def test_commands_wait_while_the_state_is_read_in_slices() -> None:
     machine, turns = Words(), list[int]()
-    async with open_node(machine, may_fork=False) as node:
+    async with open_node(machine) as node:
         loop = asyncio.get_running_loop()
         machine.on_line = lambda: loop.call_soon(turns.append, 1)
         reading = await begin_backup(node, machine)
@@ -212,7 +215,7 @@ async def test_commands_wait_while_the_state_is_read_in_slices() -> None:
 
 async def test_copy_in_slices_ends_when_the_node_stops() -> None:
     machine = Words()
-    async with open_node(machine, may_fork=False) as node:
+    async with open_node(machine) as node:
         reading = await begin_backup(node, machine)
         await node.stop()
         with pytest.raises(SnapshotFailed, match='try again'):
@@ -222,13 +225,39 @@ async def test_copy_in_slices_ends_when_the_node_stops() -> None:
         assert machine.words == ['one', 'two', 'three', 'later']
 
 
+async def test_node_starts_again_after_its_loop_was_closed_during_a_copy() -> None:
+    machine = Words()
+    sender = communication.Sender(['memory://a'], {})
+    node = Node.from_url('memory://a', sender=sender, state_machine=machine)
+
+    async def begin() -> None:
+        await node.solo()
+        for word in range(100):
+            await node.execute('say', word)
+        await begin_backup(node, machine)
+
+    def close_during_a_copy() -> None:
+        loop = asyncio.new_event_loop()
+        loop.set_exception_handler(lambda *_: None)  # its tasks are destroyed while pending
+        loop.run_until_complete(begin())
+        loop.close()
+
+    await asyncio.to_thread(close_during_a_copy)
+    await node.stop()
+    async with node:
+        await node.ensure_linearizable()
+        await node.take_snapshot()
+        await node.execute('say', 'later')
+    assert machine.words == [*range(100), 'later']
+
+
 async def test_stop_as_a_snapshot_begins_leaves_no_error_that_is_never_retrieved() -> None:
     """The task of the snapshot is cancelled before its first step, while the copy is being made."""
     errors: list[str] = []
     asyncio.get_running_loop().set_exception_handler(lambda _, it: errors.append(it['message']))
 
     async def stop_and_take() -> None:
-        async with open_node(Words(), may_fork=False) as node:
+        async with open_node(Words()) as node:
             stopping = asyncio.create_task(node.stop())
             taking = asyncio.create_task(node.take_snapshot())
             await stopping

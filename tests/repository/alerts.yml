@@ -82,6 +82,17 @@ tests:
           - labels: ALERTS{alertname="ConsensualStatesDiffer", alertstate="firing", severity="critical"}
             value: 1
 
+  - name: a snapshot is refused, and a later one succeeds
+    interval: 15s
+    input_series:
+      - {series: 'up{job="consensual", instance="a"}', values: 1x60}
+      - {series: 'consensual_snapshot_failed{job="consensual", instance="a"}', values: 0x20 1x20 0x20}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 8m
+        exp_samples: [{labels: '{alertname="ConsensualSnapshotFailed", instance="a"}', value: 1}]
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 12m, exp_samples: []}
+
   - name: a slow cluster
     interval: 15s
     input_series:

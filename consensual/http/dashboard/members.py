@@ -48,6 +48,7 @@ class Member(Struct):
     disk_used: Optional[int] = None
     disk_free: Optional[int] = None
     error: str = ''
+    snapshot_failure: str = ''
     verification: Optional[dict[str, Any]] = None
 
 
@@ -96,6 +97,7 @@ def make_members(
         member.lag = 0 if name == leader else _lag(peer, its_status, status)
         member.snapshot_progress = (peer or its_status).get('snapshot_progress')
         member.error = error or its_status.get('failure') or ''
+        member.snapshot_failure = its_status.get('snapshot_failure') or ''
         if name == own:
             member.seconds_since_reply = 0.0
         elif heard_at is not None:
@@ -147,6 +149,12 @@ def find_problems(status: NodeStatus, members: Mapping[str, Member]) -> list[str
             problems.append(f'{member.name} is more than {MAX_LAG} entries behind the leader.')
         if member.disk_free is not None and member.disk_free < LOW_DISK:
             problems.append(f'The disk of {member.name} is almost full.')
+    problems += [
+        f'The latest snapshot of {member.name} failed, so its log keeps growing. For the reason, '
+        'run: consensual status'
+        for member in members.values()
+        if member.snapshot_failure
+    ]
     checks = [member.verification for member in members.values() if member.verification]
     latest = max(checks, key=lambda check: check['index'], default=None)
     if latest is not None and latest['differing']:

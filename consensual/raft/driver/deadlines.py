@@ -64,21 +64,33 @@ class Call(Protocol):
 AnyCall = TypeVar('AnyCall', bound=Call)
 
 
-class OpenCalls(dict[AnyCall, None]):
+class OpenCalls(dict[AnyCall, float]):
     """The calls that have no outcome yet, in order of arrival, with one timer for all deadlines.
 
+    The value of a call is the `paused_time` that its deadline already includes.
+
     on_expiry: called with each call that is not complete at its deadline. It must remove the call.
+    paused_time: returns the total seconds so far that do not count towards timeouts.
+
+    Example: a call with a timeout of 5 s begins at 0, and there is a pause from 2 to 9. At 5, its
+    deadline moves by 3 s to 8; at 8, to 11; at 11, to 12. It expires at 12.
     """
 
-    def __init__(self, loop: AbstractEventLoop, on_expiry: Callable[[AnyCall], None]) -> None:
+    def __init__(
+        self,
+        loop: AbstractEventLoop,
+        on_expiry: Callable[[AnyCall], None],
+        paused_time: Callable[[], float] = lambda: 0.0,
+    ) -> None:
         super().__init__()
         self._loop = loop
         self._on_expiry = on_expiry
+        self._paused_time = paused_time
         self._timer = Timer(loop, self._expire)
 
-    def add(self, call: AnyCall) -> None:
-        """Add a call, whose deadline may be infinite."""
-        self[call] = None
+    def add(self, call: AnyCall, *, can_pause: bool = True) -> None:
+        """Add a call, whose deadline may be infinite. Without `can_pause`, it is never moved."""
+        self[call] = self._paused_time() if can_pause else inf
         if call.deadline < (self._timer.time or inf):
             self._timer.set(call.deadline)
 
@@ -87,8 +99,11 @@ class OpenCalls(dict[AnyCall, None]):
         self._timer.set(None)
 
     def _expire(self) -> None:
-        now = self._loop.time()
+        now, paused = self._loop.time(), self._paused_time()
         for call in list(self):
+            if self.get(call, inf) < paused:  # `on_expiry` may have removed other calls, too
+                call.deadline += paused - self[call]
+                self[call] = paused
             if call.deadline <= now and not call.future.done():
                 self._on_expiry(call)
         earliest = min((call.deadline for call in self), default=inf)

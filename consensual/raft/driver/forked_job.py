@@ -3,19 +3,23 @@
 `os.fork` takes about 30 ms with a million objects: the kernel copies only the page tables. A page
 of memory is copied when one of the two processes writes to it.
 
-Other threads of this process may hold locks at that moment. The child does not have these threads,
-so the locks would never be released. Forking is safe nevertheless, for these reasons:
+Only a program that has passed `may_fork=True` is forked, because a fork is not invisible: the child
+runs the program's hooks for `os.register_at_fork`, destroys its copies of the `threading.local`
+values of all other threads, and keeps the program's files open.
 
-- The child has the GIL, and runs only Python code, `msgspec`, `zlib` and `hashlib`, which need no
-  other lock. The C library and Python renew the locks of `malloc`, `logging` and the import system.
-  The job must import nothing: a module that another thread was importing would never be complete.
-- The child never uses the event loop, the storage or a socket, and ends by `os._exit`, which runs
-  no code of the program. It keeps inherited files open, because threads that a library starts again
-  in the child may use them (grpcio does that). So that it does not keep them open for longer than
-  the parent, it is killed when the parent ends.
-- Code of the program can still run, such as `__post_init__` or `__eq__`; its output and logging are
-  discarded. Libraries can also have functions for `os.register_at_fork`. If such code hangs, the
-  child ends after `SILENCE` seconds, and `state_copies` makes the next copy without a fork.
+Other threads may also hold locks at that moment, which are never released in the child. Therefore:
+
+- The job uses only Python code, `msgspec`, `zlib` and `hashlib`. The C library and Python renew the
+  locks of `malloc`, `logging` and the import system. The job must import nothing: a module that
+  another thread was importing would never be complete.
+- The child never uses the event loop or the storage, and ends by `os._exit`, which runs no code of
+  the program. It keeps inherited files open, because threads that a library starts again in the
+  child may use them (grpcio does that). It is killed when the parent ends.
+- Code of the program can still run and hang, such as a hook or `__eq__`. So the parent kills a
+  child that is silent for too long.
+
+The child sends frames: `STARTED`, any number of `DATA`, then `COMPLETE` or `FAILED`. The parent
+does not rely on the end of the stream, which never comes if another child has inherited the socket.
 """
 
 import gc
@@ -25,19 +29,27 @@ import signal
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from io import BytesIO
 from pathlib import Path
+from socket import socket, socketpair
+from struct import Struct
 from threading import Lock
-from typing import NoReturn, Optional
-from warnings import catch_warnings, simplefilter
+from time import monotonic
+from typing import NamedTuple, NoReturn, Optional
+from zlib import crc32
 
 from consensual.raft.driver.processors import describe_error
+from consensual.raft.driver.threads import own_threads
 from consensual.raft.errors import ConsensualError, SnapshotFailed
 
 IS_SUPPORTED = sys.platform == 'linux'
 """Elsewhere, `os.fork` is missing, or libraries of the system do not work after it (macOS)."""
 
-SILENCE = 300
-"""Seconds that the child may take for one line of the state. After that, `SIGALRM` ends it."""
+START_TIMEOUT, SILENCE = 10, 300
+"""Seconds that the child may take for the program's fork hooks, and for one line of the state."""
+
+TICK = 1.0
+"""Seconds between two signs of life of a busy child, and between two checks of a silent one."""
 
 END_WITH_PARENT = 1
 """`PR_SET_PDEATHSIG` of Linux: sends a signal when the thread that forked this process ends."""
@@ -50,20 +62,50 @@ twice its memory for minutes."""
 PIECE = 1 << 18
 """Bytes that are read at once."""
 
+HEADER = Struct('<BQ')
+"""The kind of a frame, and the number of bytes that follow."""
+
+STARTED, DATA, COMPLETE, FAILED = range(4)
+"""Kinds of frames. They contain the child's process id, output, nothing, and an error message."""
+
 Job = Callable[[Iterator[bytes]], Iterable[bytes]]
 """Takes a state as lines of JSON (see `snapshot_codec`); yields a snapshot or digest in pieces."""
 
 
+class Copy(NamedTuple):
+    """The output of a `Job`, such as the data of a snapshot or a digest, and its CRC-32."""
+
+    data: bytes
+    checksum: int
+
+
+def collect(pieces: Iterable[bytes]) -> Copy:
+    """Join the output of a job."""
+    result = BytesIO()
+    for piece in pieces:
+        result.write(piece)  # not `b''.join`, which would hold the GIL for long
+    data = result.getvalue()
+    return Copy(data, crc32(data))
+
+
 class ProcessEnded(SnapshotFailed):
     """The child ended before its job was complete."""
+
+    def __init__(self, reason: str = 'perhaps for lack of memory') -> None:
+        super().__init__(
+            f'the process that copied the state has ended early, {reason}. The next copy will be '
+            'made without such a process: try again'
+        )
 
 
 class ForkedJob:
     """A job in a forked process. Create it in the thread that can change the state.
 
     job, lines: the child calls `job(lines)`, and sends what that yields.
+    result: the future of the job's output. It raises `SnapshotFailed` if the job raised an error,
+        `ProcessEnded`, and the error of `Threads.submit`. Then the child is killed and reaped.
 
-    Raises `OSError` if the system refuses another process.
+    Raises whatever prevents the fork: the system, an audit hook, or a Python without `ctypes`.
     """
 
     def __init__(self, job: Job, lines: Iterator[bytes]) -> None:
@@ -77,97 +119,128 @@ class ForkedJob:
             if os.getppid() != parent:  # the parent ended before the option was set
                 os._exit(1)
 
-        files: list[int] = []
-        try:
-            files += os.pipe()
-            files += os.pipe()
-            with catch_warnings():
-                simplefilter('ignore', DeprecationWarning)  # about other threads, see above
-                self._child = os.fork()
-        except OSError:
-            for file in files:
-                os.close(file)
-            raise
-        self._output, output, self._status, status = files
-        if not self._child:
-            _run(end_with_parent, job, lines, output, status)
-        os.close(output)
-        os.close(status)
-        self._lock = Lock()
-        self._is_running = True
+        self._lock = Lock()  # so that no signal is sent to an id that was released meanwhile
+        self._child = 0  # 0 unless a child is known that has not been reaped
+        self._is_wanted = False
         # Keep the lines until the child ends. Freeing the state behind them would write to each of
         # its objects, so that the kernel would have to copy nearly all pages.
         self._lines: Optional[Iterator[bytes]] = lines
+        self._socket, of_child = socketpair()
+        try:
+            self._child = os.fork()
+            self._is_wanted = True
+        finally:
+            # `os.fork` can raise although there is a child: because of a signal handler, or a
+            # warning that is an error. The reader then learns the id from `STARTED`, and kills it.
+            if os.getpid() != parent:
+                _run(end_with_parent, job, lines, of_child)
+            of_child.close()
+            self.result = own_threads.submit(collect, self._read_pieces())
+            self.result.add_done_callback(self._clean_up)
 
     def __repr__(self) -> str:
         return f'ForkedJob({self._child})'
 
-    def pieces(self) -> Iterator[bytes]:
-        """Yield the result in pieces. Read this once, in another thread, to the end.
-
-        Raises `SnapshotFailed` if the job raised an error, and `ProcessEnded`.
-        """
-        try:
-            while piece := os.read(self._output, PIECE):
-                yield piece
-            error = os.read(self._status, PIECE).decode()
-        finally:
-            with self._lock:
-                self._is_running = False
-                with suppress(ChildProcessError):  # the program ignores or awaits all its children
-                    os.waitpid(self._child, 0)
-            os.close(self._output)
-            os.close(self._status)
-            self._lines = None
-        if not error:
-            raise ProcessEnded(
-                'the process that copied the state has ended early, perhaps for lack of memory. '
-                'The next copy will be made without such a process: try again'
-            )
-        if error != COMPLETE:
-            raise SnapshotFailed(error)
-
     def end(self) -> None:
-        """End the process if it is still running, so that `pieces` ends."""
+        """Kill the process if it is still running, so that `result` is done soon."""
         with self._lock:
-            if self._is_running:
+            if self._is_running():
                 with suppress(ProcessLookupError):
                     os.kill(self._child, signal.SIGKILL)
 
+    def _is_running(self) -> bool:
+        """Return whether the child runs; reap it if it has ended. Call this with the lock held."""
+        try:
+            if self._child and os.waitpid(self._child, os.WNOHANG)[0]:
+                self._child = 0
+        except ChildProcessError:  # the program ignores or awaits all its children
+            self._child = 0
+        return bool(self._child)
 
-COMPLETE = '+'
-"""What the child writes to the status pipe after a success. After an error, it writes its text."""
+    def _clean_up(self, _: object) -> None:
+        self.end()
+        with self._lock:
+            child, self._child = self._child, 0
+        if child:
+            with suppress(ChildProcessError):
+                os.waitpid(child, 0)
+        self._socket.close()
+        self._lines = None
+
+    def _read_pieces(self) -> Iterator[bytes]:
+        for kind, content in self._read_frames():
+            if not self._is_wanted:
+                self._child = int(content)
+                return
+            if kind == DATA:
+                yield content
+            elif kind == COMPLETE:
+                return
+            elif kind == FAILED:
+                raise SnapshotFailed(content.decode())
+
+    def _read_frames(self) -> Iterator[tuple[int, bytes]]:
+        self._socket.settimeout(TICK)
+        buffer = bytearray(self._receive(START_TIMEOUT))
+        while True:
+            while len(buffer) >= HEADER.size:
+                kind, size = HEADER.unpack_from(buffer)
+                if len(buffer) < (end := HEADER.size + size):
+                    break
+                yield kind, bytes(buffer[HEADER.size : end])
+                del buffer[:end]
+            buffer += self._receive(SILENCE)
+
+    def _receive(self, timeout: float) -> bytes:
+        """Return the next bytes of the child. Raises `ProcessEnded` if there will be none."""
+        has_ended = False
+        # Count ticks, not the time: it also passes while both processes are suspended.
+        for _ in range(round(timeout / TICK)):
+            with suppress(TimeoutError):
+                if data := self._socket.recv(PIECE):
+                    return data
+                raise ProcessEnded
+            if has_ended:  # since before this `recv`, so nothing is left to read
+                raise ProcessEnded
+            with self._lock:
+                has_ended = self._is_wanted and not self._is_running()
+        raise ProcessEnded(
+            f'because it made no progress for {timeout:g} s: code of the program hangs in it, such '
+            'as a hook for os.register_at_fork'
+        )
 
 
-def _run(
-    prepare: Callable[[], None], job: Job, lines: Iterator[bytes], output: int, status: int
-) -> NoReturn:
+def _run(prepare: Callable[[], None], job: Job, lines: Iterator[bytes], parent: socket) -> NoReturn:
     """Do the job in the child. This must never return, or the child would run the parent's code."""
     try:
         prepare()
         gc.disable()  # it would change all objects, so that their memory would be copied
-        for number in signal.SIGALRM, signal.SIGINT, signal.SIGTERM:
+        for number in signal.SIGINT, signal.SIGTERM:
             signal.signal(number, signal.SIG_DFL)
-        signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGALRM])
+        parent.settimeout(None)  # the program may have called `socket.setdefaulttimeout`
+        _send(parent, STARTED, b'%d' % os.getpid())
         _end_output()
         os.nice(NICENESS)
         _prefer_as_victim()
-        text = COMPLETE
         try:
-            for piece in job(_watch(lines)):
-                _write(output, piece)
+            for piece in job(_report_progress(lines, parent)):
+                _send(parent, DATA, piece)
         except Exception as error:  # noqa: BLE001 - raised to the caller, in the parent
             text = str(error) if isinstance(error, ConsensualError) else describe_error(error)
-        _write(status, text.encode(errors='replace')[:4096])  # fits into the pipe at once
+            _send(parent, FAILED, text[:4096].encode(errors='replace'))
+        else:
+            _send(parent, COMPLETE)
     finally:
         os._exit(0)
 
 
-def _watch(lines: Iterator[bytes]) -> Iterator[bytes]:
-    """Yield the lines. If one takes too long, the system ends the process."""
-    signal.alarm(SILENCE)
+def _report_progress(lines: Iterator[bytes], parent: socket) -> Iterator[bytes]:
+    """Yield the lines, and send signs of life: a digest has no output until its end."""
+    reported_at = monotonic()
     for line in lines:
-        signal.alarm(SILENCE)
+        if (now := monotonic()) - reported_at > TICK:
+            reported_at = now
+            _send(parent, DATA)
         yield line
 
 
@@ -183,7 +256,5 @@ def _prefer_as_victim() -> None:
         file.write('1000')
 
 
-def _write(file: int, data: bytes) -> None:
-    view = memoryview(data)
-    while view:
-        view = view[os.write(file, view) :]
+def _send(parent: socket, kind: int, content: bytes = b'') -> None:
+    parent.sendall(HEADER.pack(kind, len(content)) + content)

@@ -5,7 +5,8 @@ A call on this node is sent to the leader. Until its outcome is known here, it i
 - after a heartbeat, if the leader refused it or did not reply;
 - immediately, if there is another leader or term: the old leader may not have replicated it.
 
-A call fails at its deadline. It fails earlier if this node can no longer learn the outcome, because
+A call fails at its deadline, which moves by the time for which a capture of the state pauses this
+node (see `state_copies`). It fails earlier if this node can no longer learn the outcome, because
 the node stops, left its cluster, or joined another one. The subclasses decide what is sent, and
 when a call is complete.
 
@@ -16,7 +17,7 @@ the event loop to the Raft core. A *run* of a node lasts from a start to the nex
 from abc import ABC, abstractmethod
 from asyncio import Future
 from collections.abc import Callable, Iterable
-from typing import Any, Generic, Optional, TypeVar
+from typing import Any, ClassVar, Generic, Optional, TypeVar
 
 from msgspec import Struct
 
@@ -36,7 +37,10 @@ class LeaderCall(Struct, eq=False):
     timeout: seconds.
     deadline: the time of the event loop at which the call fails.
     cluster_id: the cluster that the call is for; '' while no cluster accepts it yet.
+    waits_for_entry: it is complete when an entry is applied here, so a capture delays it.
     """
+
+    waits_for_entry: ClassVar[bool] = True
 
     future: Future[Any]
     timeout: float
@@ -59,7 +63,9 @@ class LeaderRequests(RunPart, ABC, Generic[AnyCall]):
 
     def __init__(self, runtime: RaftRuntime) -> None:
         self._runtime = runtime
-        self._calls: OpenCalls[AnyCall] = OpenCalls(runtime.loop, self._expire)
+        self._calls: OpenCalls[AnyCall] = OpenCalls(
+            runtime.loop, self._expire, runtime.applier.copies.paused_time
+        )
         self._pause = Timer(runtime.loop, runtime.schedule)
         self._cluster = '', True
         self._leader: Optional[tuple[int, NodeId]] = None
@@ -102,7 +108,7 @@ class LeaderRequests(RunPart, ABC, Generic[AnyCall]):
         """Add a call, to be sent in the next turn. If its caller stops waiting, call `abandon`."""
         if not self._calls:
             self._pause.set(None)  # a pause that an earlier call caused must not delay this call
-        self._calls.add(call)
+        self._calls.add(call, can_pause=call.waits_for_entry)
         self._runtime.schedule()
 
     async def _wait_for(self, call: AnyCall) -> None:

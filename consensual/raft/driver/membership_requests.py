@@ -197,6 +197,7 @@ class PendingTransfer(MembershipCall):
     """
 
     name = 'the leadership transfer'
+    waits_for_entry = False
 
     target: NodeId
     old_leader: Optional[NodeId] = None

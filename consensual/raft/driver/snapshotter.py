@@ -7,17 +7,20 @@ A backup is made in the same way, but returned to the caller, and the log is not
 """
 
 from asyncio import Future, Task, sleep, wait
+from collections.abc import Mapping
 from functools import partial
 from secrets import token_hex
 from typing import Optional
 
 from msgspec.structs import replace
 
+from consensual.log_text import MESSAGE_LIMIT, shorten
 from consensual.raft.core import routing, snapshots
 from consensual.raft.core.configuration import Incarnation
 from consensual.raft.core.effects import Stored
 from consensual.raft.core.events import SnapshotTaken
 from consensual.raft.driver.ports import has_succeeded
+from consensual.raft.driver.processors import describe_error
 from consensual.raft.driver.run_part import RunPart
 from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.driver.snapshot_codec import join_lines
@@ -36,6 +39,7 @@ class Snapshotter(RunPart):
         self._applier = runtime.applier
         self._taking: Optional[Task[None]] = None  # the snapshot in progress
         self._retry_at_count = 0  # after a failure, wait for this `Applier.applied_count`
+        self._generation = 0  # how often the state was erased or replaced
         self._has_warned = False  # about a state machine without snapshots
 
     def before_step(self) -> None:
@@ -91,7 +95,7 @@ class Snapshotter(RunPart):
         copying, backup = await self._applier.call_between_commands(
             self._begin_backup, is_copy=True
         )
-        data, checksum = await copying
+        data, checksum = await _result_of(copying)
         snapshot = backup.snapshot and replace(backup.snapshot, data=data, checksum=checksum)
         return replace(backup, snapshot=snapshot)
 
@@ -119,7 +123,7 @@ class Snapshotter(RunPart):
         began_at = self._runtime.loop.time()
         beginning = self._applier.call_between_commands(self._begin_copy, is_copy=True)
         self._taking = self._runtime.loop.create_task(self._take(began_at, beginning))
-        self._taking.add_done_callback(partial(self._end, beginning))
+        self._taking.add_done_callback(partial(self._end, beginning, self._generation))
         return self._taking
 
     def _begin_copy(self) -> Begun:
@@ -135,13 +139,14 @@ class Snapshotter(RunPart):
         if (begun := await beginning) is None:
             return
         index, incarnation, copying = begun
-        data, checksum = await copying
+        data, checksum = await _result_of(copying)
         await runtime.stage_snapshot(data)
         runtime.metrics_reporter.record_snapshot(len(data), runtime.loop.time() - began_at)
         runtime.add_event(SnapshotTaken(incarnation, index, data, checksum))
+        self._applier.copies.snapshot_failure = None
         await sleep(0)  # the core processes the event in the next iteration of the event loop
 
-    def _end(self, beginning: Future[Begun], taking: 'Task[None]') -> None:
+    def _end(self, beginning: Future[Begun], generation: int, taking: 'Task[None]') -> None:
         self._taking = None
         if taking.cancelled():
             # A task that is cancelled before its first step has awaited neither future. Cancel
@@ -151,12 +156,35 @@ class Snapshotter(RunPart):
                 _, _, copying = begun
                 copying.cancel()
         elif (error := taking.exception()) is not None:
-            # Keep the log, and retry after another `snapshot_every` entries.
-            settings = self._runtime.settings
-            self._retry_at_count = self._applier.applied_count + settings.snapshot_every
             self._runtime.logger.error('snapshot failed, so the log was not compacted: %s', error)
+            if generation == self._generation and self._applier.machine.can_snapshot:
+                # Keep the log, and retry after another `snapshot_every` entries.
+                settings = self._runtime.settings
+                self._retry_at_count = self._applier.applied_count + settings.snapshot_every
+                text = shorten(describe_error(error, str), MESSAGE_LIMIT)
+                self._applier.copies.snapshot_failure = text or type(error).__name__
+
+    def was_reset(self) -> None:
+        """Forget a failed snapshot, because the state that caused it is gone."""
+        self._generation += 1
+        self._retry_at_count = 0
+        self._applier.copies.snapshot_failure = None
+
+    def was_restored(self, _index: int, _sessions: Mapping[int, object]) -> None:
+        """Forget a failed snapshot, because another one has replaced the state and the log."""
+        self.was_reset()
 
     def handle_stop(self, _error: ConsensualError) -> None:
         """Cancel the snapshot in progress, because the node stops."""
         if self._taking is not None:
             self._taking.cancel()
+
+
+async def _result_of(copying: 'Future[Copy]') -> Copy:
+    """Await a copy. Raises `SnapshotFailed`, also if the system refuses a thread or memory."""
+    try:
+        return await copying
+    except ConsensualError:
+        raise
+    except Exception as error:
+        raise SnapshotFailed(f'the state could not be encoded: {describe_error(error)}') from error

@@ -56,6 +56,8 @@ class NodeStatus(Struct, frozen=True):
     last_count, commit_count, applied_count: like the indexes of these names, but commands that
         share an entry count one by one, as in `Context.index`. When `execute` has returned,
         `applied_count` includes that command, and `applied_index` may not include its entry yet.
+    snapshot_failure: why the latest snapshot failed or was refused, so that the log keeps growing.
+        None again after the next snapshot that succeeds.
     """
 
     url: URL
@@ -81,6 +83,7 @@ class NodeStatus(Struct, frozen=True):
     last_count: int = 0
     commit_count: int = 0
     applied_count: int = 0
+    snapshot_failure: Optional[str] = None
 
 
 def make_status(
@@ -143,6 +146,7 @@ def make_status(
         last_count=count_up_to(state.log.last_index),
         commit_count=count_up_to(state.commit_index),
         applied_count=applied_count,
+        snapshot_failure=applier.copies.snapshot_failure,
     )
 
 

@@ -30,7 +30,7 @@ class Threads(ThreadPoolExecutor):
     def submit(self, job: Callable[..., Result], /, *args: Any, **kwargs: Any) -> 'Future[Result]':
         """Start a job, and return the future of its result.
 
-        If the process can have no further thread, the future raises `RuntimeError`.
+        If the thread is refused, the future raises that error, usually a `RuntimeError`.
         """
         future: Future[Result] = Future()
         future.set_running_or_notify_cancel()
@@ -38,7 +38,7 @@ class Threads(ThreadPoolExecutor):
         thread = Thread(target=_run, name='consensual job', args=arguments, daemon=True)
         try:
             thread.start()
-        except RuntimeError as error:
+        except Exception as error:  # noqa: BLE001 - an audit hook can raise anything
             future.set_exception(error)
         else:
             self._started = [*filter(Thread.is_alive, self._started), thread]
