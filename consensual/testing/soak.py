@@ -19,6 +19,7 @@ from consensual.testing.linearizability.check import Undecided, Violation, check
 from consensual.testing.models import KeyValue
 from consensual.testing.simulation.clients import ClientRequest, Clients
 from consensual.testing.simulation.simulation import Simulation
+from consensual.testing.stress import Stress, Tickets, draw_stress
 
 KEYS = ('a', 'b', 'c')
 """The keys that clients use. They are few, so that operations conflict."""
@@ -37,7 +38,7 @@ class Store:
     def __init__(self) -> None:
         self.values: dict[str, Any] = {}
         self.queries: Mapping[str, Callable[[Any], Any]] = {'get': self._get}
-        self.processors: Mapping[str, Callable[[Any], Any]] = {
+        self.processors: Mapping[str, Callable[..., Any]] = {
             'put': self._put,
             'cas': self._cas,
             'delete': self._delete,
@@ -80,6 +81,30 @@ class Store:
 
     def _fail(self, parameters: list[Any]) -> None:
         raise ValueError(f'{parameters} on purpose')
+
+
+class StoreWithTickets(Store):
+    """`Store` with the command and the query of `Tickets`, for the clients of `Stress`."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.tickets = Tickets()
+        self.queries = {**self.queries, 'changes': self.tickets.store.queries['changes']}
+        self.processors = {**self.processors, 'issue': self.tickets.issue}
+
+    def reset(self) -> None:
+        """Remove all keys and tickets."""
+        super().reset()
+        self.tickets.store.reset()
+
+    def snapshot(self) -> Any:
+        """Return the keys and values, and the tickets."""
+        return [super().snapshot(), self.tickets.store.snapshot()]
+
+    def restore(self, value: Any) -> None:
+        """Replace the keys and values, and the tickets."""
+        super().restore(value[0])
+        self.tickets.store.restore(value[1])
 
 
 def draw_request(random: Random) -> ClientRequest:
@@ -201,6 +226,7 @@ class Plan(Struct, frozen=True):
     clients, pause: the number of clients, and their average pause between requests in seconds.
     max_value_size: see `schedule_large_values`.
     schedule: the faults.
+    stress: tiny limits, late messages and more clients; None for a run without them.
     """
 
     seed: int
@@ -213,11 +239,12 @@ class Plan(Struct, frozen=True):
     snapshot_every: int
     max_value_size: int
     schedule: Schedule
+    stress: Optional[Stress] = None
 
     def simulate(self, *, is_traced: bool = False) -> Simulation:
         """Return a new simulation with these parameters, and without nodes."""
         simulation = Simulation(
-            Store,
+            Store if self.stress is None else StoreWithTickets,
             seed=self.seed,
             snapshot_every=self.snapshot_every,
             write_time=self.write_time,
@@ -225,11 +252,16 @@ class Plan(Struct, frozen=True):
         )
         # Test also that a cluster acknowledges nothing after a majority has lost its data.
         simulation.may_lose_majority = True
+        if self.stress is not None:
+            simulation.world.limits = self.stress.limits
         return simulation
 
 
-def draw_plan(seed: int, seconds: float) -> Plan:
-    """Draw the parameters of a run: a cluster of three or five nodes, its clients and faults."""
+def draw_plan(seed: int, seconds: float, *, has_stress: bool = True) -> Plan:
+    """Draw the parameters of a run: a cluster of three or five nodes, its clients and faults.
+
+    has_stress: False for the same plan with the limits of production, and without `Stress`.
+    """
     random = Random(f'plan {seed}')  # noqa: S311 - reproducible
     size = random.choice((3, 3, 5))
     names = tuple(f'n{number + 1}' for number in range(size))
@@ -250,6 +282,7 @@ def draw_plan(seed: int, seconds: float) -> Plan:
         snapshot_every,
         max_value_size,
         schedule,
+        draw_stress(seed, seconds, has_large_values=max_value_size > 0) if has_stress else None,
     )
 
 
@@ -268,6 +301,8 @@ def run_plan(plan: Plan, *, simulation: Optional[Simulation] = None) -> Report:
         schedule_bursts(simulation, simulation.world.random('floods'), plan.seconds)
         schedule_large_values(simulation, simulation.world.random('ballast'), plan.max_value_size)
         schedule_faults(simulation, plan.schedule)
+        if plan.stress is not None:
+            plan.stress.schedule(simulation, plan.seconds)
         simulation.run(plan.seconds)
         clients.stop()
         settle(simulation)

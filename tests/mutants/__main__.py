@@ -50,7 +50,8 @@ def show(mutants: Sequence[Mutant], seeds: Optional[int] = None, jobs: int = 1) 
     """Run the simulator with each mutant, then without any; print the results."""
     print('| mutant | what is broken | killed within | at seed | by | seconds |')
     print('|---|---|---:|---:|---|---:|')
-    survivors, killing = [], set()
+    survivors, is_broken = [], False
+    killing: dict[bool, set[int]] = {}  # by `Mutant.has_stress`
     with ThreadPoolExecutor(jobs) as pool:
         results = pool.map(lambda mutant: simulate(mutant, range(seeds or mutant.seeds)), mutants)
         for mutant, result in zip(mutants, results, strict=True):
@@ -58,12 +59,14 @@ def show(mutants: Sequence[Mutant], seeds: Optional[int] = None, jobs: int = 1) 
             if result.seed is None:
                 survivors.append(mutant.name)
             else:
-                killing.add(result.seed)
-    control = simulate(None, sorted(killing))  # the library itself must pass with these seeds
-    _print('(none)', '', control)
-    if control.seed is not None:
-        print(f'broken without any mutant: {control.invariant}: {control.text}')
-    return _sum_up(mutants, survivors) or int(control.seed is not None)
+                killing.setdefault(mutant.has_stress, set()).add(result.seed)
+    for has_stress, found in killing.items():  # the library itself must pass with these seeds
+        control = simulate(None, sorted(found), has_stress=has_stress)
+        _print('(none)', '', control)
+        if control.seed is not None:
+            is_broken = True
+            print(f'broken without any mutant: {control.invariant}: {control.text}')
+    return _sum_up(mutants, survivors) or int(is_broken)
 
 
 def show_tests(mutants: Sequence[Mutant]) -> int:

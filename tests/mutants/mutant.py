@@ -49,6 +49,8 @@ class Mutant(Struct, frozen=True):
     seeds: the number of seeds within which the simulator kills it; 0 if it is not tried.
     also: a second change, if two lines ensure the rule.
     killed_by: the file and the name of a test that kills it.
+    has_stress: the simulations have the tiny limits and late messages of `testing.stress`. Most
+        mutants do not need them, and their seeds in `found_at.toml` are for runs without them.
     """
 
     name: str
@@ -57,6 +59,7 @@ class Mutant(Struct, frozen=True):
     seeds: int
     also: Optional[Edit] = None
     killed_by: tuple[str, str] = ('', '')
+    has_stress: bool = False
 
     @property
     def edits(self) -> list[Edit]:

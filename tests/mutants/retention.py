@@ -53,13 +53,13 @@ RETAINED = (
         ),
     ),
     Mutant(
-        'takes_every_rejection_for_an_eviction',
-        Edit('driver/command_requests.py', 'elif reason is Rejection.NO_SESSION:', 'elif True:'),
-        'a command gets a new number only if the old one cannot be applied (thesis §6.3)',
+        'overtakes_commands_beside_release_2',
+        Edit(RESULTS, "or 'consensual 3' in self._changes:", 'or True:'),
+        'a leader gives a node of release 2 no cause to apply a command twice',
         0,
         killed_by=(
             'tests/node/test_overtaken_commands.py',
-            'test_overtaken_command_and_a_later_one_are_applied_once',
+            'test_no_command_is_overtaken_while_protocol_2_is_active',
         ),
     ),
     Mutant(

@@ -58,8 +58,12 @@ class SimulationResult(Struct, frozen=True):
     text: str = ''
 
 
-def simulate(mutant: Optional[Mutant], seeds: Sequence[int]) -> SimulationResult:
+def simulate(
+    mutant: Optional[Mutant], seeds: Sequence[int], *, has_stress: bool = False
+) -> SimulationResult:
     """Run the simulator with a mutant, or without one, until an invariant is broken.
+
+    has_stress: see `Mutant`; for runs without one.
 
     Raises `OutdatedMutant`, and `RuntimeError` if the simulator cannot be started.
     """
@@ -70,14 +74,15 @@ def simulate(mutant: Optional[Mutant], seeds: Sequence[int]) -> SimulationResult
         if mutant is not None:
             mutant.break_package(package)
             seeds = sorted(seeds, key=lambda seed: seed != FOUND_AT.get(mutant.name))
-        found = _simulate(folder, seeds)
+            has_stress = mutant.has_stress
+        found = _simulate(folder, seeds, 'stress' if has_stress else 'plain')
     return SimulationResult(len(seeds), time.monotonic() - begun, **found)
 
 
-def _simulate(folder: Path, seeds: Sequence[int]) -> dict[str, Any]:
+def _simulate(folder: Path, seeds: Sequence[int], kind: str) -> dict[str, Any]:
     script = Path(__file__).with_name('simulate.py')
     ended = subprocess.run(
-        [sys.executable, '-P', str(script), str(SECONDS), *map(str, seeds)],
+        [sys.executable, '-P', str(script), kind, str(SECONDS), *map(str, seeds)],
         cwd=folder,
         env=os.environ | {'PYTHONPATH': str(folder), 'PYTHONDONTWRITEBYTECODE': '1'},
         capture_output=True,

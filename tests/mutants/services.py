@@ -94,10 +94,36 @@ SERVICES = (
         also=Edit(ENTRY_COMMANDS, 'max(0, session.lowest_pending - command.sequence)', '0'),
     ),
     Mutant(
+        'takes_every_rejection_for_an_eviction',
+        Edit(COMMAND_REQUESTS, 'elif reason is Rejection.NO_SESSION:', 'elif True:'),
+        'a command gets a new number only if the old one cannot be applied (thesis §6.3)',
+        100,
+        killed_by=(
+            'tests/node/test_overtaken_commands.py',
+            'test_overtaken_command_and_a_later_one_are_applied_once',
+        ),
+        has_stress=True,
+    ),
+    Mutant(
+        'applies_in_an_unknown_session',
+        Edit(
+            SESSIONS,
+            '        if session is None:\n            return None',
+            '        if session is None:\n            return Session()',
+        ),
+        'a command of an evicted session is never applied (thesis §6.3)',
+        100,
+        killed_by=(
+            'tests/paper/test_thesis_6_3_sessions.py',
+            'test_command_of_an_unknown_session_is_not_applied',
+        ),
+        has_stress=True,
+    ),
+    Mutant(
         'sessions_open_out_of_order',
         Edit(
             APPLIER,
-            '            self._sessions.open(index)',
+            '            self._sessions.open(index, self.session_limit)',
             '            self._loop.call_later(0.02, self._sessions.open, index)',
         ),
         "the session table follows the log's order (thesis §6.3)",

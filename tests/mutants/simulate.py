@@ -10,18 +10,18 @@ from consensual.testing import Simulation
 from consensual.testing.soak import draw_plan, run_plan
 
 MOST_STEPS = 500_000
-"""Steps of the simulator while faults go on. The library itself needs about 25,000."""
+"""Steps of the simulator while faults go on. The library itself needs 10,000 to 150,000."""
 
 
 class Storm(Exception):
     """The nodes exchange messages without end, so that the simulation would take hours."""
 
 
-def find_broken(seeds: list[int], seconds: float) -> dict[str, object]:
+def find_broken(seeds: list[int], seconds: float, *, has_stress: bool) -> dict[str, object]:
     """Return the first seed that breaks an invariant, with the invariant; an empty dict if none."""
     for seed in seeds:
         try:
-            plan = draw_plan(seed, seconds)
+            plan = draw_plan(seed, seconds, has_stress=has_stress)
             simulation = plan.simulate()
             for second in range(1, int(seconds)):
                 simulation.timeline.call_at(second, check_steps, simulation)
@@ -42,5 +42,6 @@ def check_steps(simulation: Simulation) -> None:
 
 
 if __name__ == '__main__':
-    found = find_broken([*map(int, sys.argv[2:])], float(sys.argv[1]))
+    kind, seconds, *seeds = sys.argv[1:]
+    found = find_broken([*map(int, seeds)], float(seconds), has_stress=kind == 'stress')
     sys.stdout.write(json.dumps(found))

@@ -202,20 +202,6 @@ OUT_OF_REACH = (
         ),
     ),
     Mutant(
-        'applies_in_an_unknown_session',
-        Edit(
-            'core/sessions.py',
-            '        if session is None:\n            return None',
-            '        if session is None:\n            return Session()',
-        ),
-        'a session is evicted when there are 1024 later ones; no simulation has so many',
-        300,
-        killed_by=(
-            'tests/paper/test_thesis_6_3_sessions.py',
-            'test_command_of_an_unknown_session_is_not_applied',
-        ),
-    ),
-    Mutant(
         'answers_another_cluster',
         Edit(
             'core/routing.py',
@@ -236,7 +222,7 @@ OUT_OF_REACH = (
             '(call, *self._duplicates.pop(call.key, ())):',
             '(call,):',
         ),
-        'the soak test has no clients in other processes',
+        'a client of the soak test makes one attempt at a time',
         300,
         killed_by=(
             'tests/node/test_client_sessions.py',

@@ -20,6 +20,7 @@ SLOWER = (
     'learners_decide',
     'no_consistency_check',
     'no_joint_consensus',
+    'takes_every_rejection_for_an_eviction',
 )
 QUICK_BY_TESTS = (
     'snapshot_is_not_written',

@@ -11,10 +11,11 @@ from typing import Any
 import pytest
 
 from consensual.raft import MessageKind, Node
-from consensual.raft.driver.retained_results import LIMIT
+from consensual.raft.core.program import Program
 from consensual.raft.errors import OutcomeUnknown, SessionLost
 from tests.node.snapshotting_cluster import SnapshottingCluster
 from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, Cluster, Deliver, answer, cut
+from tests.support.limits import RESULT_LIMIT
 from tests.support.marks import in_virtual_time
 
 pytestmark = in_virtual_time
@@ -70,12 +71,12 @@ async def test_overtaken_command_and_a_later_one_are_applied_once(padding: int) 
         node = cluster.followers[0]
         lost = await accept_and_lose(cluster, node, node.execute('add', 'lost', timeout=60))
         cluster.network.add(cut, receiver=cluster.name_of(node))
-        large = await start(node.execute('read', LIMIT + 1, timeout=60))
+        large = await start(node.execute('read', RESULT_LIMIT + 1, timeout=60))
         cluster.network.add(cut, kinds=PROPOSE)
         text = 'next' + 'x' * padding
         later = await start(node.execute('add', text, timeout=60))
         await send_all_again(cluster)
-        assert (await lost, len(await large), await later) == (3, LIMIT + 1, 2)
+        assert (await lost, len(await large), await later) == (3, RESULT_LIMIT + 1, 2)
         assert await entries_of(cluster) == [['first', 'lost', text]] * 3
 
 
@@ -85,7 +86,7 @@ async def test_overtaken_command_is_not_sent_again_if_a_snapshot_may_contain_it(
         node, leader = cluster.followers[0], cluster.leader
         lost = await accept_and_lose(cluster, node, node.execute('add', 'lost', timeout=60))
         cluster.network.add(cut, receiver=cluster.name_of(node))
-        large = await start(node.execute('read', LIMIT + 1, timeout=60))
+        large = await start(node.execute('read', RESULT_LIMIT + 1, timeout=60))
         later = await start(node.execute('add', 'next', timeout=60))
         # After this time without a reply, the leader does not keep entries for the node.
         await asyncio.sleep(3 * ELECTION_TIMEOUT)
@@ -111,7 +112,7 @@ async def test_only_the_overtaken_command_of_a_client_is_rejected() -> None:
             ).future
 
         lost = await accept_and_lose(cluster, node, send(0, 'add', '"lost"'))
-        await send(1, 'read', f'{LIMIT + 1}')
+        await send(1, 'read', f'{RESULT_LIMIT + 1}')
         cluster.network.add(cut, kinds=PROPOSE)
         later = await start(send(2, 'add', '"next"'))
         await send_all_again(cluster)
@@ -119,3 +120,29 @@ async def test_only_the_overtaken_command_of_a_client_is_rejected() -> None:
             await lost
         assert await later == 2
         assert await entries_of(cluster) == [['first', 'next']] * 3
+
+
+async def test_no_command_is_overtaken_while_protocol_2_is_active(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """A node of release 2 would take the rejection for an eviction, and repeat other commands.
+
+    So the leader keeps the later results until the missing command is applied, under its number.
+    """
+    monkeypatch.setattr('consensual.raft.node.describe', lambda *_: Program(release=2))
+    async with SnapshottingCluster('abc', processors=PROCESSORS) as cluster:
+        node = cluster.followers[0]
+        session = await node.client_sessions.open_session(timeout=5.0).future
+
+        async def send(sequence: int, action: str, text: str) -> Any:
+            return await node.client_sessions.execute(
+                action, text, session=session, sequence=sequence, lowest=0, timeout=5.0
+            ).future
+
+        await send(0, 'add', '"first"')
+        await send(2, 'read', f'{RESULT_LIMIT + 1}')
+        await asyncio.sleep(2.0)
+        assert await send(1, 'add', '"late"') == 2
+        await asyncio.sleep(2.0)
+        await node.take_snapshot()
+        assert node.metrics().snapshot_size < 1000

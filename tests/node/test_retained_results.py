@@ -10,9 +10,9 @@ import pytest
 
 from consensual.raft import MessageKind
 from consensual.raft.driver import retained_results
-from consensual.raft.driver.retained_results import LIMIT
 from consensual.raft.errors import SessionLost
 from tests.support.cluster import Cluster, cut
+from tests.support.limits import RESULT_LIMIT, set_limits
 from tests.support.marks import in_virtual_time
 
 pytestmark = in_virtual_time
@@ -50,11 +50,11 @@ async def snapshot_sizes(cluster: Cluster) -> list[int]:
 async def test_results_of_clients_that_have_left_are_limited_in_total() -> None:
     """Those of the clients that were active last are kept."""
     async with Cluster('abc', processors=PROCESSORS) as cluster:
-        size = LIMIT // 10
+        size = RESULT_LIMIT // 10
         sessions = [await call_once(cluster, name, 'read', size) for name in 'abc' * 10]
         await asyncio.sleep(1.0)
-        assert min(await snapshot_sizes(cluster)) > 0.8 * LIMIT
-        assert max(await snapshot_sizes(cluster)) < 1.1 * LIMIT
+        assert min(await snapshot_sizes(cluster)) > 0.8 * RESULT_LIMIT
+        assert max(await snapshot_sizes(cluster)) < 1.1 * RESULT_LIMIT
         assert len(await call(cluster, 'a', sessions[-1], 'read', size)) == size
         with pytest.raises(SessionLost):
             await call(cluster, 'b', sessions[0], 'read', size)
@@ -63,7 +63,7 @@ async def test_results_of_clients_that_have_left_are_limited_in_total() -> None:
 async def test_command_whose_result_was_given_up_is_not_applied_again(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(retained_results, 'LIMIT', 0)
+    set_limits(monkeypatch, result_limit=0)
     monkeypatch.setattr(retained_results, 'COUNTED_SIZE', 0)
     async with Cluster('abc') as cluster:
         session = await call_once(cluster, 'a', 'add', 7)
@@ -79,7 +79,7 @@ async def test_small_results_are_kept_however_many_there_are(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Every session has a share of the limit, which the large results of others do not reduce."""
-    monkeypatch.setattr(retained_results, 'LIMIT', 100 * 1024)
+    set_limits(monkeypatch, result_limit=100 * 1024)
     async with Cluster('abc', processors=PROCESSORS) as cluster:
         small = await call_once(cluster, 'a', 'read', 10)
         for _ in range(5):
@@ -114,7 +114,7 @@ async def test_all_results_are_kept_beside_nodes_of_release_1(
 ) -> None:
     """They do not acknowledge results in the place of others."""
     monkeypatch.setattr('consensual.raft.node.describe', lambda *_: None)
-    monkeypatch.setattr(retained_results, 'LIMIT', 0)
+    set_limits(monkeypatch, result_limit=0)
     monkeypatch.setattr(retained_results, 'COUNTED_SIZE', 0)
     async with Cluster('abc', processors=PROCESSORS) as cluster:
         assert cluster['a'].status.in_use == 'consensual 1'

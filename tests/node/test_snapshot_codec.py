@@ -365,7 +365,7 @@ def test_results_are_copied_before_the_snapshot_is_encoded():
 
 def test_order_in_which_sessions_are_evicted_is_restored():
     """All nodes must evict the same session, also one that was restored from a snapshot."""
-    sessions: Sessions[Outcome] = Sessions(capacity=3)
+    sessions: Sessions[Outcome] = Sessions()
     for index in (3, 7, 9):
         sessions.open(index)
     # The session that was used least recently is evicted first. This command uses session 3.

@@ -31,9 +31,9 @@ def apply(sessions: Sessions[str], command: Command) -> str:
     return session.outcomes.setdefault(command.sequence, f'outcome {command.sequence}')
 
 
-def table_with(*ids: int, capacity: int = 8) -> Sessions[str]:
+def table_with(*ids: int) -> Sessions[str]:
     """Return a table of the sessions with these ids."""
-    sessions: Sessions[str] = Sessions(capacity)
+    sessions: Sessions[str] = Sessions()
     for id_ in ids:
         sessions.open(id_)
     return sessions
@@ -121,9 +121,9 @@ def test_table_says_why_a_command_is_rejected():
 
 def test_least_recently_used_session_is_evicted():
     """The order of the log decides, so all nodes evict the same session."""
-    sessions = table_with(1, 2, 3, capacity=3)
+    sessions = table_with(1, 2, 3)
     apply(sessions, command_of(1, 0))
-    sessions.open(4)
+    sessions.open(4, capacity=3)
     assert list(sessions.by_id) == [3, 1, 4]
     assert sessions.find(command_of(2, 0)) is None
 
@@ -146,11 +146,11 @@ def test_same_sequence_number_in_two_sessions_is_two_commands():
 )
 def test_no_command_is_applied_twice(log):
     """The log repeats commands, and sessions are opened and evicted, in random order."""
-    sessions: Sessions[bool] = Sessions(capacity=3)
+    sessions: Sessions[bool] = Sessions()
     applied = []
     for index, item in enumerate(log):
         if item is None:
-            sessions.open(index)
+            sessions.open(index, capacity=3)
             continue
         command = command_of(*item)
         session = sessions.find(command)

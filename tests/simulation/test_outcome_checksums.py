@@ -31,7 +31,7 @@ def make_differing(monkeypatch: Patch) -> list[list[str]]:
     'seed', [1, *(pytest.param(seed, marks=pytest.mark.more) for seed in (0, *range(2, 8)))]
 )
 def test_faults_raise_no_alarm(seed: int, differing: list[list[str]]) -> None:
-    report = run_plan(draw_plan(seed, 3.0))
+    report = run_plan(draw_plan(seed, 3.0, has_stress=False))
     assert report.broken == []
     assert differing
     assert not any(differing)
@@ -45,5 +45,5 @@ def test_result_that_differs_is_found(differing: list[list[str]], monkeypatch: P
         return next(numbers)
 
     monkeypatch.setattr(Store, '_put', put)
-    run_plan(draw_plan(0, 1.0))
+    run_plan(draw_plan(0, 1.0, has_stress=False))
     assert ['put'] in differing

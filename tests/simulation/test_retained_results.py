@@ -26,9 +26,11 @@ def test_commands_are_applied_once_while_results_are_given_up(
 
     original = retained_results.acknowledge
     monkeypatch.setattr(retained_results, 'acknowledge', acknowledge)
-    monkeypatch.setattr(retained_results, 'LIMIT', 0)
     monkeypatch.setattr(retained_results, 'COUNTED_SIZE', 0)
-    assert run_plan(draw_plan(seed, 10.0)).broken == []
+    plan = draw_plan(seed, 10.0, has_stress=False)
+    simulation = plan.simulate()
+    simulation.world.limits = {'result_limit': 0}
+    assert run_plan(plan, simulation=simulation).broken == []
     assert given_up
 
 

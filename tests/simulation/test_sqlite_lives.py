@@ -88,7 +88,7 @@ class Bulk(Fault, frozen=True):
 
 def plan_of(seed: int) -> Plan:
     """Return a plan of the soak test with many additional faults of disks."""
-    plan = draw_plan(seed, SECONDS)
+    plan = draw_plan(seed, SECONDS, has_stress=False)
     random, schedule = Random(f'disks {seed}'), [*plan.schedule]
     at = random.expovariate(2)  # two faults per second on average
     while at < SECONDS:

@@ -5,4 +5,4 @@ from consensual.testing.soak import draw_plan, run_plan
 
 def test_snapshot_that_waits_for_the_end_of_a_batch_ends_quietly() -> None:
     """With this seed, n1 cancels the task of the snapshot before its first step, after 3.6 s."""
-    assert run_plan(draw_plan(55032, 8.0)).broken == []
+    assert run_plan(draw_plan(55032, 8.0, has_stress=False)).broken == []

@@ -38,7 +38,9 @@ _encode = json.Encoder().encode
 _decode_actions = json.Decoder(list[str]).decode
 
 
-def pack(payloads: Iterable[Proposal]) -> list[Proposal]:
+def pack(
+    payloads: Iterable[Proposal], max_length: int = MAX_LENGTH, max_size: int = MAX_SIZE
+) -> list[Proposal]:
     """Return the payloads in the same order, with batches in the place of consecutive commands."""
     groups: list[Union[list[Command], Proposal]] = []
     group: list[Command] = []
@@ -52,7 +54,7 @@ def pack(payloads: Iterable[Proposal]) -> list[Proposal]:
         size += len(payload.parameters)
         # If the command continues the group, these are the numbers of the group's first command.
         numbers = payload.session, payload.lowest_pending, payload.sequence - len(group)
-        if numbers != expected or size > MAX_SIZE or len(group) == MAX_LENGTH:
+        if numbers != expected or size > max_size or len(group) == max_length:
             size, group = len(payload.parameters), []
             expected = payload.session, payload.lowest_pending, payload.sequence
             groups.append(group)

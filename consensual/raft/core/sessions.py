@@ -56,6 +56,13 @@ class Session(Generic[Outcome]):
     lowest_pending: int = 0
     outcomes: dict[int, Outcome] = field(default_factory=dict)
 
+    def find_gap(self) -> int:
+        """Return the lowest number that is neither finished nor applied."""
+        sequence = self.lowest_pending
+        while sequence in self.outcomes:
+            sequence += 1
+        return sequence
+
     def forget_below(self, lowest: int) -> None:
         """Drop the outcomes of all commands below number `lowest`: the client has received them.
 
@@ -77,31 +84,29 @@ class Session(Generic[Outcome]):
 class Sessions(Generic[Outcome]):
     """The sessions of all clients.
 
-    capacity: the maximum number of sessions.
     batched: how many more commands than entries were applied, because an entry can be a batch of
         commands. A batch of five adds 4. The driver counts this, and numbers the commands by it. It
         is kept here because snapshots store it with the sessions.
     """
 
-    __slots__ = '_capacity', '_sessions', 'batched'
+    __slots__ = '_sessions', 'batched'
 
-    def __init__(self, capacity: int = CAPACITY) -> None:
+    def __init__(self) -> None:
         self.batched = 0
-        self._capacity = capacity
         self._sessions: OrderedDict[int, Session[Outcome]] = OrderedDict()
 
     def __repr__(self) -> str:
-        return f'Sessions({len(self._sessions)} of {self._capacity})'
+        return f'Sessions({len(self._sessions)})'
 
     @property
     def by_id(self) -> Mapping[int, Session[Outcome]]:
         """The sessions by their ids, the least recently used first."""
         return self._sessions
 
-    def open(self, index: int) -> None:
-        """Open a session, whose id is the index of its log entry. This may evict another one."""
+    def open(self, index: int, capacity: int = CAPACITY) -> None:
+        """Open a session, whose id is the index of its log entry. Above `capacity`, evict one."""
         self._sessions[index] = Session()
-        if len(self._sessions) > self._capacity:
+        if len(self._sessions) > capacity:
             self._sessions.popitem(last=False)
 
     def restore(self, session_id: int, lowest: int, outcomes: dict[int, Outcome]) -> None:

@@ -10,6 +10,7 @@ from typing import Optional
 from msgspec import Struct, field
 from msgspec.structs import replace
 
+from consensual.raft.core.command_batches import MAX_LENGTH, MAX_SIZE
 from consensual.raft.core.configuration import (
     Address,
     Configuration,
@@ -31,12 +32,16 @@ from consensual.raft.core.log import Entry, Log, Reconfiguration
 from consensual.raft.core.messages import DiscoverReply, Route
 from consensual.raft.core.program import Program, find_missing
 from consensual.raft.core.roles import Detached, Follower, Leader, Role
+from consensual.raft.core.sessions import CAPACITY
 from consensual.raft.core.snapshot_transfer import IncomingSnapshot
 from consensual.raft.errors import ProgramOutdated, StorageCorrupted
 
 
 class Settings(Struct, frozen=True):
     """Timeouts in seconds and limits in bytes, messages or entries.
+
+    Users cannot set the limits. The soak test lowers them, to reach what happens beyond them.
+    Traces contain this record, so a new field needs a default.
 
     heartbeat: time between two heartbeats of the leader.
     election_timeout: T; the actual timeout is drawn from [T, 2T).
@@ -51,6 +56,13 @@ class Settings(Struct, frozen=True):
     peers: the nodes that found a cluster together if all of them are empty; see `founding`.
     program: the version of the code on this node (see `program`); None to act as release 1.
     is_held: an operator decides when a program comes into use; see `upgrades`.
+    session_limit: sessions in the session table. It must be the same on all members, or they would
+        apply different commands.
+    result_limit: characters of all retained results as JSON, above which the leader drops some.
+    batch_length, batch_size: commands in a batch, and characters of their parameters.
+    proposal_limit: a Propose to a remote leader takes no further command at this many characters.
+    pending_limit, pending_size_limit: commands that this node has sent and not applied yet, and
+        their characters. Further commands wait.
     """
 
     heartbeat: float
@@ -65,6 +77,13 @@ class Settings(Struct, frozen=True):
     peers: tuple[Address, ...] = ()
     program: Optional[Program] = None
     is_held: bool = False
+    session_limit: int = CAPACITY
+    result_limit: int = 1 << 24
+    batch_length: int = MAX_LENGTH
+    batch_size: int = MAX_SIZE
+    proposal_limit: int = 1 << 18
+    pending_limit: int = 4096
+    pending_size_limit: int = 1 << 24
 
 
 class Discovery(Struct):

@@ -15,7 +15,7 @@ from consensual.log_text import protect
 from consensual.raft.core.command_batches import unpack
 from consensual.raft.core.effects import Snapshot
 from consensual.raft.core.log import Command, Entry, OpenSession, Reconfiguration, payload_count
-from consensual.raft.core.sessions import Sessions
+from consensual.raft.core.sessions import CAPACITY, Session, Sessions
 from consensual.raft.driver.between_commands import CallsBetweenCommands
 from consensual.raft.driver.entry_commands import EntryCommands
 from consensual.raft.driver.forked_job import Job
@@ -63,6 +63,7 @@ class Applier:
     copies: makes copies of the state, for snapshots and for comparisons between members.
     checksums: checksums of the outcomes, by which the members notice that their states differ.
     parts: the objects to notify of what is applied. Each start sets new ones; see `lifecycle.Run`.
+    session_limit: see `Settings`; set with `parts`.
     fatal_error: set if the state machine may be half changed, ahead of the stored log, or different
         from other members'. Then nothing can be applied to it any more, not even after a restart.
     """
@@ -77,6 +78,7 @@ class Applier:
         self.applied_index = self.restored_index = self.resets = 0
         self.fatal_error: Optional[ConsensualError] = None
         self.parts: Sequence[RunPart] = ()
+        self.session_limit = CAPACITY
         self.processors = processors
         self.prepared = {name: prepare(processor) for name, processor in processors.items()}
         self.machine = GuardedMachine(state_machine)
@@ -113,6 +115,11 @@ class Applier:
     def batched(self) -> int:
         """How many more commands than entries were applied. Only complete entries count."""
         return self._sessions.batched
+
+    @property
+    def sessions(self) -> Mapping[int, Session[Outcome]]:
+        """The session table, by id. Do not change it."""
+        return self._sessions.by_id
 
     def start(self, loop: AbstractEventLoop) -> None:
         """Apply entries on that event loop from now on. Raises `fatal_error` if it is set."""
@@ -419,7 +426,7 @@ class Applier:
             if type(payload) is Command:
                 self._commands = self._begin_commands(index, entry, payload)
             elif type(payload) is OpenSession:
-                self._sessions.open(index)
+                self._sessions.open(index, self.session_limit)
                 for part in self.parts:
                     part.session_opened(index, payload.request_id)
             elif type(payload) is Reconfiguration:

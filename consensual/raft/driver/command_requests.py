@@ -33,11 +33,6 @@ from consensual.raft.errors import (
     SessionLost,
 )
 
-MAX_PENDING_COMMANDS, MAX_PENDING_SIZE = 4096, 1 << 24
-"""Maximum number of pending commands (sent, but not applied yet), and of all their characters.
-
-Further commands wait in the backlog."""
-
 MAX_WAITING_SIZE = 1 << 26
 """Maximum size of all commands that callers wait for: characters plus `COMMAND_OVERHEAD` for each.
 
@@ -45,9 +40,6 @@ Further commands are refused with `Overloaded`."""
 
 COMMAND_OVERHEAD = 256
 """Approximate bytes of memory that a command needs in addition to its text."""
-
-MAX_MESSAGE_SIZE = 1 << 18
-"""A message to a remote leader takes no further command once it has this many characters."""
 
 Payload = Union[Command, OpenSession]
 Key = Union[tuple[int, int], str]
@@ -201,11 +193,9 @@ class CommandRequests(LeaderRequests[PendingCommand]):
             (self._session, self._lowest) not in self._pending
         ):
             self._lowest += 1
-        while (
-            self._backlog
-            and len(self._pending) < MAX_PENDING_COMMANDS
-            and self._pending_size < MAX_PENDING_SIZE
-        ):
+        settings = self._runtime.settings
+        max_count, max_size = settings.pending_limit, settings.pending_size_limit
+        while self._backlog and len(self._pending) < max_count and self._pending_size < max_size:
             call, _ = self._backlog.popitem(last=False)
             fits = call.action in as_they_are or (call.is_complete and has_all)
             text = call.text if fits else self._fit(call)
@@ -260,8 +250,8 @@ class CommandRequests(LeaderRequests[PendingCommand]):
         is_local = leader == self._runtime.state.me
         calls: list[PendingCommand] = []
         payloads: list[Payload] = []
-        size = 0
-        while self._unsent and (is_local or size < MAX_MESSAGE_SIZE):
+        size, settings = 0, self._runtime.settings
+        while self._unsent and (is_local or size < settings.proposal_limit):
             call = self._unsent.popleft()
             # It may have completed or timed out since it was added.
             if call.payload is not None and not call.future.done():
@@ -282,7 +272,7 @@ class CommandRequests(LeaderRequests[PendingCommand]):
                 self._retry_later()
 
         if self._check.has_batches:
-            payloads = pack(payloads)
+            payloads = pack(payloads, settings.batch_length, settings.batch_size)
         self._is_proposing = not is_local
         self._request(leader, lambda route: Propose(route, payloads), handle_reply)
 

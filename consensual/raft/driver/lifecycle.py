@@ -52,6 +52,7 @@ class Run:
         self.verifier = Verifier(runtime, commands, reports)
         self.upgrades = Upgrades(runtime, reports, self.verifier, self.membership_requests)
         runtime.make_report = reports.encode
+        runtime.applier.session_limit = runtime.settings.session_limit
         # Parts that add or count commands come before `command_requests`, which sends them.
         runtime.parts = runtime.applier.parts = (
             self.verifier,

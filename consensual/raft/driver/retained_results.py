@@ -16,21 +16,19 @@ Nodes of any release obey such an entry. It is not sent until release 2 is in us
 from collections import OrderedDict
 from collections.abc import Mapping
 from math import inf
+from typing import Optional
 
 from msgspec import json
 
 from consensual.raft.core.log import Command, OpenSession
 from consensual.raft.core.messages import Propose
 from consensual.raft.core.program import changes_of
-from consensual.raft.core.sessions import CAPACITY, Rejection, Session, acknowledge
+from consensual.raft.core.sessions import Rejection, Session, acknowledge
 from consensual.raft.driver.entry_commands import AppliedCommands
 from consensual.raft.driver.outcome_checksums import CONSTANTS
 from consensual.raft.driver.processors import Outcome
 from consensual.raft.driver.run_part import RunPart
 from consensual.raft.driver.runtime import RaftRuntime
-
-LIMIT = 1 << 24
-"""If all results together have more characters as JSON, the leader acknowledges some of them."""
 
 OVERHEAD = 64
 """Characters that a result needs in addition to its text."""
@@ -90,7 +88,7 @@ class RetainedResults(RunPart):
     def __init__(self, runtime: RaftRuntime) -> None:
         self._runtime = runtime
         # By session id, the least recently used first. A session that the session table has evicted
-        # is still counted here, until this dict also exceeds `CAPACITY`.
+        # is still counted here, until this dict also exceeds `Settings.session_limit`.
         self._sessions: OrderedDict[int, KeptSize] = OrderedDict()
         self._size = 0
         self._closed: set[int] = set()  # sessions whose clients have ended
@@ -105,7 +103,7 @@ class RetainedResults(RunPart):
             if applied.size < COUNTED_SIZE:
                 return
             kept = self._sessions[applied.session] = KeptSize()
-            if len(self._sessions) > CAPACITY:
+            if len(self._sessions) > self._runtime.settings.session_limit:
                 evicted, results = self._sessions.popitem(last=False)
                 self._size -= results.size
                 self._closed.discard(evicted)
@@ -139,15 +137,15 @@ class RetainedResults(RunPart):
     # What the nodes no longer keep.
 
     def before_step(self) -> None:
-        """Acknowledge the results of ended clients. Above `LIMIT`, the leader acknowledges more."""
-        state = self._runtime.state
-        is_full = self._size > LIMIT and state.leader == state.id
+        """Acknowledge the results of ended clients. Above the limit, the leader does more."""
+        state, limit = self._runtime.state, self._runtime.settings.result_limit
+        is_full = self._size > limit and state.leader == state.id
         if not self._closed and not is_full:
             return
         now = self._runtime.loop.time()
         if now >= self._sent_at + RETRY_DELAY:
             self._sent_at = now
-            self._send(self._find_excess(LIMIT if is_full else inf))
+            self._send(self._find_excess(limit if is_full else inf))
 
     def close(self, session: int) -> None:
         """Let all nodes drop the results of a session that its client does not use any more."""
@@ -164,17 +162,37 @@ class RetainedResults(RunPart):
         its results: if all sessions were within their shares, the limit would not be exceeded.
         """
         excess: list[Command | OpenSession] = []
-        size = self._size
+        size, capacity = self._size, self._runtime.settings.session_limit
         for number, kept in self._sessions.items():
-            if number in self._closed or (size > limit and kept.size > limit // CAPACITY):
-                excess.append(acknowledge(number, kept.newest))
-                size -= kept.size
+            if number in self._closed or (size > limit and kept.size > limit // capacity):
+                newest = self._find_newest_to_drop(number, kept)
+                if newest is not None:
+                    excess.append(acknowledge(number, newest))
+                if newest == kept.newest:
+                    size -= kept.size
         return excess
 
+    def _find_newest_to_drop(self, number: int, kept: KeptSize) -> Optional[int]:
+        """Return up to which command the results of a session may be dropped; None for none.
+
+        A node of release 2 takes the rejection of an overtaken command for an eviction, and applies
+        its other pending commands twice. While such a node may be a member, stop before a gap.
+        """
+        session = self._runtime.applier.sessions.get(number)
+        if session is None or number in self._closed or 'consensual 3' in self._changes:
+            return kept.newest
+        gap = session.find_gap()
+        if gap > kept.newest:
+            return kept.newest
+        return gap - 1 if gap > session.lowest_pending else None
+
+    @property
+    def _changes(self) -> frozenset[str]:
+        return changes_of(self._runtime.state.committed_configuration.change.program)
+
     def _send(self, acknowledgements: list[Command | OpenSession]) -> None:
-        program = self._runtime.state.committed_configuration.change.program
         leader = self._runtime.find_leader()
-        if leader is not None and 'consensual 2' in changes_of(program):
+        if acknowledgements and leader is not None and 'consensual 2' in self._changes:
             self._runtime.send_to_member(
                 leader, lambda route: Propose(route, acknowledgements), lambda *_: None
             )

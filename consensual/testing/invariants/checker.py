@@ -28,7 +28,7 @@ from consensual.raft.core.roles import Leader
 from consensual.raft.core.state import State
 from consensual.raft.driver.ports import EXPIRE
 from consensual.raft.driver.recording import InitialState
-from consensual.raft.errors import ConsensualError, NodeStopped
+from consensual.raft.errors import ConsensualError, NodeStopped, ProcessorFailed
 from consensual.testing.invariants import command_invariants, raft_invariants
 from consensual.testing.invariants.fingerprint import difference, fingerprint
 from consensual.testing.invariants.records import (
@@ -42,6 +42,8 @@ from consensual.testing.invariants.records import (
     configurations_of,
     first_change,
 )
+from consensual.testing.linearizability.history import outcome_of
+from consensual.testing.linearizability.operation import NotDone
 from consensual.testing.simulation.call import Call, ProcessCrashed
 from consensual.testing.simulation.disk import Disk
 
@@ -108,6 +110,18 @@ class InvariantChecker:
     def record_submission(self, key: CommandKey) -> None:
         """Record that a command was submitted."""
         self.world_history.submitted[key] += 1
+
+    def check_outcome(self, node_checker: 'NodeChecker', key: CommandKey, call: Call[Any]) -> None:
+        """Check the result or the error with which a node has ended the call of a command."""
+        error = call.error
+        if error is None:
+            self.check_acknowledgement(node_checker, key, fingerprint(call.result()))
+        elif isinstance(error, ProcessorFailed):  # applied: the error is the command's result
+            # The cause is None if the error came from a snapshot, which has only its text.
+            cause = error.__cause__
+            self.check_acknowledgement(node_checker, key, cause and fingerprint(cause))
+        elif isinstance(outcome_of(error), NotDone):
+            self.check_refusal(key, error)
 
     def check_acknowledgement(
         self, node_checker: 'NodeChecker', key: CommandKey, result: Optional[object]

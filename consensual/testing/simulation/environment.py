@@ -1,7 +1,7 @@
 """`Environment`: what all nodes of a simulation share. `Simulation.world` returns it."""
 
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from itertools import cycle
 from random import Random
 from typing import Any, Optional
@@ -31,6 +31,8 @@ class Environment:
         The objects of all nodes begin with this state; see `SimulatedObject`.
     make_disk: creates the disk of a new node, with the parameters of `Disk`. Replace it to test
         other disks.
+    limits: replace those in the `Settings` of each node, by field name. Set them before the first
+        node starts.
     """
 
     def __init__(
@@ -61,6 +63,7 @@ class Environment:
         self.lock_holders: defaultdict[str, dict[int, str]] = defaultdict(dict)
         self.initial_state: Optional[dict[str, Any]] = None
         self.make_disk: Callable[..., Disk] = Disk
+        self.limits: Mapping[str, int] = {}
 
     def __repr__(self) -> str:
         return f'Environment(seed={self.seed}, {self.timeline!r})'

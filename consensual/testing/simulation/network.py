@@ -7,6 +7,7 @@ from asyncio import Future
 from collections import deque
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass
+from functools import partial
 from random import Random
 from typing import Any, Optional, Union
 
@@ -71,11 +72,14 @@ class Network:
     carried_bytes: the size of all requests that arrived, as JSON.
     on_failure: called with a node's name and the exception when the node raises an unexpected
         error instead of replying.
+    intercept: called when a message is about to arrive, with its link, its exchange, and a function
+        that delivers it. If it returns True, the message arrives only when that function is called.
     """
 
     def __init__(self, timeline: VirtualClock, seed: int) -> None:
         self.carried = self.lost = self.carried_bytes = 0
         self.on_failure: Callable[[str, BaseException], None] = lambda *_: None
+        self.intercept: Optional[Callable[[Link, Exchange, Callable[[], None]], bool]] = None
         self._timeline = timeline
         self._seed = seed
         self._endpoints: dict[str, Endpoint] = {}
@@ -262,7 +266,11 @@ class Network:
     ) -> None:
         is_lost = is_lost or link in self._cuts or sent_at <= self._emptied_at.get(link, -1.0)
         if not is_lost:
-            return deliver(content)
+            if self.intercept is None or not self.intercept(
+                link, exchange, partial(deliver, content)
+            ):
+                deliver(content)
+            return
         self.lost += 1
         if any(self._cuts.get(link, ())):  # at least one `cut` of the link is refusing
             exchange.end(ReceiverUnavailable(f'the link from {link[0]} to {link[1]} is cut'))

@@ -4,19 +4,19 @@ The name and the disk outlive a crash. Each start is a new *life*: a new `Node` 
 """
 
 from collections.abc import Callable, Collection, Coroutine, Mapping
+from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, Optional, TypeVar, cast
 
+from msgspec.structs import replace
 from yarl import URL
 
 from consensual.raft import Node, NodeStatus
-from consensual.raft.core.state import State
+from consensual.raft.core.state import Settings, State
 from consensual.raft.driver import parameters as codec
 from consensual.raft.driver.recording import Recorder
-from consensual.raft.errors import ProcessorFailed
 from consensual.testing.invariants.checker import NodeChecker
-from consensual.testing.invariants.fingerprint import fingerprint
 from consensual.testing.linearizability.history import outcome_of
-from consensual.testing.linearizability.operation import NotDone, Returned
+from consensual.testing.linearizability.operation import Returned
 from consensual.testing.simulation.call import Call
 from consensual.testing.simulation.disk import Disk
 from consensual.testing.simulation.environment import Environment
@@ -37,6 +37,16 @@ if TYPE_CHECKING:  # `SimulatedNode` without a parameter means `SimulatedNode[An
 else:
     Made = TypeVar('Made')
 Result = TypeVar('Result')
+
+
+def with_limits(limits: Mapping[str, int]) -> type[Node]:
+    """Return a class of nodes that have other internal limits: fields of `Settings`, by name."""
+
+    class LimitedNode(Node):
+        def __init__(self, url: URL, *, settings: Settings, **options: Any) -> None:
+            super().__init__(url, settings=replace(settings, **limits), **options)
+
+    return LimitedNode
 
 
 class SimulatedNode(Generic[Made]):
@@ -154,24 +164,11 @@ class SimulatedNode(Generic[Made]):
             parameters = codec.decode(text)  # a copy, as the caller may change the original
         key = action, text
         checker.record_submission(key)
-
-        def check_outcome(call: Call[Any]) -> None:
-            error = call.error
-            if not self._world.is_watched:
-                return
-            if error is None:
-                checker.check_acknowledgement(node_checker, key, fingerprint(call.result()))
-            elif isinstance(error, ProcessorFailed):  # applied: the error is the command's result
-                # The cause is None if the error came from a snapshot, which has only its text.
-                cause = error.__cause__
-                checker.check_acknowledgement(node_checker, key, cause and fingerprint(cause))
-            elif isinstance(outcome_of(error), NotDone):
-                checker.check_refusal(key, error)
-
         coroutine = self.node.execute(action, parameters, timeout=timeout)
         recorded = (action, parameters) if request is None else request
         call = self._call_recorded(f'execute {action}', coroutine, client, recorded)
-        call.on_end(check_outcome)
+        if self._world.is_watched:
+            call.on_end(partial(checker.check_outcome, node_checker, key))
         return call
 
     def query(
@@ -430,7 +427,7 @@ class SimulatedNode(Generic[Made]):
             made = SimulatedObject(made, self, world)
         machine = instrument(made, checker, self._time_zone)
         is_mapping = isinstance(machine.machine, Mapping)
-        node = Node.from_url(
+        node = (with_limits(world.limits) if world.limits else Node).from_url(
             self.url,
             sender=NetworkSender(world.network, name, process),
             state_machine=None if is_mapping else machine,

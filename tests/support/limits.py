@@ -1,0 +1,14 @@
+"""The internal limits of the nodes of a `Cluster`."""
+
+import pytest
+
+from consensual.testing.simulation.simulated_node import with_limits
+from tests.support.core_values import SETTINGS
+
+RESULT_LIMIT = SETTINGS.result_limit
+"""Characters of all retained results, above which the leader drops some."""
+
+
+def set_limits(monkeypatch: pytest.MonkeyPatch, **limits: int) -> None:
+    """Let the nodes that a `Cluster` creates in this test have these fields in their `Settings`."""
+    monkeypatch.setattr('tests.support.cluster.Node', with_limits(limits))
