@@ -35,7 +35,8 @@ from consensual.machines.transactions import (
     from_base64,
 )
 from consensual.machines.watches import Watches
-from consensual.raft.driver.ports import Context, Processor
+from consensual.raft.driver.ports import Context, MachineHooks, Processor
+from consensual.raft.driver.processors import CommandHandler
 from consensual.raft.driver.slices import finish
 from consensual.raft.errors import InvalidParameters
 
@@ -162,23 +163,26 @@ class KeyValueStore:
     processors, queries: the functions of the actions and the queries by name. The node calls them.
     """
 
-    shape = ''  # see `Upgradable`; empty, as a built-in machine changes only with the release
+    consensual_hooks = MachineHooks()
+    shape = consensual_hooks.shape
 
     def __init__(self) -> None:
         self._store = Store()
         self._watches = Watches(self._store)
         self.processors: Mapping[str, Processor] = {
-            'put': self._put,
+            'put': CommandHandler(self._put, decode=Raw),
             'delete': self._delete,
-            'cas': self._cas,
-            'transaction': self._transaction,
+            'cas': CommandHandler(self._cas, decode=Raw),
+            'transaction': CommandHandler(self._transaction, decode=Raw),
             'grant': self._grant,
             'keep_alive': self._keep_alive,
             'revoke': self._revoke,
             'compact': self._compact,
             'expire': self._expire,
-            'base64_put': self._base64_put,
-            'base64_transaction': self._base64_transaction,
+            'base64_put': CommandHandler(self._base64_put, decode=Raw, release=2),
+            'base64_transaction': CommandHandler(
+                self._base64_transaction, decode=Raw, release=2, size_limit=ENCODED_LIMIT
+            ),
         }
         self.queries: Mapping[str, Processor] = {
             'get': self._get,
@@ -233,8 +237,6 @@ class KeyValueStore:
         self._store.begin(context, counts_revisions=False)
         return {'version': self._write(request)}
 
-    _put.decode = Raw  # type: ignore[attr-defined] # see `Processor`
-
     def _delete(self, parameters: Any, *, context: Context) -> Any:
         request = decode('delete', parameters, _Key)
         self._store.begin(context, counts_revisions=False)
@@ -251,8 +253,6 @@ class KeyValueStore:
             return {'succeeded': False, 'version': version}
         return {'succeeded': True, 'version': self._write(request)}
 
-    _cas.decode = Raw  # type: ignore[attr-defined]
-
     def _write(self, request: Union[_Put, _Cas]) -> int:
         value = str(request.value, 'latin-1')
         return self._store.write(to_latin(request.key), value, ttl=request.ttl)
@@ -263,16 +263,11 @@ class KeyValueStore:
         limit = RESULT_LIMIT if 'consensual 2' in context.changes else OLD_RESULT_LIMIT
         return self._run(request, limit)
 
-    _transaction.decode = Raw  # type: ignore[attr-defined]
-
     def _base64_put(self, parameters: Any, *, context: Context) -> int:
         """Do the same as a `base64_transaction` with one plain put. Return only the revision."""
         request = decode_text('base64_put', parameters, _base64_put_decoder)
         self._store.begin(context)
         return self._store.write(request.key.decode('latin-1'), request.value.decode('latin-1'))
-
-    _base64_put.decode = Raw  # type: ignore[attr-defined]
-    _base64_put.release = 2  # type: ignore[attr-defined]
 
     def _base64_transaction(self, parameters: Any, *, context: Context) -> Any:
         """Do the same as `transaction`, with keys and values as base64. The result is the same."""
@@ -285,10 +280,6 @@ class KeyValueStore:
             ) from error
         self._store.begin(context)
         return self._run(request, RESULT_LIMIT)
-
-    _base64_transaction.decode = Raw  # type: ignore[attr-defined]
-    _base64_transaction.release = 2  # type: ignore[attr-defined]
-    _base64_transaction.size_limit = ENCODED_LIMIT  # type: ignore[attr-defined]
 
     def _grant(self, parameters: Any, *, context: Context) -> Any:
         request = decode('grant', parameters, _Grant)

@@ -15,7 +15,8 @@ from msgspec import Struct
 from consensual.machines.parameters import Index, Seconds, check_key, decode, first_number
 from consensual.machines.queues import ANYONE, Queues
 from consensual.machines.table import Table
-from consensual.raft.driver.ports import Context, Processor
+from consensual.raft.driver.ports import Context, MachineHooks, Processor
+from consensual.raft.driver.processors import CommandHandler
 
 
 class _Name(Struct, forbid_unknown_fields=True):
@@ -86,13 +87,14 @@ class Lock:
     processors, queries: the functions of the actions and the queries by name. The node calls them.
     """
 
-    shape = ''  # empty for a built-in machine: it changes only with releases of this library
+    consensual_hooks = MachineHooks()
+    shape = consensual_hooks.shape
 
     def __init__(self) -> None:
         self.processors: Mapping[str, Processor] = {
             'acquire': self._acquire,
-            'join_queue': self._join_queue,
-            'leave_queue': self._leave_queue,
+            'join_queue': CommandHandler(self._join_queue, release=2),
+            'leave_queue': CommandHandler(self._leave_queue, release=2),
             'renew': self._renew,
             'release': self._release,
         }
@@ -162,8 +164,6 @@ class Lock:
         request = decode('join_queue', parameters, _Acquire)
         return self._handle_request(request, request.owner, context)
 
-    _join_queue.release = 2  # type: ignore[attr-defined] # see `Processor`
-
     def _handle_request(self, request: _Acquire, place: str, context: Context) -> Any:
         """Grant or renew the lock if the caller may have it now; otherwise queue the caller.
 
@@ -205,8 +205,6 @@ class Lock:
         if token and owner == request.owner:
             return {'left': self._free(request.name)}
         return {'left': self._queues.remove(request.name, request.owner)}
-
-    _leave_queue.release = 2  # type: ignore[attr-defined]
 
     def _renew(self, parameters: Any, *, context: Context) -> Any:
         request = decode('renew', parameters, _Renew)

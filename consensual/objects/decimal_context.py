@@ -1,72 +1,115 @@
-"""Runs commands and queries in Python's default `decimal` context, here called the usual one.
+"""The `decimal` context of commands and queries, which must be the same on all nodes.
 
-A program can change the context of its process, for example with `getcontext().prec = 4`. On the
-other nodes, the same command would then return another result.
+A process can change its context, for example with `getcontext().prec = 4`. Which one counts depends
+on the protocol version of the log entry:
+
+1. That of the process.
+2. Python's default.
+3. The one in `Program.environment`: the default if the cluster has used protocol 2, otherwise that
+   of the node which proposed the first program.
 """
 
 import decimal
 import logging
 from collections.abc import Callable
 from contextvars import Context, copy_context
-from functools import partial
+from functools import lru_cache, partial
 from typing import Any, Optional
+
+from msgspec import Struct, json
 
 from consensual.raft.driver.processors import ProcessorCall, current_processor
 
 logger = logging.getLogger('consensual')
-
-USUAL = decimal.Context(
-    prec=28,
-    rounding=decimal.ROUND_HALF_EVEN,
-    Emin=-999999,
-    Emax=999999,
-    capitals=1,
-    clamp=0,
-    flags=[],
-    traps=[decimal.InvalidOperation, decimal.DivisionByZero, decimal.Overflow],
-)
-"""The context of a process that has not changed it."""
 
 _probe = Context()
 _probe.run(decimal.getcontext)
 _VARIABLES = frozenset(_probe)
 """The context variables in which `decimal` keeps its context. They are private, hence the probe."""
 
-
-def is_usual(context: decimal.Context) -> bool:
-    """Return whether calculations have the same results as in the usual context."""
-    settings = context.copy()
-    settings.clear_flags()
-    return repr(settings) == repr(USUAL)
+Runner = Callable[[Callable[[Any], Any], Any], Any]
+"""Calls a function with one argument."""
 
 
-def warn_if_unusual() -> None:
-    """Log a warning if this process has changed its context."""
-    if not (is_usual(decimal.getcontext()) and is_usual(decimal.DefaultContext)):
+class Settings(Struct, frozen=True, omit_defaults=True):
+    """The settings of a `decimal.Context`, with Python's defaults. `traps` has names of classes."""
+
+    prec: int = 28
+    rounding: str = decimal.ROUND_HALF_EVEN
+    emin: int = -999999
+    emax: int = 999999
+    capitals: int = 1
+    clamp: int = 0
+    traps: tuple[str, ...] = 'DivisionByZero', 'InvalidOperation', 'Overflow'
+
+
+class Environment(Struct, frozen=True, omit_defaults=True):
+    """The content of `Program.environment`, which is JSON unless it is empty."""
+
+    decimal: Settings
+
+
+def _settings_of(context: decimal.Context) -> Settings:
+    traps = sorted(signal.__name__ for signal, is_set in context.traps.items() if is_set)
+    limits = context.Emin, context.Emax
+    return Settings(
+        context.prec, context.rounding, *limits, context.capitals, context.clamp, tuple(traps)
+    )
+
+
+def describe_context() -> str:
+    """Return the current context as `Program.environment`."""
+    settings = _settings_of(decimal.getcontext())
+    return '' if settings == Settings() else json.encode(Environment(settings)).decode()
+
+
+@lru_cache(8)
+def context_of(environment: str) -> decimal.Context:
+    """Return the context in a `Program.environment`. Do not change it."""
+    settings = json.decode(environment, type=Environment).decimal if environment else Settings()
+    return decimal.Context(
+        prec=settings.prec,
+        rounding=settings.rounding,
+        Emin=settings.emin,
+        Emax=settings.emax,
+        capitals=settings.capitals,
+        clamp=settings.clamp,
+        flags=[],
+        traps=[getattr(decimal, name) for name in settings.traps],
+    )
+
+
+def warn_if_different(context: decimal.Context) -> None:
+    """Log a warning if the current context is not the cluster's."""
+    if _settings_of(decimal.getcontext()) != _settings_of(context):
         logger.warning(
-            'commands and queries use the usual decimal context, with 28 digits, and not the one '
-            'that this program has set: let them use decimal.localcontext() themselves'
+            'commands and queries use the decimal context of the cluster (%d digits, %s), and not '
+            'the one of this process. For another one, use decimal.localcontext() inside of them',
+            context.prec,
+            context.rounding,
         )
 
 
-def run_as_usual(run: Callable[[Any], Any], argument: Any) -> Any:
-    """Call a function in the usual context."""
-    with decimal.localcontext(USUAL):
+def run_in(context: Optional[decimal.Context], run: Callable[[Any], Any], argument: Any) -> Any:
+    """Call a function in a copy of the context. With None, call it in the current context."""
+    if context is None:
+        return run(argument)
+    with decimal.localcontext(context):
         return run(argument)
 
 
-def isolate(run: Callable[[Any], Any]) -> Callable[[Any], Any]:
-    """Return a function that does the same as `run_as_usual`, but quickly. For commands only.
+def isolate(context: Optional[decimal.Context]) -> Runner:
+    """Return `run_in` for a context, with a fast path for the default one. For commands only.
 
-    Each call runs with its own copy of the `contextvars` variables, without those of `decimal`. If
-    the command uses `decimal`, Python makes a new context for it from the `DefaultContext`.
+    There, each call has its own copy of the `contextvars` variables, without those of `decimal`.
+    Only if the command uses `decimal` does Python make a context for it, from `DefaultContext`.
     """
+    if context is None or _settings_of(context) != _settings_of(decimal.DefaultContext):
+        return partial(run_in, context)
     caller: Optional[ProcessorCall] = None
     variables = Context()
-    if not is_usual(decimal.DefaultContext):
-        run = partial(run_as_usual, run)
 
-    def run_isolated(argument: Any) -> Any:
+    def run_isolated(run: Callable[[Any], Any], argument: Any) -> Any:
         nonlocal caller, variables
         if (call := current_processor.get()) is not caller:  # the first command of this node
             caller, variables = call, Context()

@@ -8,6 +8,7 @@ Marked methods have `@command` or `@query`, and a part is an object with such me
 
 import logging
 from collections.abc import Awaitable, Generator, Iterable, Mapping
+from decimal import Context
 from functools import cached_property, partial
 from typing import Any, Optional, Union
 
@@ -16,15 +17,22 @@ import msgspec
 from consensual.machines import Lock
 from consensual.objects.attributes import Attributes
 from consensual.objects.copying import Comparison, attributes_of
-from consensual.objects.decimal_context import isolate, run_as_usual, warn_if_unusual
+from consensual.objects.decimal_context import (
+    context_of,
+    describe_context,
+    isolate,
+    run_in,
+    warn_if_different,
+)
 from consensual.objects.description import describe
 from consensual.objects.methods import Method, ReplicatedPart, has_methods
 from consensual.objects.programs import Programs
 from consensual.objects.used_shape import Narrow, UsedShape, find_used_shape
-from consensual.raft import Processor
+from consensual.raft import CommandHandler, Processor
 from consensual.raft.core.program import Program
 from consensual.raft.driver.batches import Deferred, Divided, is_large, join
 from consensual.raft.driver.parameters import SIZE_LIMIT
+from consensual.raft.driver.ports import MachineHooks
 from consensual.raft.driver.slices import finish
 from consensual.raft.errors import ClusterForming, InvalidParameters, InvariantViolated
 
@@ -50,6 +58,8 @@ class MethodMachine:
         self.has_initial_state = True
         self._used: Optional[UsedShape] = None  # None while no program is in use
         self._protocol = 1  # the active protocol version
+        self._decimal: Optional[Context] = None  # None: that of the process, as in release 1
+        self._run_command = isolate(None)
         self.processors: dict[str, Processor] = {}
         self.queries: dict[str, Processor] = {}
         self._attributes = {part.prefix: Attributes(part.instance) for part in self.parts}
@@ -84,6 +94,13 @@ class MethodMachine:
         )
 
     @property
+    def consensual_hooks(self) -> MachineHooks:
+        """See `MachineHooks`."""
+        return MachineHooks(
+            shape=self.shape, use=self.use, view=self.view, environment=describe_context
+        )
+
+    @property
     def has_program(self) -> bool:
         """Whether a program is in use, so that all nodes have `consensual 2` or later."""
         return self._used is not None
@@ -91,7 +108,7 @@ class MethodMachine:
     def use(
         self, program: Optional[Program], *, is_restoring: bool = False
     ) -> Optional[Awaitable[None]]:
-        """Switch to the program that comes into use; see `Upgradable`. Called between two commands.
+        """Switch to the program that comes into use; see `MachineHooks.use`.
 
         Attributes and fields that come into use are reset to their defaults, so that all nodes have
         the same state: a node with the newer code may have written other values to them already.
@@ -100,8 +117,11 @@ class MethodMachine:
         program: None while a node of `consensual 1` may be a member.
         is_restoring: `restore` follows, with a state that was written under `program`.
         """
-        before = self._used
         self._protocol = 1 if program is None else program.release
+        before, context = self._used, None if program is None else context_of(program.environment)
+        if context is not None and context is not self._decimal and '"decimal"' in self.shape:
+            warn_if_different(context)
+        self._decimal, self._run_command = context, isolate(context)
         used = None if program is None else find_used_shape(self.shape, program.shape)
         if is_restoring or before is None or used is None or not self.has_initial_state:
             self._used = used
@@ -133,7 +153,7 @@ class MethodMachine:
         return join(self.view())
 
     def view(self) -> Any:
-        """Return the state; see `SupportsViews`."""
+        """Return the state; see `MachineHooks.view`."""
         state = self._view(Comparison(self._owners))
         return state.get('', state)  # if the object itself is the only part, omit its prefix ''
 
@@ -143,12 +163,12 @@ class MethodMachine:
             pass
 
     def restore_in_steps(self, value: Any) -> Generator[None, None, None]:
-        """Replace the state; see `SupportsViews`."""
+        """Replace the state; see `MachineHooks.view`."""
         _write((yield from self._decode(value if self.parts[0].prefix else {'': value})))
 
     def reset(self) -> None:
         """Return to the initial state. No program is in use then."""
-        self._used, self._protocol = None, 1
+        self.use(None)
         self._replace(self.initial)
 
     def begin_with(self, initial: State) -> None:
@@ -156,20 +176,17 @@ class MethodMachine:
         self._initial = msgspec.json.encode(initial)
         self.reset()
 
-    def _processor(self, instance: object, method: Method, name: str) -> Processor:
-        """Return the function that applies a command. See `Processor` for its attributes."""
+    def _processor(self, instance: object, method: Method, name: str) -> CommandHandler:
+        """Return the handler of a command."""
         run, packer = method.bind(instance), method.packer
-        run_isolated = isolate(run)  # runs in Python's default `decimal` context
 
         def apply(packed: Any) -> Any:
             if not self.has_initial_state:
                 raise RuntimeError(
                     'the replicated object has no initial state yet: wait for Cluster.ready()'
                 )
-            if self._used is None:  # do the same as nodes of `consensual 1`, which do not isolate
-                return run(packed)
-            result = run_isolated(packed)
-            if name in self._used.narrowed_results:
+            result = self._run_command(run, packed)
+            if self._used is not None and name in self._used.narrowed_results:
                 return self._used.narrow_result(name, result)
             return result
 
@@ -189,11 +206,17 @@ class MethodMachine:
                 return text
             return shape.narrow_command(name, packer.describe(packer.restore(text)))
 
-        apply.decode = decode  # type: ignore[attr-defined]
-        apply.empty = '{}'  # type: ignore[attr-defined]
-        apply.complete = complete  # type: ignore[attr-defined]
-        apply.narrow = narrow  # type: ignore[attr-defined]
-        return apply
+        return CommandHandler(
+            apply,
+            decode=decode,
+            check=partial(self._check, name),
+            empty='{}',
+            complete=complete,
+            narrow=narrow,
+        )
+
+    def _check(self, action: str) -> None:
+        """Raise an error if a command must not enter the log."""
 
     def _query(self, instance: object, method: Method) -> Processor:
         """Return a function that runs a query with its arguments: a record, or a dict."""
@@ -208,7 +231,7 @@ class MethodMachine:
                     raise InvalidParameters(
                         f'invalid arguments of {method.name}: {error}'
                     ) from error
-            return run(arguments) if self._used is None else run_as_usual(run, arguments)
+            return run_in(self._decimal, run, arguments)
 
         return answer
 
@@ -275,13 +298,8 @@ class ObjectMachine(MethodMachine):
     def __init__(self, state: object) -> None:
         super().__init__(state)
         self.has_initial_state = False
-        if '"decimal"' in self.shape:
-            warn_if_unusual()
         self.commands = sorted(self.processors)
         self.check_command = _refuse
-        for name in self.commands:
-            processor: Any = self.processors[name]
-            processor.check = partial(self._check, name)
         self.locks = Lock()
         self.programs = Programs()
         self._services: dict[str, Union[Lock, Programs]] = {
@@ -294,17 +312,22 @@ class ObjectMachine(MethodMachine):
                 self.processors[f'@{name}.{action}'] = processor
         self.queries['@locks.lease'] = self.locks.queries['lease']  # for clients that wait
 
+    @property
+    def missing_commands(self) -> list[str]:
+        """The commands in use that the object lacks, sorted."""
+        return [] if self._used is None else self._used.missing_commands
+
     def _check(self, action: str) -> None:
         self.check_command(action)  # looked up at each call, because `Preparation` replaces it
 
     def view(self) -> Any:
-        """Return the state; see `SupportsViews`."""
+        """Return the state; see `MachineHooks.view`."""
         services = {name: service.snapshot() for name, service in self._services.items()}
         parts = self._view(Comparison(self._owners))
         return Divided(has_initial_state=self.has_initial_state, parts=parts, **services)
 
     def restore_in_steps(self, value: Any) -> Generator[None, None, None]:
-        """Replace the state; see `SupportsViews`."""
+        """Replace the state; see `MachineHooks.view`."""
         _write((yield from self._decode(value['parts'])))
         for name, service in self._services.items():
             service.restore(join(value[name]))
@@ -346,10 +369,7 @@ class ObjectMachine(MethodMachine):
             state = find_used_shape(self.shape, used).narrow_state(msgspec.json.decode(text))
             return msgspec.json.encode(state).decode()
 
-        apply.decode = decode  # type: ignore[attr-defined]
-        apply.complete = complete  # type: ignore[attr-defined]
-        apply.narrow = narrow  # type: ignore[attr-defined]
-        return apply
+        return CommandHandler(apply, decode=decode, complete=complete, narrow=narrow)
 
 
 def _refuse(action: str) -> None:

@@ -11,6 +11,7 @@ from contextlib import suppress
 from typing import Optional
 
 from consensual.objects.machine import SET_INITIAL_STATE, ObjectMachine
+from consensual.objects.programs import LACKS
 from consensual.raft import Node
 from consensual.raft.driver.validation import id_of
 from consensual.raft.errors import (
@@ -53,7 +54,8 @@ class Preparation:
 
     Until both are done, the node refuses the commands of the object. After that, it refuses those
     that a voter does not have, because they would stop that voter; see `Programs`. Once there is a
-    program in use (`machine.has_program`), the log has that information, and nothing is announced.
+    program in use (`machine.has_program`), the log says which commands all members had. A node then
+    announces only those that it lacks, after a rollback.
 
     timeout: seconds for one attempt.
     """
@@ -73,15 +75,20 @@ class Preparation:
         return self._is_current and self._machine.has_initial_state and self._has_announced
 
     @property
+    def _announcement(self) -> tuple[str, list[str]]:
+        if self._machine.has_program:
+            return self._node_id + LACKS, self._machine.missing_commands
+        return self._node_id, self._machine.commands
+
+    @property
     def _has_announced(self) -> bool:
-        return self._machine.has_program or self._machine.programs.has_announced(
-            self._node_id, self._machine.commands
-        )
+        return self._machine.programs.has_announced(*self._announcement)
 
     def allows(self, action: str) -> bool:
         """Return whether this command or query can be called without a further `attempt`."""
-        if self._is_current and self._machine.has_program:  # the usual case
-            return self._machine.has_initial_state
+        machine = self._machine
+        if self._is_current and machine.has_program and not machine.programs.nodes_lacking:
+            return machine.has_initial_state  # the usual case
         return self.is_complete and not self.voters_without(action)
 
     def begin(self) -> Task[None]:
@@ -141,7 +148,7 @@ class Preparation:
                     SET_INITIAL_STATE, self._machine.initial, timeout=self._timeout
                 )
             if not self._has_announced:
-                announcement = {'node': self._node_id, 'commands': self._machine.commands}
+                announcement = dict(zip(('node', 'commands'), self._announcement, strict=True))
                 await self._node.execute('@programs.announce', announcement, timeout=self._timeout)
         except OutcomeUnknown as error:  # both commands are safe to repeat
             raise NoLeader(
@@ -164,16 +171,17 @@ class Preparation:
 
     def voters_without(self, action: str) -> list[str]:
         """Return the ids of the voters whose programs do not have a command."""
-        if self._machine.has_program:
-            return []
-        nodes = self._machine.programs.nodes_without.get(action)
-        return sorted(self._voter_ids.intersection(nodes)) if nodes else []
+        programs = self._machine.programs
+        by_command = programs.nodes_lacking if self._machine.has_program else programs.nodes_without
+        nodes = by_command.get(action)
+        # This node has the command, whatever it has announced before its last start.
+        return sorted(self._voter_ids.intersection(nodes) - {self._node_id}) if nodes else []
 
     def _check_command(self, action: str) -> None:
         """Raise an error if the command must not enter the log. Nothing was done then."""
-        if self._machine.has_program and self._machine.has_initial_state:
-            return  # the node itself compares each command with the program in use
-        if not self.is_complete:
+        # With a program in use, the node itself compares each command with it.
+        is_ready = self._machine.has_program and self._machine.has_initial_state
+        if not is_ready and not self.is_complete:
             self.begin()
             raise ClusterForming(
                 f'{action!r} was not applied: {self._node_id} does not know yet which commands '

@@ -9,6 +9,13 @@ from typing import Any
 
 from consensual.raft import Processor
 
+LACKS = ' lacks'
+"""Follows the id of a node that announces the commands in use that it lacks, and not those it has.
+
+Release 2 stores any announcement, but makes none while a program is in use. So the announcements of
+what a node has are out of date from then on, and these need keys of their own.
+"""
+
 
 class Programs:
     """A state machine that records which commands each node has announced.
@@ -17,11 +24,13 @@ class Programs:
 
     nodes_without: for each command that some node lacks, the ids of those nodes. A node that has
         not announced its commands is not among them.
+    nodes_lacking: the same, from the announcements with `LACKS`.
     """
 
     def __init__(self) -> None:
         self.processors: Mapping[str, Processor] = {'announce': self._announce}
         self.nodes_without: dict[str, list[str]] = {}
+        self.nodes_lacking: dict[str, list[str]] = {}
         self._commands: dict[str, list[str]] = {}  # by node id
 
     def __repr__(self) -> str:
@@ -34,7 +43,7 @@ class Programs:
 
     def has_announced(self, node_id: str, commands: list[str]) -> bool:
         """Return whether the latest announcement of the node has exactly these commands."""
-        return self._commands.get(node_id) == commands
+        return self._commands.get(node_id, []) == commands
 
     def snapshot(self) -> Any:
         """Return a copy of the state as JSON types. Later commands do not change it."""
@@ -54,10 +63,17 @@ class Programs:
         self._compare()
 
     def _compare(self) -> None:
-        """Compute `nodes_without` from the announcements."""
-        known = {name for names in self._commands.values() for name in names}
+        """Compute `nodes_without` and `nodes_lacking` from the announcements."""
+        having, self.nodes_lacking = {}, {}
+        for node, names in self._commands.items():
+            if not node.endswith(LACKS):
+                having[node] = names
+                continue
+            for name in names:
+                self.nodes_lacking.setdefault(name, []).append(node.removesuffix(LACKS))
+        known = {name for names in having.values() for name in names}
         self.nodes_without = {
             name: nodes
             for name in known
-            if (nodes := [node for node, names in self._commands.items() if name not in names])
+            if (nodes := [node for node, names in having.items() if name not in names])
         }

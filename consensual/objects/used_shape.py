@@ -13,6 +13,7 @@ import msgspec
 
 from consensual.raft.core.narrowing import Narrower, Unused
 from consensual.raft.core.shape_types import Shape, decode
+from consensual.raft.core.shapes import add_commands, commands_of
 from consensual.raft.errors import NotInUse
 
 Narrow = Callable[[Any], Any]
@@ -21,11 +22,14 @@ Narrow = Callable[[Any], Any]
 class UsedShape:
     """Narrows values from this node's own shape to the shape in use.
 
-    own, used: the two shapes, passed as JSON text. `own` has everything that `used` has.
+    own, used: the two shapes, passed as JSON text. `own` has everything that `used` has,
+        except for whole commands.
+    missing_commands: the commands that only `used` has, sorted.
     """
 
     def __init__(self, own: str, used: str) -> None:
-        self.own, self.used = decode(own), decode(used)
+        self.own, self.used = decode(add_commands(own, used)), decode(used)
+        self.missing_commands = sorted(commands_of(used) - commands_of(own))
         self._strict = Narrower(self.own, self.used, is_strict=True)
         self._lenient = Narrower(self.own, self.used, is_strict=False)
 

@@ -26,6 +26,7 @@ if TYPE_CHECKING:
         Storage,
         SupportsSnapshot,
     )
+    from consensual.raft.driver.processors import CommandHandler
     from consensual.raft.driver.status import NodeStatus
     from consensual.raft.errors import ConsensualError, ReceiverUnavailable
     from consensual.raft.node import Node
@@ -33,6 +34,7 @@ else:
     __getattr__, __dir__ = load_lazily(
         __name__,
         {
+            'CommandHandler': 'consensual.raft.driver.processors',
             'ConsensualError': 'consensual.raft.errors',
             'Context': 'consensual.raft.driver.ports',
             'Endpoint': 'consensual.raft.driver.ports',
@@ -67,6 +69,7 @@ else:
 
 __all__ = [
     'RELEASE',
+    'CommandHandler',
     'ConsensualError',
     'Context',
     'Endpoint',

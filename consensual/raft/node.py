@@ -11,6 +11,7 @@ from random import Random
 from types import MappingProxyType
 from typing import Any, Literal, Optional, Self
 
+from msgspec.structs import replace
 from yarl import URL
 
 from consensual.old_names import with_old_names
@@ -292,9 +293,13 @@ class Node:
 
     def _make_run(self, loop: AbstractEventLoop) -> Run:
         self._metrics_reporter.begin(None)
+        settings = self._settings
+        if settings.program is not None:  # only now: the host may have set itself up meanwhile
+            environment = self._applier.machine.hooks.environment()
+            settings = replace(settings, program=replace(settings.program, environment=environment))
         runtime = RaftRuntime(
             self._address,
-            settings=self._settings,
+            settings=settings,
             random=self._random,
             loop=loop,
             peers=PeerClient(self._sender, self._url, self._settings, loop, self._logger),
@@ -368,7 +373,7 @@ class Node:
         """
         run = await self._lifecycle.running()
         forbid_in_processor('execute')
-        text = admit(action, parameters, self._applier.prepared, self._address.id)
+        text = admit(action, parameters, self._applier.handlers, self._address.id)
         call = run.command_requests.submit(action, text, check_timeout(timeout))
         call.is_complete = type(parameters) is CheckedText
         try:

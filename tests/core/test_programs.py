@@ -222,11 +222,48 @@ def test_new_cluster_begins_with_the_smallest_program_of_its_nodes(programs, exp
     assert (node.role, in_use(node)) == ('leader', expected)
 
 
+def test_new_cluster_begins_with_the_commands_that_all_its_nodes_have():
+    assert in_use(found(Q, program('rent', 'sell'), Q)) == P
+
+
 def test_nodes_with_two_branches_of_a_program_wait():
-    node = found(Q, program('rent', 'sell'), Q)
+    node = found(program(changes=('x',)), program(changes=('y',)), program(changes=('x', 'y')))
     node.time_out()
     assert node.role == 'detached'
     assert any('the nodes run different programs' in text for text in node.notices)
+
+
+def test_command_of_one_member_does_not_hold_back_those_of_all():
+    leader = leading(program('buy', 'debug a', 'sell'), P)
+    report(leader, *(program('buy', f'debug {name}', 'sell') for name in 'abc'))
+    assert in_use(leader) == Q
+
+
+def test_node_of_release_3_runs_without_a_command_in_use():
+    assert in_use(core(replace(P, release=3), Q)) == Q
+
+
+def test_later_program_keeps_a_command_that_its_members_lack():
+    """The log may have that command, so its types must never change."""
+    later = program('rent', 'sell', release=3)
+    leader = leading(later, replace(Q, release=3))
+    report(leader, later, later, later)
+    assert in_use(leader) == program('buy', 'rent', 'sell', release=3)
+
+
+@pytest.mark.parametrize(
+    ('used', 'is_requested', 'expected'), [(None, False, 'a'), (None, True, 'b'), (P, False, '')]
+)
+def test_first_program_has_the_environment_of_the_node_that_proposes_it(
+    used, is_requested, expected
+):
+    """After release 2, the environment is the default one."""
+    a, b, c = (replace(P, release=3, environment=name) for name in 'abc')
+    leader = leading(a, used)
+    if is_requested:
+        request(leader, b)
+    report(leader, a, b, c, age=DAY)
+    assert in_use(leader) == replace(a, environment=expected)
 
 
 def test_new_cluster_of_one_node_begins_with_its_program():

@@ -146,7 +146,7 @@ IN_USE = (
         'cluster_begins_with_the_program_of_its_founder',
         Edit(
             'core/founding.py',
-            '    return smallest(programs, None) if programs else None',
+            '    return smallest(programs, None, programs[0].environment) if programs else None',
             '    return smallest(programs[:1], None) if programs else None',
         ),
         'a new cluster begins with the smallest program of its nodes (docs/design.md §4)',
@@ -158,8 +158,8 @@ IN_USE = (
         'node_goes_on_with_what_it_lacks',
         Edit(
             'core/state.py',
-            '        if missing := find_missing(self.settings.program, latest.change.program):',
-            '        if missing := find_missing(self.settings.program, None):',
+            'if missing := find_incompatible(self.settings.program, latest.change.program):',
+            'if missing := find_incompatible(self.settings.program, None):',
         ),
         'a node does not start with, or store, a program that it does not contain (design §4)',
         0,
@@ -169,8 +169,8 @@ IN_USE = (
         'any_program_can_join',
         Edit(
             LEARNERS,
-            '        if missing := find_missing(reply.program, state.latest_configuration.',
-            '        if missing := find_missing(None, None and state.latest_configuration.',
+            '        if missing := find_incompatible(reply.program, state.latest_configuration.',
+            '        if missing := find_incompatible(None, None and state.latest_configuration.',
         ),
         'a node that lacks something in use cannot be attached (docs/design.md §4)',
         0,

@@ -14,7 +14,7 @@ from msgspec import UNSET, Meta, UnsetType, defstruct
 
 from consensual.objects import command
 from consensual.objects.machine import ObjectMachine
-from consensual.raft.core.shapes import begin_use, describe_names, find_missing
+from consensual.raft.core.shapes import add_commands, begin_use, describe_names, find_missing
 
 
 def shape_of(type_: Any) -> str:
@@ -302,3 +302,20 @@ EXPECTED = (
 def test_program_is_always_described_in_the_same_way() -> None:
     """The log contains the text, so all releases and all versions of Python must agree."""
     assert ObjectMachine(Everything()).shape == EXPECTED
+
+
+def test_added_command_keeps_its_types_beside_those_of_the_other_shape() -> None:
+    """Both shapes number their records from 0."""
+
+    class Other:
+        @command
+        def undo(self, value: record(b=str, c=enum(x=1))) -> None: ...
+
+    used, own = (
+        shape_of(list[record(a=Optional[Plain], k=enum(y='y'))]),
+        ObjectMachine(Other()).shape,
+    )
+    both = add_commands(own, used)
+    assert (find_missing(both, used), find_missing(both, own)) == ('', '')
+    changed = shape_of(list[record(a=Optional[record(a=str)], k=enum(y='y'))])
+    assert "the earlier type of the parameter 'value.a.a'" in find_missing(changed, both)

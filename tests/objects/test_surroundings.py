@@ -1,15 +1,25 @@
 """A command does the same on every node, whatever its process has set."""
 
 import decimal
+from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from decimal import Decimal
 from pathlib import Path
+from typing import Optional
 
 import pytest
+from msgspec.structs import replace
+from yarl import URL
 
-from consensual.objects import command, query
+from consensual.objects import Cluster, command, query
+from consensual.objects.machine import ObjectMachine
+from consensual.objects.preparation import Preparation
+from consensual.raft import Node, communication
+from consensual.raft.core.program import Program
+from consensual.raft.core.shapes import begin_use
 from consensual.raft.errors import ProcessorFailed
-from tests.objects.clusters import one_node
+from tests.objects.clusters import PEERS, one_node
+from tests.objects.stored import stored_before
 from tests.support.marks import in_virtual_time
 
 pytestmark = in_virtual_time
@@ -48,16 +58,48 @@ async def test_errors_of_the_system_are_outcomes() -> None:
 
 
 @pytest.mark.parametrize('is_default', [False, True])
-async def test_commands_calculate_with_28_digits(
+async def test_new_cluster_adopts_the_decimal_context_of_its_process(
     is_default: bool, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """The precision of the process is not used, and that of a command ends with it."""
+    """The precision that a command sets ends with it."""
     if is_default:
         monkeypatch.setattr(decimal.DefaultContext, 'prec', 4)
+    cluster = one_node(Shop())
+    with decimal.localcontext(prec=4, rounding=decimal.ROUND_UP):
+        async with cluster:
+            assert await cluster.state.split_roughly(3) == Decimal('0.34')
+            assert await cluster.state.split(3) == Decimal('0.3334')
+            assert await cluster.state.half() == Decimal('0.1667')
+        assert Decimal(1) / 3 == Decimal('0.3334')
+    assert 'decimal context' not in caplog.text
+
+
+async def test_all_nodes_use_the_decimal_context_of_the_founder() -> None:
+    nodes = [Cluster(url, peers=PEERS, state=Shop(), data=None) for url in PEERS]
+    async with AsyncExitStack() as stack:
+        for node, digits in zip(nodes, (3, 5, 28), strict=True):
+            stack.push_async_callback(node.stop)
+            with decimal.localcontext(prec=digits):
+                await node.start()
+        for node in nodes:
+            await node.ready()
+        assert [await node.state.split(3) for node in nodes] == [Decimal('0.333')] * 3
+
+
+@pytest.mark.parametrize(('used', 'digits'), [(None, (4, 4)), (Program(2), (28, 28))])
+async def test_upgrade_to_protocol_3_keeps_the_decimal_context(
+    used: Optional[Program], digits: tuple[int, int]
+) -> None:
+    """Protocol 1 uses that of the process, and protocol 2 the default."""
+    url, machine = URL('http://a:1'), ObjectMachine(Shop())
+    storage = stored_before([url], url, used and replace(used, shape=begin_use(machine.shape, '')))
+    node = Node.from_url(
+        url, sender=communication.Sender([], {}), state_machine=machine, storage=storage
+    )
     with decimal.localcontext(prec=4):
-        async with one_node(Shop()) as cluster:
-            assert await cluster.state.split_roughly(3) == Decimal('0.33')
-            assert await cluster.state.split(3) == Decimal('0.' + 28 * '3')
-            assert await cluster.state.half() == Decimal('0.1' + 27 * '6')
-        assert Decimal(1) / 3 == Decimal('0.3333')
-    assert 'commands and queries use the usual decimal context' in caplog.text
+        async with node:
+            await Preparation(node, machine, timeout=5).begin()
+            before = await node.execute('split', {'among': 3})
+            assert await node.operations.upgrade() == 'consensual 3'
+            after = await node.execute('split', {'among': 3})
+    assert (before.count('3'), after.count('3')) == digits

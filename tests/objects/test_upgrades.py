@@ -16,15 +16,12 @@ from consensual.objects import Cluster, command
 from consensual.objects.machine import ObjectMachine
 from consensual.objects.preparation import Preparation
 from consensual.raft import Endpoint, Node, communication
-from consensual.raft.core.configuration import Configuration, Member
-from consensual.raft.core.effects import HardState, Write
-from consensual.raft.core.log import Entry, Reconfiguration
 from consensual.raft.core.program import Program
 from consensual.raft.core.shapes import begin_use
 from consensual.raft.errors import ClusterForming, ConsensualError, UnknownAction
-from consensual.storage import MemoryStorage
 from tests.objects.clusters import PEERS, three_nodes
 from tests.objects.stock import Counter
+from tests.objects.stored import stored_before
 from tests.support.marks import in_virtual_time
 
 pytestmark = in_virtual_time
@@ -87,16 +84,6 @@ async def test_new_command_is_refused_for_every_sender() -> None:
         assert await sessions.execute('add', '{}', **numbers, timeout=5).future == 1
         assert [await each.node.execute('add', {}) for each in (a, b, c)] == [2, 3, 4]
         await a.stop()
-
-
-def stored_before(urls: list[URL], url: URL) -> MemoryStorage:
-    """Return the data of a node in a cluster of the first release, which does not know programs."""
-    members = tuple(Member(f'{each.host}:1', f'{each}/', f'data of {each.host}') for each in urls)
-    configuration = Reconfiguration(Configuration(members))
-    storage = MemoryStorage()
-    state = HardState(f'data of {url.host}', cluster_id='old', is_attached=True, current_term=1)
-    storage.write(Write(0, state, first_index=1, entries=[Entry(1, 0.0, configuration)]))
-    return storage
 
 
 @asynccontextmanager
@@ -236,3 +223,29 @@ async def test_upgraded_node_can_call_the_new_command_before_it_is_ready() -> No
         await a.start()
         assert await a.state.subtract() == -1
         await asyncio.gather(*(each.stop() for each in (a, b, c)))
+
+
+async def test_command_is_refused_while_a_voter_is_rolled_back() -> None:
+    async with three_nodes(New) as (a, b, new_c):
+        c = await restart(new_c, Counter())
+        await c.stop()  # what it has announced still counts
+        with pytest.raises(UnknownAction, match='because it would stop c'):
+            await a.state.subtract()
+        await b.node.ensure_linearizable()
+        with pytest.raises(UnknownAction, match='because it would stop c'):
+            await b.node.execute('subtract')
+        assert await a.state.add() == 1
+        c = await restart(c, New())
+        assert [await each.state.subtract() for each in (a, b, c)] == [0, -1, -2]
+        await c.stop()
+
+
+async def test_announcements_from_before_the_first_program_do_not_count() -> None:
+    """Nodes of release 2 do not renew them when they get a new command."""
+    async with two_nodes(New(), New()) as ((a, first), (b, second)):
+        await asyncio.gather(
+            Preparation(a, first, timeout=5).begin(), Preparation(b, second, timeout=5).begin()
+        )
+        await a.execute('@programs.announce', {'node': 'b:1', 'commands': ['add']})
+        await a.operations.upgrade()
+        assert await a.execute('subtract') == -1

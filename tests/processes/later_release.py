@@ -34,7 +34,9 @@ class KeyValueStore(KeyValueStore):
 
     def __init__(self):
         super().__init__()
-        self.processors = {{**self.processors, 'count': self._count}}
+        count = CommandHandler(self._count, release={RELEASE + 1})
+        self.processors = {{**self.processors, 'count': count}}
+        self.consensual_hooks = MachineHooks(use=self.use)
 
     def use(self, program, *, is_restoring=False):
         self.is_later = program is not None and program.release > {RELEASE}
@@ -50,12 +52,8 @@ class KeyValueStore(KeyValueStore):
             super()._put(parameters, context=context)
         return super()._put(parameters, context=context)
 
-    _put.decode = Raw
-
     def _count(self, _):
         return len(self._store.records)
-
-    _count.release = {RELEASE + 1}
 """,
     ),
 }

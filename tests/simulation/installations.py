@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from consensual.objects.machine import ObjectMachine
 from consensual.objects.preparation import keep_prepared
-from consensual.raft import Node
+from consensual.raft import CommandHandler, Node
 from consensual.raft.core import message_codec
 from consensual.raft.core.configuration import Configuration
 from consensual.raft.core.log import Reconfiguration
@@ -56,8 +56,11 @@ class InstalledProcess(Process):
 
     def run(self) -> None:
         """See `Process`."""
-        message_codec.RELEASE = self.release
-        super().run()
+        present, message_codec.RELEASE = message_codec.RELEASE, self.release
+        try:
+            super().run()
+        finally:
+            message_codec.RELEASE = present
 
 
 class Life:
@@ -160,7 +163,7 @@ class Installation:
         process.release = version.release
         machine = ObjectMachine(shops.make_shop(version.number))
         for release in range(2, version.release + 1):
-            machine.processors[f'@release {release}'] = _new_command(release)
+            machine.processors[f'@release {release}'] = CommandHandler(int, release=release)
         watch(self.name, machine)
         settings = settings_of(
             HEARTBEAT,
@@ -198,13 +201,3 @@ class Installation:
             return found[-1]
         snapshot = contents.snapshot
         return Reconfiguration(Configuration()) if snapshot is None else snapshot.configuration
-
-
-def _new_command(release: int) -> Any:
-    """Return a built-in command that a release has added."""
-
-    def apply(number: int) -> int:
-        return number
-
-    apply.release = release  # type: ignore[attr-defined]
-    return apply

@@ -2,13 +2,15 @@
 
 import json
 from collections.abc import Callable
+from dataclasses import replace
 from random import Random
 from typing import Any, Optional
 
 from consensual.objects.machine import ObjectMachine
 from consensual.raft import Context
-from consensual.raft.core.program import find_missing
-from consensual.raft.driver.processors import takes_context
+from consensual.raft.core.program import find_incompatible
+from consensual.raft.core.shapes import commands_of
+from consensual.raft.driver.processors import handler_of
 from consensual.raft.errors import ProgramOutdated
 from consensual.testing.linearizability.history import outcome_of
 from consensual.testing.linearizability.operation import NotDone
@@ -80,7 +82,7 @@ class MixedCluster:
         incarnations = {member.incarnation for member in change.configuration.members}
         for name, node in self.nodes.items():
             if node.disk.incarnation in incarnations and all(
-                find_missing(VERSIONS[version], change.program) for version in node.versions
+                find_incompatible(VERSIONS[version], change.program) for version in node.versions
             ):
                 self.fail(f'{name} is shut out, and never had {change.program}')
 
@@ -90,11 +92,11 @@ class MixedCluster:
             machine.processors[action] = self._recorded(name, machine, action, processor)
 
     def _recorded(self, name: str, machine: ObjectMachine, action: str, processor: Any) -> Any:
-        wants_context = takes_context(processor)
+        handler = handler_of(processor)
 
         def apply(parameters: Any, *, context: Context) -> Any:
             try:
-                keywords = {'context': context} if wants_context else {}
+                keywords = {'context': context} if handler.takes_context else {}
                 result = processor(parameters, **keywords)
             except Exception as error:
                 self._record(name, machine, action, context, repr(error))
@@ -102,8 +104,7 @@ class MixedCluster:
             self._record(name, machine, action, context, repr(result))
             return result
 
-        vars(apply).update(getattr(processor, '__dict__', {}))
-        return apply
+        return replace(handler, function=apply)
 
     def _record(
         self, name: str, machine: ObjectMachine, action: str, context: Context, result: str
@@ -120,7 +121,11 @@ class MixedCluster:
             self.fail(f'{name} has {state} after entry {context.index}, another node {other}')
 
     def _handle_error(self, name: str, text: str) -> None:
-        if ProgramOutdated.__name__ not in text:
+        """A node may stop only if it lacks something in use."""
+        used = self.nodes[name].latest.program
+        commands = () if used is None else commands_of(used.shape)
+        lacks_command = any(f'no processor for the command {it!r}' in text for it in commands)
+        if ProgramOutdated.__name__ not in text and not lacks_command:
             self.fail(f'{name}: {text}')
 
     # The nodes.

@@ -8,7 +8,8 @@ upgrades, and these requests can arrive late. Commands are sent all the time.
 
 A history fails if
 
-- a node stops, unless it lacks something in use that one of its earlier programs had;
+- a node stops, unless it lacks a command in use, or something else in use that one of its earlier
+  programs had;
 - two nodes have different states or results after the same log entry;
 - an acknowledged command is lost, or a refused one is applied;
 - in the end, when all nodes run the same version, that does not come into use.
@@ -20,9 +21,9 @@ import time
 from collections.abc import Iterable, Sequence
 from typing import Any, Optional
 
-from consensual.raft.core import message_codec, upgrades
+from consensual.raft.core import upgrades
 from consensual.raft.core.effects import Stored
-from consensual.raft.core.program import RELEASE, find_missing, has_all
+from consensual.raft.core.program import find_missing, has_all
 from consensual.testing.simulation.call import Call
 from consensual.testing.simulation.network import QUIET, LinkConditions, url_of
 from tests.simulation.installations import VERSIONS, Version
@@ -235,6 +236,8 @@ class History(MixedCluster):
             is_empty = not node.life.node.status.cluster_id
             if is_empty or (node.latest.program is None and node.life.version.number):
                 return  # before a program is in use, the user's own must not change
+            if find_missing(VERSIONS[node.life.version], node.latest.program):
+                return  # it would stop at a command that it lacks
             self._erase(*NAMES.replace(name, ''))
             expected = node.life.numbers
             call = node.life.call('solo', node.life.node.operations.solo())
@@ -346,7 +349,7 @@ def run(seed: int, steps: int = STEPS) -> History:
         history.finish()
     finally:
         history.close()
-        upgrades.UPGRADE_DELAY, message_codec.RELEASE = delay, RELEASE
+        upgrades.UPGRADE_DELAY = delay
     return history
 
 

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple, Optional, Self
 from yarl import URL
 
 from consensual.raft import MessageKind, Node, ReceiverUnavailable, communication
+from consensual.raft.driver.ports import MachineHooks
 from consensual.storage import MemoryStorage
 from consensual.testing.traces.recorder import Trace, save_failure_trace
 from tests.support.ledger import Ledger
@@ -255,7 +256,7 @@ class FaultySender(communication.Sender):
 class Undescribed:
     """A state machine that accepts commands which other nodes lack, as all did in release 1."""
 
-    shape = ''
+    consensual_hooks = MachineHooks()
 
     def __init__(self, *names: str) -> None:
         self.processors = dict.fromkeys(names, str)

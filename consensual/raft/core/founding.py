@@ -230,11 +230,11 @@ def _first_program(state: State) -> Optional[Program]:
     Return None if a node runs release 1, or if no node's program is contained in all the others.
     """
     programs = _programs(state)
-    return smallest(programs, None) if programs else None
+    return smallest(programs, None, programs[0].environment) if programs else None
 
 
 def _programs(state: State) -> list[Program]:
-    """Return the program of each listed node; [] if one of the nodes runs release 1."""
+    """Return the program of each listed node, this one first; [] if a node runs release 1."""
     programs = [state.settings.program]
     programs += [reply.program for reply in state.discovery.replies.values()]
     known = [program for program in programs if program is not None]

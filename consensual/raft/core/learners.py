@@ -30,7 +30,7 @@ from consensual.raft.core.messages import (
     Refused,
     Route,
 )
-from consensual.raft.core.program import find_missing
+from consensual.raft.core.program import find_incompatible
 from consensual.raft.core.progress import CatchUpRound, Progress
 from consensual.raft.core.roles import Follower, Leader, PendingAttachment
 from consensual.raft.core.routing import is_empty
@@ -117,7 +117,7 @@ def handle_inquire_reply(
     attachment.awaiting_reply.discard(node_id)
     address = attachment.addresses[node_id]
     if isinstance(reply, InquireReply) and reply.is_empty:
-        if missing := find_missing(reply.program, state.latest_configuration.change.program):
+        if missing := find_incompatible(reply.program, state.latest_configuration.change.program):
             return _refuse_program(state, leader, attachment, node_id, missing)
         attachment.identified[node_id] = Member(
             node_id, address.url, reply.route.sender_incarnation

@@ -13,6 +13,10 @@ a configuration in the log::
 Every later configuration repeats the program, and a new program always contains the one before. So
 a node that understands the latest one understands the whole log. See `shapes` for what "contains"
 means, and `upgrades` for when a program comes into use.
+
+The one exception is a whole command. Only a log entry with that command needs it, so a node without
+it runs until it meets such an entry. In the example, all nodes can go back to P until the new
+command is called. The log keeps naming the command, so that its types never change.
 """
 
 from collections.abc import Collection
@@ -20,12 +24,16 @@ from functools import lru_cache
 from typing import Optional
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from consensual.raft.core import shapes
 
 RELEASE = 3
 """The number of this release. `consensual N` names all that release N changes in messages, entries,
 state and files."""
+
+OPTIONAL_COMMANDS = ENVIRONMENTS = 3
+"""The first release that runs without a command in use, and that has `Program.environment`."""
 
 
 class Program(Struct, frozen=True, array_like=True, gc=False):
@@ -35,11 +43,14 @@ class Program(Struct, frozen=True, array_like=True, gc=False):
         record: while a node of that release may be a member, no program is in use.
     shape: the commands and the state of the user's program, as `shapes` describes them.
     changes: the user's names for changes in what commands do, sorted; see `Context.changes`.
+    environment: settings of a process that change what commands compute, such as its `decimal`
+        context; '' for the defaults. All nodes adopt those of the first program in use.
     """
 
     release: int = RELEASE
     shape: str = ''
     changes: tuple[str, ...] = ()
+    environment: str = ''
 
 
 @lru_cache(16)
@@ -62,13 +73,27 @@ def find_missing(program: Optional[Program], used: Optional[Program]) -> str:
     return shapes.find_missing(program.shape, used.shape)
 
 
+def find_incompatible(program: Optional[Program], used: Optional[Program]) -> str:
+    """Like `find_missing`, but only what keeps a node with `program` from running."""
+    return find_missing(program and _with_commands(program, used), used)
+
+
+def _with_commands(program: Program, used: Optional[Program]) -> Program:
+    """Return `program` as if it had the commands in use that it can run without."""
+    if used is None or program.release < OPTIONAL_COMMANDS:
+        return program
+    return replace(program, shape=shapes.add_commands(program.shape, used.shape))
+
+
 def extend(used: Optional[Program], program: Program) -> Program:
     """Return the record to write to the log when `program` comes into use after `used`.
 
     The result equals `used` if `program` adds nothing to it; see `shapes.begin_use`.
     """
-    shape = shapes.begin_use(program.shape, '' if used is None else used.shape)
-    return Program(program.release, shape, program.changes)
+    if used is None:
+        used = Program(environment=program.environment if program.release >= ENVIRONMENTS else '')
+    shape = shapes.begin_use(shapes.add_commands(program.shape, used.shape), used.shape)
+    return Program(program.release, shape, program.changes, used.environment)
 
 
 @lru_cache(16)
@@ -79,17 +104,25 @@ def has_all(used: Optional[Program], program: Optional[Program]) -> bool:
     return extend(used, program) == used
 
 
-def smallest(programs: Collection[Program], used: Optional[Program]) -> Optional[Program]:
+def smallest(
+    programs: Collection[Program], used: Optional[Program], environment: str = ''
+) -> Optional[Program]:
     """Return the program that all `programs` contain, with the lowest of their releases.
 
-    Its shape and changes are those of the program that all the others contain. Returns None if
-    there is no such program. Example: only P has a new command, and only Q has a new attribute.
+    It has the commands that all of them have, and those in use. The rest comes from the program
+    that all the others contain. Returns None if there is no such program. Example: only P has the
+    attribute `a`, and only Q has the attribute `b`.
 
     used: the program in use. Returns None, too, if the result would lack a part of `used`.
+    environment: that of the node which proposes the result.
     """
     release = min(program.release for program in programs)
-    for program in programs:
-        candidate = extend(used, Program(release, program.shape, program.changes))
+    programs = [_with_commands(program, used) for program in programs]
+    common = frozenset.intersection(*(shapes.commands_of(each.shape) for each in programs))
+    # The fewest commands first: release 2 arrives at the same text, and can request the result.
+    for program in sorted(programs, key=lambda each: len(shapes.commands_of(each.shape))):
+        shape = shapes.keep_commands(program.shape, common)
+        candidate = extend(used, Program(release, shape, program.changes, environment))
         if not any(find_missing(other, candidate) for other in programs):
             return None if find_missing(candidate, used) else candidate
     return None

@@ -6,11 +6,12 @@ commands and fields, and reads all old values as before. `objects.description` m
 Python object, and `shape_types` explains how types are written.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from functools import lru_cache
 from typing import Any, NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
 from consensual.raft.core.narrowing import Narrower, Unused, encode_sorted
 from consensual.raft.core.shape_types import (
@@ -46,6 +47,49 @@ def find_missing(shape: str, used: str) -> str:
 @lru_cache(maxsize=256)
 def _find_missing(shape: str, used: str) -> str:
     return Comparison(decode(shape), decode(used)).missing
+
+
+def commands_of(shape: str) -> frozenset[str]:
+    """Return the names of the commands."""
+    return frozenset(decode(shape).commands)
+
+
+def keep_commands(shape: str, names: Collection[str]) -> str:
+    """Return `shape` without the commands that are not among `names`."""
+    whole = decode(shape)
+    commands = {name: each for name, each in whole.commands.items() if name in names}
+    if len(commands) == len(whole.commands):
+        return shape
+    return Shape(commands, whole.state, whole.types).encode()
+
+
+@lru_cache(maxsize=64)
+def add_commands(shape: str, used: str) -> str:
+    """Return `shape` with the commands that only `used` has, and with copies of their types."""
+    own, other = decode(shape), decode(used)
+    if own.commands.keys() >= other.commands.keys():
+        return shape
+    types, positions = [*own.types], dict[int, int]()
+
+    def copy(type_: Any) -> Any:
+        if isinstance(type_, tuple):
+            return tuple(map(copy, type_))
+        if not isinstance(type_, int):
+            return type_
+        if type_ not in positions:
+            positions[type_] = len(types)  # first, because a record can contain itself
+            types.append(definition := other.types[type_])
+            if isinstance(definition, Record):
+                fields = tuple(replace(it, type=copy(it.type)) for it in definition.fields)
+                types[positions[type_]] = replace(definition, fields=fields)
+        return positions[type_]
+
+    added = {
+        name: Command(copy(command.parameters), copy(command.result))
+        for name, command in other.commands.items()
+        if name not in own.commands
+    }
+    return Shape(dict(sorted((own.commands | added).items())), own.state, tuple(types)).encode()
 
 
 @lru_cache(maxsize=64)

@@ -16,7 +16,7 @@ from consensual.raft.core.effects import INFO, Snapshot
 from consensual.raft.core.epochs import first_term_after
 from consensual.raft.core.events import RestoreRequested
 from consensual.raft.core.log import Reconfiguration
-from consensual.raft.core.program import Program, extend, find_missing
+from consensual.raft.core.program import Program, extend, find_incompatible
 from consensual.raft.core.replication import append_as_leader
 from consensual.raft.core.roles import Leader
 from consensual.raft.core.routing import is_empty
@@ -65,7 +65,7 @@ def restore(state: State, backup: RestoreRequested) -> None:
     """
     if not is_empty(state):
         raise NodeNotEmpty(f'{state.id} has data already, so no backup can be restored on it')
-    if missing := find_missing(state.settings.program, backup.program):
+    if missing := find_incompatible(state.settings.program, backup.program):
         raise ProgramOutdated(
             f'the backup was not restored, because it needs {missing}, which the program of '
             f'{state.id} does not have: start the version that ran when the backup was made'

@@ -30,7 +30,7 @@ from consensual.raft.core.effects import (
 )
 from consensual.raft.core.log import Entry, Log, Reconfiguration
 from consensual.raft.core.messages import DiscoverReply, Route
-from consensual.raft.core.program import Program, find_missing
+from consensual.raft.core.program import Program, find_incompatible
 from consensual.raft.core.roles import Detached, Follower, Leader, Role
 from consensual.raft.core.sessions import CAPACITY
 from consensual.raft.core.snapshot_transfer import IncomingSnapshot
@@ -412,7 +412,7 @@ class State:
         must not store the configuration, because it could not apply the entries after it.
         """
         latest = self.configurations[-1]
-        if missing := find_missing(self.settings.program, latest.change.program):
+        if missing := find_incompatible(self.settings.program, latest.change.program):
             raise ProgramOutdated(
                 f'{self.id} cannot go on: its cluster uses {missing} since log entry '
                 f'{latest.index}, and the program here does not have it. Nothing was lost: start '

@@ -48,7 +48,8 @@ def handle_reports(state: State, event: ProgramsReported) -> None:
         return
     reports = event.reports.values()
     (request, requested), leader.upgrade = leader.upgrade or (REQUEST, None), None
-    program = choose_program(latest.change.program, reports, requested)
+    proposal = requested or state.settings.program or Program()
+    program = choose_program(latest.change.program, reports, requested, proposal.environment)
     if requested is not None and program != requested:
         # Example: a member was started with an earlier program since the operator looked.
         text = 'the programs of the members have changed meanwhile: look at them, then try again'
@@ -61,7 +62,10 @@ def handle_reports(state: State, event: ProgramsReported) -> None:
 
 
 def choose_program(
-    used: Optional[Program], reports: Collection[MemberProgram], requested: Optional[Program]
+    used: Optional[Program],
+    reports: Collection[MemberProgram],
+    requested: Optional[Program],
+    environment: str = '',
 ) -> Optional[Program]:
     """Return the program that has to come into use now; None if none has to.
 
@@ -72,9 +76,10 @@ def choose_program(
 
     used: the program in use now.
     requested: the program that an operator has requested, if any.
+    environment: see `smallest`.
     """
     programs = [report.program for report in reports if report.program is not None]
-    if len(programs) < len(reports) or (target := smallest(programs, used)) is None:
+    if len(programs) < len(reports) or (target := smallest(programs, used, environment)) is None:
         return None
     release = 1 if used is None else used.release
     if requested != target:

@@ -29,8 +29,8 @@ from consensual.raft.driver.processors import (
     current_processor,
     describe_error,
     failure_of,
+    handler_of,
     is_interruption,
-    prepare,
 )
 from consensual.raft.driver.run_part import RunPart
 from consensual.raft.driver.state_copies import Copy, StateCopies
@@ -59,7 +59,7 @@ class Applier:
     applied_index: the index of the last entry that was applied.
     restored_index: the index of the last entry in the latest snapshot that was restored.
     resets: how often the state was erased.
-    processors, prepared: the processors by action name, as given and as `PreparedProcessor`.
+    handlers: the processors by action name, with their options.
     copies: makes copies of the state, for snapshots and for comparisons between members.
     checksums: checksums of the outcomes, by which the members notice that their states differ.
     parts: the objects to notify of what is applied. Each start sets new ones; see `lifecycle.Run`.
@@ -79,8 +79,7 @@ class Applier:
         self.fatal_error: Optional[ConsensualError] = None
         self.parts: Sequence[RunPart] = ()
         self.session_limit = CAPACITY
-        self.processors = processors
-        self.prepared = {name: prepare(processor) for name, processor in processors.items()}
+        self.handlers = {name: handler_of(processor) for name, processor in processors.items()}
         self.machine = GuardedMachine(state_machine)
         self.copies = StateCopies(self.machine, self.run)
         self.checksums = OutcomeChecksums()
@@ -442,7 +441,7 @@ class Applier:
             return None
         self._processor_call.changes = self.machine.changes
         try:
-            awaitable = commands.run(self.prepared, self._processor_call, loop.time, end)
+            awaitable = commands.run(self.handlers, self._processor_call, loop.time, end)
         finally:  # if a command stops the node, the callers of earlier ones still get their results
             self._report(index, commands)
         if awaitable is not None:

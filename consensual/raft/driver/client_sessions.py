@@ -83,7 +83,7 @@ class ClientSessions:
         leader has dropped the session's results up to this command or a later one.
         """
         run = self._running()
-        text = admit(action, text, self._applier.prepared, self._node_id, parameters.check)
+        text = admit(action, text, self._applier.handlers, self._node_id, parameters.check)
         if not 0 <= lowest <= sequence <= MAX_COUNTER or not 0 <= session <= MAX_COUNTER:
             raise InvalidParameters(
                 f'invalid numbers for {action!r}: session {session}, sequence {sequence}, lowest '

@@ -7,8 +7,10 @@ would stop. The log records what all of them have: the *program in use*; see `co
 from typing import Optional
 
 from consensual.raft.core import shapes
-from consensual.raft.core.program import changes_of, find_missing, has_all
+from consensual.raft.core.events import MemberProgram
+from consensual.raft.core.program import Program, changes_of, find_missing, has_all
 from consensual.raft.core.state import ConfigurationEntry
+from consensual.raft.core.upgrades import choose_program
 from consensual.raft.driver.member_reports import MemberReports
 from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.errors import NotInUse
@@ -20,34 +22,44 @@ class CommandCheck:
     def __init__(self, runtime: RaftRuntime, reports: MemberReports) -> None:
         self._runtime = runtime
         self._reports = reports
-        self._processors = processors = runtime.applier.processors
-        self._complete: Optional[ConfigurationEntry] = None  # the last one for which `has_all` held
-        self._plain = frozenset(
-            name for name, processor in processors.items() if not hasattr(processor, 'complete')
-        )
+        self._handlers = runtime.applier.handlers
+        self._configuration: Optional[ConfigurationEntry] = None  # for which `_unchanged` holds
+        self._unchanged = frozenset[str](), frozenset[str]()
 
     @property
-    def as_they_are(self) -> frozenset[str]:
-        """The names of commands for which `fit` changes nothing now."""
-        return self._plain if self.has_all else frozenset()
+    def unchanged(self) -> tuple[frozenset[str], frozenset[str]]:
+        """The commands that `fit` leaves as they are: always, and if they have all defaults."""
+        # The latest configuration may be rolled back, and then a command would reach members that
+        # do not understand it.
+        committed = self._runtime.state.committed_configuration
+        if committed is not self._configuration:
+            self._configuration = committed
+            names = self._find_unchanged(committed.change.program) if committed.index else ()
+            plain = (name for name in names if self._handlers[name].complete is None)
+            self._unchanged = frozenset(plain), frozenset(names)
+        return self._unchanged
+
+    def _find_unchanged(self, used: Optional[Program]) -> list[str]:
+        own, release = self._runtime.settings.program, 1 if used is None else used.release
+        names = [name for name, each in self._handlers.items() if each.release <= release]
+        if used is None or own is None:
+            return names
+        # A shape describes only the user's commands, so a built-in command is never among these.
+        active = shapes.commands_of(used.shape)
+        inactive = shapes.commands_of(own.shape) - active
+        shape = shapes.keep_commands(own.shape, active)
+        has_all_types = has_all(used, Program(used.release, shape, used.changes))
+        return [
+            name
+            for name in names
+            if name not in inactive and (has_all_types or self._handlers[name].narrow is None)
+        ]
 
     @property
     def has_batches(self) -> bool:
         """Whether all members understand batches; see `core.command_batches`."""
         used = self._runtime.state.committed_configuration.change.program
         return 'consensual 2' in changes_of(used)
-
-    @property
-    def has_all(self) -> bool:
-        """Whether everything that this node understands is in use, so that any command fits."""
-        # The latest configuration may be rolled back, and then a command would reach members that
-        # do not understand it.
-        committed = self._runtime.state.committed_configuration
-        if committed is not self._complete and (
-            committed.index and has_all(committed.change.program, self._runtime.settings.program)
-        ):
-            self._complete = committed
-        return committed is self._complete
 
     def fit(self, action: str, text: str) -> str:
         """Return `text`, the parameters as JSON, in a form that all members understand.
@@ -57,27 +69,18 @@ class CommandCheck:
         """
         committed = self._runtime.state.committed_configuration
         used = committed.change.program
-        processor = self._processors.get(action)
-        if processor is None:  # such as the marker of `verification`, which is not applied
+        handler = self._handlers.get(action)
+        if handler is None:  # such as the marker of `verification`, which is not applied
             return text
-        if used is not None and (complete := getattr(processor, 'complete', None)) is not None:
-            text = complete(text)  # adds the defaults, or each node would compute its own
-        if self.has_all:
+        if used is not None and handler.complete is not None:
+            text = handler.complete(text)  # adds the defaults, or each node would compute its own
+        if action in self.unchanged[1]:
             return text
-        needed = getattr(processor, 'release', 1)  # see `ports.Processor` for these attributes
-        if not committed.index or needed > (1 if used is None else used.release):
-            raise NotInUse(f'consensual {needed}')
-        if used is None:
-            return text
-        narrow = getattr(processor, 'narrow', None)
-        if narrow is not None:
-            return narrow(text, used.shape)  # type: ignore[no-any-return]
-        # A shape describes only the user's commands, so do not look for a built-in command in it.
-        name, own = shapes.describe_names([action]), self._runtime.settings.program
-        is_described = own is not None and not shapes.find_missing(own.shape, name)
-        if is_described and (missing := shapes.find_missing(used.shape, name)):
-            raise NotInUse(missing)
-        return text
+        if not committed.index or used is None or handler.release > used.release:
+            raise NotInUse(f'consensual {handler.release}')
+        if handler.narrow is None:
+            raise NotInUse(f'the command {action!r}')
+        return handler.narrow(text, used.shape)
 
     @property
     def rounds(self) -> int:
@@ -98,29 +101,30 @@ class CommandCheck:
         return not report.error and state.commit_index >= report.status['commit_index']
 
     def is_coming(self) -> bool:
-        """Return whether the leader is about to bring this node's program into use.
+        """Return whether the leader is about to bring more of the user's program into use.
 
         All members must have it, none with `hold`. A new release does not count: it can take a day.
         """
-        own, used = self._runtime.settings.program, self._runtime.state.latest_configuration
-        in_use = used.change.program
-        return (
-            own is not None
-            and in_use is not None
-            and in_use.release == own.release
-            and not any(
-                report.is_held or find_missing(report.program, own)
-                for report in self._reports.latest.values()
-            )
-        )
+        used = self._runtime.state.committed_configuration.change.program
+        reports = [
+            MemberProgram(report.program, is_held=report.is_held)
+            for report in self._reports.latest.values()
+        ]
+        return choose_program(used, reports, None) is not None
 
     def explain(self, action: str, missing: NotInUse) -> NotInUse:
         """Return the error for the caller, which names the members that lack something."""
-        own = self._runtime.settings.program
+        own = self._runtime.settings.program or Program()
+        used = self._runtime.state.committed_configuration.change.program
+        needed = Program(
+            max(self._handlers[action].release, 2 if used is None else used.release),
+            shapes.keep_commands(own.shape, [action]),
+            own.changes,
+        )
         behind = [
             member.id
             for member, report in self._reports.latest.items()
-            if report.error or find_missing(report.program, own)
+            if report.error or find_missing(report.program, needed)
         ]
         reason = (
             f'start the newest version on {", ".join(sorted(behind))}'

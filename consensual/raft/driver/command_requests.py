@@ -186,7 +186,7 @@ class CommandRequests(LeaderRequests[PendingCommand]):
         if not self._backlog:
             return
         # Most commands need no `_fit`. Look up which ones only once, and not for each command.
-        as_they_are, has_all = self._check.as_they_are, self._check.has_all
+        as_they_are, if_complete = self._check.unchanged
         unfit: list[PendingCommand] = []
         # All nodes drop the outcomes of commands below the lowest pending one.
         while self._lowest < self._next_sequence and (
@@ -197,7 +197,7 @@ class CommandRequests(LeaderRequests[PendingCommand]):
         max_count, max_size = settings.pending_limit, settings.pending_size_limit
         while self._backlog and len(self._pending) < max_count and self._pending_size < max_size:
             call, _ = self._backlog.popitem(last=False)
-            fits = call.action in as_they_are or (call.is_complete and has_all)
+            fits = call.action in as_they_are or (call.is_complete and call.action in if_complete)
             text = call.text if fits else self._fit(call)
             if text is None:
                 unfit.append(call)

@@ -15,6 +15,7 @@ from math import inf
 from typing import Optional
 
 from msgspec import Struct, json
+from msgspec.structs import replace
 from yarl import URL
 
 from consensual.raft.core.log import Command
@@ -210,8 +211,7 @@ class Divergence(RunPart):
         index, right = verification.index, {id_of(url) for url in verification.agreeing}
         compared = [reports[url] for url in verification.agreeing + verification.differing]
         if not self._is_majority(right) or any(
-            (report.program, report.version) != (compared[0].program, compared[0].version)
-            for report in compared
+            _code_of(report) != _code_of(compared[0]) for report in compared
         ):
             return None
         digest = compared[0].digests[index].text
@@ -243,3 +243,8 @@ class Divergence(RunPart):
             )
             self._applier.fatal_error = error  # nothing can be applied to this state any more
             self._runtime.fail(error)
+
+
+def _code_of(report: MemberReport) -> object:
+    """Return what is equal for members that run the same code."""
+    return report.version, report.program and replace(report.program, environment='')

@@ -11,8 +11,8 @@ from consensual.raft.core.sessions import Session
 from consensual.raft.driver.outcome_checksums import COMMON_TYPES, CONSTANTS, OutcomeChecksums
 from consensual.raft.driver.ports import Context
 from consensual.raft.driver.processors import (
+    CommandHandler,
     Outcome,
-    PreparedProcessor,
     ProcessorCall,
     failure_of,
     missing_processor,
@@ -77,7 +77,7 @@ class EntryCommands:
 
     def run(  # noqa: C901, PLR0912 - one loop without calls, as it runs for each command
         self,
-        processors: Mapping[str, PreparedProcessor],
+        processors: Mapping[str, CommandHandler],
         call: ProcessorCall,
         clock: Callable[[], float],
         end: float,

@@ -7,11 +7,11 @@ from consensual.raft.core.program import Program, changes_of
 from consensual.raft.driver.batches import is_deferred
 from consensual.raft.driver.ports import (
     LendsState,
+    MachineHooks,
     RestoresInSteps,
     StateMachine,
     SupportsSnapshot,
-    SupportsViews,
-    Upgradable,
+    hooks_of,
 )
 from consensual.raft.driver.processors import describe_error
 from consensual.raft.driver.snapshot_codec import encode_copy, encode_in_batches
@@ -23,14 +23,16 @@ class GuardedMachine:
 
     state_machine: the user's state machine; None if the node has only processors.
     can_snapshot: the state machine has `snapshot` and `restore`.
-    has_views: the state machine returns and accepts large values in parts; see `SupportsViews`.
+    hooks: those of the state machine, or the defaults.
+    has_views: the state machine returns and accepts large values in parts; see `MachineHooks`.
     changes: the names of the changes in behaviour that are in use; see `Context.changes`.
     """
 
     def __init__(self, state_machine: Optional[StateMachine]) -> None:
         self.state_machine = state_machine
         self.can_snapshot = isinstance(state_machine, SupportsSnapshot)
-        self.has_views = isinstance(state_machine, SupportsViews)
+        self.hooks = hooks_of(state_machine) or MachineHooks()
+        self.has_views = self.hooks.view is not None
         self._program: Optional[Program] = None
         self.changes = changes_of(None)
 
@@ -45,13 +47,13 @@ class GuardedMachine:
     ) -> Optional[Awaitable[None]]:
         """Tell the state machine which program is in use; return what must be awaited, if anything.
 
-        Raises the exceptions of the state machine. See `Upgradable`.
+        Raises the exceptions of the state machine. See `MachineHooks`.
         """
         if program == self._program and not is_restoring:
             return None
         self._program, self.changes = program, changes_of(program)
-        if isinstance(self.state_machine, Upgradable):
-            return self.state_machine.use(program, is_restoring=is_restoring)
+        if self.hooks.use is not None:
+            return self.hooks.use(program, is_restoring=is_restoring)
         return None
 
     def read_state(self, *, can_fork: bool) -> tuple[Iterator[bytes], Iterator[bytes], bool]:
@@ -66,8 +68,8 @@ class GuardedMachine:
         """
         machine = self.check_snapshot_support()
         try:
-            if isinstance(machine, SupportsViews):
-                view = machine.view()
+            if self.hooks.view is not None:
+                view = self.hooks.view()
                 return _explain(encode_in_batches(view)), iter(()), is_deferred(view)
             if (
                 can_fork

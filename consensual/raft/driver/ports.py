@@ -14,7 +14,6 @@ from yarl import URL
 
 from consensual.raft.core.effects import Stored, Write
 from consensual.raft.core.messages import PROTOCOL_VERSION, MessageKind
-from consensual.raft.core.program import Program
 from consensual.raft.errors import ConsensualError
 
 Result = TypeVar('Result')
@@ -26,16 +25,7 @@ It may be async. If it has a keyword-only parameter `context`, it also receives 
 must be deterministic, because every node runs it for itself.
 
 An exception is the command's outcome. But `InvariantViolated` from a processor that is not async
-stops the node. A processor can have these attributes:
-
-- `decode`: decodes the parameters from JSON text. The default returns dicts, lists and so on.
-- `check`: called before the node accepts a command. Raises if it must not enter the log now.
-- `empty`: the JSON text that replaces `null` in the log, for callers without parameters.
-- `size_limit`: a built-in command's own size limit, in bytes.
-- `release`: the number of the release of consensual that added a built-in command.
-- `complete`: takes the parameters as JSON text, and returns them with all defaults filled in.
-- `narrow`: takes that text and the shape in use (see `core.program`). Returns the text as nodes
-  with that shape read it, or raises `NotInUse` if they cannot.
+stops the node. To give a processor options, such as its own decoder, wrap it in a `CommandHandler`.
 """
 
 
@@ -233,38 +223,31 @@ class LendsState(SupportsSnapshot, Protocol):
         """
 
 
-@runtime_checkable
-class SupportsViews(RestoresInSteps, Protocol):
-    """Optional part of a `StateMachine`: copies a large state without a long pause.
+class MachineHooks(Struct, frozen=True, kw_only=True):
+    """What a state machine of this library adds to `StateMachine`, as its `consensual_hooks`.
 
-    `restore_in_steps` gets a value like that of `view`.
+    A record of its own, so that no attribute of a user's state machine is taken for a hook.
+
+    shape: its commands and its state, as `core.shapes` describes them. Empty for a built-in
+        machine, which changes only with the release.
+    use: takes the active `Program`, which is None for release 1, and the keyword `is_restoring`:
+        `restore` follows, so the present state does not matter. Called between two commands. What
+        it returns is awaited, unless it is None.
+    view: returns the state like `snapshot`, but later commands may change it. Large values can be
+        split; see the module `batches`. `restore_in_steps` then gets such a value, too.
+    environment: returns `Program.environment` for this process. Called at each start.
     """
 
-    def view(self) -> Any:
-        """Return the state like `snapshot`, but later commands may change it.
-
-        The node reads it before the next command, or in a forked process. Large values can be
-        split into parts; see `Batches` and `Divided` in the module `batches`.
-        """
+    shape: str = ''
+    use: Optional[Callable[..., Optional[Awaitable[None]]]] = None
+    view: Optional[Callable[[], Any]] = None
+    environment: Callable[[], str] = str
 
 
-@runtime_checkable
-class Upgradable(Protocol):
-    """Optional part of a `StateMachine`: allows upgrades of one node at a time; see `core.program`.
-
-    shape: its commands and its state, as `core.shapes` describes them.
-    """
-
-    shape: str
-
-    def use(
-        self, program: Optional[Program], *, is_restoring: bool = False
-    ) -> Optional[Awaitable[None]]:
-        """Behave as `program` from now on. Called between two commands, and awaited if necessary.
-
-        program: what all members understand from this entry on; None for release 1 of consensual.
-        is_restoring: `restore` follows, so the present state does not matter.
-        """
+def hooks_of(machine: object) -> Optional[MachineHooks]:
+    """Return the hooks of a state machine of this library, or of a proxy for one."""
+    hooks = getattr(machine, 'consensual_hooks', None)
+    return hooks if isinstance(hooks, MachineHooks) else None
 
 
 EXPIRE = 'expire'
@@ -376,6 +359,7 @@ __all__ = [
     'DirectSender',
     'Endpoint',
     'Expiring',
+    'MachineHooks',
     'MeasuredStorage',
     'MessageKind',
     'Observer',
@@ -385,12 +369,10 @@ __all__ = [
     'Sender',
     'RestoresInSteps',
     'SupportsSnapshot',
-    'SupportsViews',
     'SnapshotStaging',
     'StateMachine',
     'Storage',
     'Stored',
-    'Upgradable',
     'Write',
     'is_being_cancelled',
     'result_of',

@@ -5,6 +5,8 @@ import signal
 from asyncio import CancelledError
 from collections.abc import Callable, Collection, Mapping
 from contextvars import ContextVar
+from dataclasses import KW_ONLY, dataclass
+from functools import cached_property, partial
 from pathlib import Path
 from traceback import walk_tb
 from typing import Any, Optional
@@ -17,7 +19,7 @@ from consensual.raft.core.program import Program
 from consensual.raft.core.shapes import describe_names
 from consensual.raft.driver import parameters
 from consensual.raft.driver.parameters import SIZE_LIMIT, CheckedText
-from consensual.raft.driver.ports import Processor, StateMachine, is_being_cancelled
+from consensual.raft.driver.ports import Processor, StateMachine, hooks_of, is_being_cancelled
 from consensual.raft.errors import (
     ConsensualError,
     InvalidParameters,
@@ -80,43 +82,74 @@ def describe(
             "that begin with 'consensual ' are reserved"
         )
     names = {*(processors or ())}
-    shape = getattr(state_machine, 'shape', None)
-    if shape is None:  # a state machine that does not describe itself
+    hooks = hooks_of(state_machine)
+    if hooks is None:  # a state machine that does not describe itself
         names |= getattr(state_machine, 'processors', {}).keys()
+    shape = '' if hooks is None else hooks.shape
     return Program(
-        shape=describe_names(names, shape or '') if names else shape or '',
-        changes=tuple(sorted({*changes})),
+        shape=describe_names(names, shape) if names else shape, changes=tuple(sorted({*changes}))
     )
 
 
-class PreparedProcessor(Struct, frozen=True):
-    """A processor with its optional attributes, looked up once instead of for each command.
+# Without slots: `functools.wraps` then copies the options to a function that wraps the handler.
+@dataclass(frozen=True, eq=False)
+class CommandHandler:
+    """A processor with options. Pass it wherever a `Processor` is expected.
 
-    decode: decodes the parameters of a command from JSON text. Raises `ValueError` if it cannot.
-    takes_context: the function has a keyword-only parameter `context`.
-    check, size_limit: see `Processor`.
-    takes_any_json: any JSON text can enter the log unchanged, so `admit` skips `text_for_log`.
+    function: applies the command.
+    decode: decodes the parameters from JSON text; raises `ValueError` if it cannot. The default
+        returns dicts, lists and so on.
+    check: called before the node accepts a command. Raises if it must not enter the log now.
+    empty: the JSON text that replaces `null` in the log, for callers without parameters.
+    size_limit: the maximum size of the command, in bytes.
+    release: the protocol version that added a built-in command.
+    complete: takes the parameters as JSON text, and returns them with all defaults filled in.
+    narrow: takes that text and the active schema. Returns the text as nodes with that schema read
+        it, or raises `NotInUse` if they cannot.
+
+    Attributes with these names that are set on a plain function count, too. Of any other callable,
+    only `decode` counts.
     """
 
     function: Processor
-    decode: Callable[[str], Any]
-    takes_context: bool
-    check: Optional[Callable[[], None]]
-    size_limit: int
-    takes_any_json: bool
+    _: KW_ONLY
+    decode: Callable[[str], Any] = parameters.decode
+    check: Optional[Callable[[], None]] = None
+    empty: str = 'null'
+    size_limit: int = SIZE_LIMIT
+    release: int = 1
+    complete: Optional[Callable[[str], str]] = None
+    narrow: Optional[Callable[[str, str], str]] = None
+
+    def __post_init__(self) -> None:
+        vars(self)['__wrapped__'] = self.function  # for `inspect.signature`
+
+    def __call__(self, *arguments: Any, **keywords: Any) -> Any:
+        """Call `function`."""
+        return self.function(*arguments, **keywords)
+
+    @cached_property
+    def takes_context(self) -> bool:
+        """Whether `function` has a keyword-only parameter `context`."""
+        return takes_context(self.function)
+
+    @cached_property
+    def takes_any_json(self) -> bool:
+        """Whether any JSON text can enter the log unchanged."""
+        return self.decode in (parameters.decode, Raw) and self.empty == 'null'
 
 
-def prepare(processor: Processor) -> PreparedProcessor:
-    """Look up a processor's attributes."""
-    decode = getattr(processor, 'decode', parameters.decode)
-    return PreparedProcessor(
-        processor,
-        decode,
-        takes_context(processor),
-        getattr(processor, 'check', None),
-        getattr(processor, 'size_limit', SIZE_LIMIT),
-        decode in (parameters.decode, Raw) and not hasattr(processor, 'empty'),
-    )
+_OPTIONS = 'decode', 'check', 'empty', 'size_limit', 'release', 'complete', 'narrow'
+
+
+def handler_of(processor: Processor) -> CommandHandler:
+    """Return a processor with its options. The attributes of a user's object remain the user's."""
+    if isinstance(processor, CommandHandler):
+        return processor
+    is_plain = inspect.isfunction(processor) or inspect.ismethod(processor)
+    names = _OPTIONS if is_plain or type(processor) is partial else ('decode',)
+    options = {name: getattr(processor, name) for name in names if hasattr(processor, name)}
+    return CommandHandler(processor, **options)
 
 
 def missing_processor(index: int, action: str) -> UnknownAction:
@@ -149,7 +182,7 @@ def takes_context(processor: Processor) -> bool:
 def admit(
     action: Any,
     value: Any,
-    processors: Mapping[str, PreparedProcessor],
+    processors: Mapping[str, CommandHandler],
     node_id: str,
     encode: Callable[[str, Any, int], str] = parameters.encode,
 ) -> str:
@@ -170,26 +203,25 @@ def admit(
     text = encode(action, value, processor.size_limit)
     if processor.takes_any_json or type(value) is CheckedText:
         return text
-    return text_for_log(action, text, processor.function)
+    return text_for_log(action, text, processor)
 
 
 def text_for_log(action: str, text: str, processor: Processor) -> str:
     """Check that the processor can decode the parameters, and return their JSON text for the log.
 
-    If the processor has an attribute `empty`, that text replaces `null`, which is what a caller
-    without parameters sends. Earlier releases refuse `null` for a command of `consensual.objects`.
+    The processor's `empty` replaces `null`, which is what a caller without parameters sends.
+    Earlier releases refuse `null` for a command of `consensual.objects`.
 
     Raises `InvalidParameters` if the processor cannot decode the parameters. In the log, they would
     stop every node.
     """
+    handler = handler_of(processor)
     if text.strip() == 'null':
-        text = getattr(processor, 'empty', text)
-    decode = getattr(processor, 'decode', None)
-    if decode is not None:
-        try:
-            decode(text)
-        except ValueError as error:
-            raise InvalidParameters(f'invalid parameters of {action!r}: {error}') from error
+        text = handler.empty
+    try:
+        handler.decode(text)
+    except ValueError as error:
+        raise InvalidParameters(f'invalid parameters of {action!r}: {error}') from error
     return text
 
 

@@ -8,7 +8,8 @@ from asyncio import Task
 from typing import Optional
 
 from consensual.raft.core.events import MemberProgram, ProgramsReported
-from consensual.raft.core.program import has_all, smallest
+from consensual.raft.core.program import Program, has_all, smallest
+from consensual.raft.core.shapes import commands_of
 from consensual.raft.core.state import ConfigurationEntry
 from consensual.raft.core.upgrades import choose_program, describe
 from consensual.raft.driver.deadlines import Timer
@@ -41,6 +42,7 @@ class Upgrades(RunPart):
         self._timer = Timer(runtime.loop, runtime.schedule)
         self._asking: Optional[Task[None]] = None
         self._complete: Optional[ConfigurationEntry] = None  # the last one for which `has_all` held
+        self._missing: frozenset[str] = frozenset()  # the commands of the last warning
 
     def before_step(self) -> None:
         """Ask the members every second, unless this node's own program is in use."""
@@ -50,11 +52,25 @@ class Upgrades(RunPart):
             return
         if not state.is_attached or not latest.index:
             return
+        self._warn_of_missing_commands(latest.change.program)
         if has_all(latest.change.program, state.settings.program):
             self._complete = latest
             return
         self._asking = self._runtime.loop.create_task(self._ask())
         self._asking.add_done_callback(self._end)
+
+    def _warn_of_missing_commands(self, used: Optional[Program]) -> None:
+        if used is None:
+            return
+        missing = commands_of(used.shape).difference(self._runtime.applier.handlers)
+        if missing - self._missing:
+            self._runtime.logger.warning(
+                '%s lacks commands that its cluster has: %s. It stops if the log has one of them. '
+                'If one was ever called, start a version that has it',
+                self._runtime.state.id,
+                ', '.join(map(repr, sorted(missing))),
+            )
+        self._missing = missing
 
     async def _ask(self) -> None:
         state = self._runtime.state
@@ -112,7 +128,8 @@ class Upgrades(RunPart):
                 )
         programs = [report.program for report in reports.values() if report.program is not None]
         used = self._runtime.state.latest_configuration.change.program
-        if (target := smallest(programs, used)) is None:
+        own = self._runtime.settings.program or Program()
+        if (target := smallest(programs, used, own.environment)) is None:
             raise NotInUse(
                 'nothing was changed, because no program of a member has all that the others need: '
                 'start the same version on all'

@@ -24,7 +24,7 @@ import msgspec
 from consensual.objects.machine import MethodMachine
 from consensual.raft import Context, SupportsSnapshot
 from consensual.raft.core.log import Entry, NoOp
-from consensual.raft.driver.processors import ProcessorCall, current_processor, prepare
+from consensual.raft.driver.processors import ProcessorCall, current_processor, handler_of
 from consensual.testing.copies import another_host, definitions
 from consensual.testing.copies.hidden_state import HiddenState
 from consensual.testing.invariants.fingerprint import fingerprint
@@ -250,7 +250,7 @@ async def apply(machine: Any, call: Call) -> tuple[Any, bool]:
         functions = machine.queries
     if call.name not in functions:
         return None, False  # skip an unknown action, such as one of `SimulatedCluster.lock`
-    processor = prepare(functions[call.name])
+    processor = handler_of(functions[call.name])
     running = ProcessorCall()  # for `consensual.context`
     running.is_active, running.index = True, call.context.index
     running.entry = Entry(call.context.term, call.context.time, NoOp())

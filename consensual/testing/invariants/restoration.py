@@ -14,7 +14,7 @@ import msgspec
 
 from consensual.raft import Context, SupportsSnapshot
 from consensual.raft.core.log import Entry, NoOp
-from consensual.raft.driver.processors import ProcessorCall, current_processor, prepare
+from consensual.raft.driver.processors import ProcessorCall, current_processor, handler_of
 from consensual.testing.invariants.fingerprint import fingerprint
 from consensual.testing.invariants.records import Applied, CommandKey
 
@@ -67,7 +67,7 @@ def _apply(machine: Any, key: CommandKey, context: Context) -> object:
     action, parameters = key
     if action not in machine.processors:
         return None
-    processor = prepare(machine.processors[action])
+    processor = handler_of(machine.processors[action])
     call = ProcessorCall()  # so that the command can call `consensual.context`
     call.is_active, call.index = True, context.index
     call.entry = Entry(context.term, context.time, NoOp())

@@ -12,12 +12,13 @@ import time
 from asyncio import CancelledError
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager
+from dataclasses import replace
 from typing import Any, Optional, Union
 
 from consensual.raft import Context, Processor, StateMachine, SupportsSnapshot
 from consensual.raft.driver import parameters as codec
 from consensual.raft.driver.ports import is_being_cancelled
-from consensual.raft.driver.processors import takes_context
+from consensual.raft.driver.processors import handler_of
 from consensual.raft.errors import InvalidParameters
 from consensual.testing.invariants.checker import NodeChecker
 from consensual.testing.invariants.fingerprint import fingerprint
@@ -32,13 +33,6 @@ TIME_ZONES = 'UTC+12', 'UTC-14'
 
 With one time zone for all nodes, a command could use `date.today()` unnoticed. In these two time
 zones, the date always differs.
-"""
-
-PROCESSOR_ATTRIBUTES = 'decode', 'check', 'empty', 'size_limit', 'release'
-"""The attributes of a `Processor` that its wrapper has, too, so that the node obeys them.
-
-`complete` and `narrow` are left out. They rewrite the parameters for the program in use, but the
-checker recognises a command by the text that `InstrumentedMachine.encode` has returned for it.
 """
 
 
@@ -113,13 +107,14 @@ class InstrumentedMachine:
 
     def encode(self, action: str, parameters: Any) -> str:
         """Return the parameters of a command as the log will have them; '' if they are invalid."""
-        processor = self.processors.get(action)
-        size_limit = getattr(processor, 'size_limit', codec.SIZE_LIMIT)
+        if action not in self.processors:
+            return ''
+        handler = handler_of(self.processors[action])
         try:
-            text = codec.encode(action, parameters, size_limit)
+            text = codec.encode(action, parameters, handler.size_limit)
         except InvalidParameters:  # `Node.execute` raises the same error, which the caller gets
             return ''
-        return getattr(processor, 'empty', text) if text.strip() == 'null' else text
+        return handler.empty if text.strip() == 'null' else text
 
     def abandon(self) -> None:
         """Close the coroutines of the last async command, because the process was killed.
@@ -138,12 +133,12 @@ class InstrumentedMachine:
         """Return a processor that calls the given one, and reports the command."""
         if not self._checker.is_watching:
             return processor
-        wants_context = takes_context(processor)
+        handler = handler_of(processor)
 
         def call(parameters: Any, *, context: Context) -> Any:
             self._checker.begin_to_apply(context, action)
             try:
-                keywords = {'context': context} if wants_context else {}
+                keywords = {'context': context} if handler.takes_context else {}
                 with _local_time(self._time_zone), self._inputs.recorded():
                     result = processor(parameters, **keywords)
             except (Exception, CancelledError, SystemExit) as error:
@@ -156,10 +151,9 @@ class InstrumentedMachine:
             self._report(fingerprint(result))
             return result
 
-        for name in PROCESSOR_ATTRIBUTES:
-            if hasattr(processor, name):
-                setattr(call, name, getattr(processor, name))
-        return call
+        # `complete` and `narrow` would rewrite the parameters for the program in use, but the
+        # checker recognises a command by the text that `encode` has returned for it.
+        return replace(handler, function=call, complete=None, narrow=None)
 
     async def _await_and_report(self, result: Awaitable[Any]) -> Any:
         try:
