@@ -1,10 +1,10 @@
-"""Measures and compares many values at once, column by column: the fast path of `copying`.
+"""Measures and compares many values at once, column by column: see `comparison`.
 
 A thousand records of one class are taken apart into one list for each field: a column. Built-in
 functions work through each list, which is several times as fast as a Python loop over the records.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from datetime import datetime, time
 from enum import Enum
 from itertools import chain, compress, repeat
@@ -32,8 +32,9 @@ def is_small(value: Any) -> bool:
     while columns:
         column = columns.pop()
         types = [*map(type, column)]
-        for kind in {*types}:
-            values = _select(column, types, kind)
+        kinds = {*types}
+        for kind in kinds:
+            values = select(column, types, kind) if len(kinds) > 1 else column
             if kind is str or kind is bytes:
                 count += sum(map(len, values)) // TEXT_PER_VALUE
             elif issubclass(kind, _CONTAINERS):
@@ -75,7 +76,7 @@ def _are_exact(values: list[Any], copies: list[Any], objects: list[list[Any]]) -
         return values == copies
     if len(kinds) > 1:
         return all(
-            _are_exact(_select(values, types, kind), _select(copies, types, kind), objects)
+            _are_exact(select(values, types, kind), select(copies, types, kind), objects)
             for kind in kinds
         )
     kind: Any = kinds.pop()
@@ -91,26 +92,22 @@ def _are_exact(values: list[Any], copies: list[Any], objects: list[list[Any]]) -
         return len(items) <= 1 and items <= CONSTANTS and values == copies
     if hasattr(values[0], '__dict__') and len({*map(len, map(vars, chain(values, copies)))}) > 1:
         return False
-    return all(
-        _are_exact([*read(values)], [*read(copies)], objects) for read in _readers_of(values[0])
-    )
+    pairs = zip(_columns_of(values, values[0]), _columns_of(copies, values[0]), strict=True)
+    return all(_are_exact([*column], [*other], objects) for column, other in pairs)
 
 
-def _readers_of(sample: Any) -> list[Callable[[list[Any]], Iterator[Any]]]:
-    """Return functions that each extract one column from a list of values like the sample."""
+def _columns_of(values: list[Any], sample: Any) -> list[Iterator[Any]]:
+    """Return the columns of a list of values like the sample."""
     if isinstance(sample, dict):
-        return [_flatten, lambda values: _flatten(map(dict.values, values))]
+        return [_flatten(values), _flatten(map(dict.values, values))]
     if isinstance(sample, list | tuple):
-        return [_flatten]
-
-    def read_own(name: str) -> Callable[[list[Any]], Iterator[Any]]:
-        return lambda values: map(itemgetter(name), map(vars, values))
-
-    def read_slot(name: str) -> Callable[[list[Any]], Iterator[Any]]:
-        return lambda values: map(attrgetter(name), values)
-
+        return [_flatten(values)]
     kind: Any = type(sample)
-    return [*map(read_own, getattr(sample, '__dict__', ())), *map(read_slot, slots_of(kind))]
+    own = [*map(vars, values)] if hasattr(sample, '__dict__') else []
+    return [
+        *(map(itemgetter(name), own) for name in getattr(sample, '__dict__', ())),
+        *(map(attrgetter(name), values) for name in slots_of(kind)),
+    ]
 
 
 def _names_of(record: Any) -> list[str]:
@@ -118,6 +115,6 @@ def _names_of(record: Any) -> list[str]:
     return [*getattr(record, '__dict__', ()), *slots_of(kind)]
 
 
-def _select(values: list[Any], types: list[type], kind: type) -> list[Any]:
+def select(values: list[Any], types: list[type], kind: type) -> list[Any]:
     """Return the values that have exactly this type."""
     return [*compress(values, map(is_, types, repeat(kind)))]

@@ -21,7 +21,9 @@ MANY = 16
 _OBJECT_SIZE = object.__basicsize__
 """No two objects are closer in memory than this many bytes."""
 
-_PAGE_SIZE = 4096
+_PAGE_SIZE = (1 << 16) // _OBJECT_SIZE
+"""The bytes of `Places` for 64 KiB of memory."""
+
 _MAX_MARK = 255
 
 
@@ -43,9 +45,7 @@ class Places:
         mark = self._marks.setdefault(name, min(len(self._marks) + 1, _MAX_MARK))
         pages = self._pages
         for each in ids:
-            slot = each // _OBJECT_SIZE
-            page = pages[slot // _PAGE_SIZE]
-            slot %= _PAGE_SIZE
+            page, slot = pages[each >> 16], (each & 0xFFFF) // _OBJECT_SIZE
             if found := page[slot]:
                 return each, 'the state' if found == _MAX_MARK else [*self._marks][found - 1]
             page[slot] = mark

@@ -19,6 +19,7 @@ from msgspec import inspect
 
 from consensual.objects.columns import is_small
 from consensual.objects.comparison import Comparison, has_exact_default, special_number_error
+from consensual.objects.exact_types import ExactTypes
 from consensual.objects.layout import Layout, divide, find_layout
 from consensual.objects.normal_form import (
     SCALARS,
@@ -166,7 +167,7 @@ class Copier(Generic[T]):
         Raises `ValueError` if a copy could behave differently; for a large value, when it is read.
         """
         is_large = not is_small(value)
-        if type(value) in (dict, list) and (is_large or len(value) > SIZE):  # type: ignore[arg-type]
+        if type(value) in (dict, list, tuple) and (is_large or len(value) > SIZE):  # type: ignore[arg-type]
             if self._layout.kind is type(value):
                 parts = self._view_parts(value, comparison, protocol)
                 return Batches(parts, is_dict=isinstance(value, dict))
@@ -192,6 +193,10 @@ class Copier(Generic[T]):
         return find_layout(self.type)
 
     @cached_property
+    def _exact_types(self) -> ExactTypes:
+        return ExactTypes(inspect.type_info(self.type))
+
+    @cached_property
     def _inner(self) -> dict[str, 'Copier[Any]']:
         """The copiers for `Layout.types`; none if the parts cannot be copied on their own."""
         types = self._layout.types if self._level < LEVELS else {}
@@ -204,7 +209,12 @@ class Copier(Generic[T]):
         self, value: Any, comparison: Comparison, protocol: int
     ) -> Iterator[bytes | LargeItem]:
         comparison.check_owners(self.name, [value])
-        for part, is_large in divide(value):
+        for part, is_large, objects in divide(value, self._exact_types.find_objects):
+            if objects is not None and (text := self._encode_exact(part, protocol)):
+                for values in objects[1:]:  # the part itself is not in the state
+                    comparison.check_owners(self.name, values)
+                yield text
+                continue
             if not is_large or not self._inner:
                 state = self._view_part(part, comparison.check_part, protocol)
                 yield state if isinstance(state, bytes) else _encode(state)
@@ -215,6 +225,16 @@ class Copier(Generic[T]):
                 key = _encode(keys).removeprefix(b'{').removesuffix(b'null}')
             (item,) = part.values() if isinstance(part, dict) else part
             yield LargeItem(key, self._inner['item'].view(item, comparison, protocol))
+
+    def _encode_exact(self, value: Any, protocol: int) -> bytes:
+        """Return the text of a value that has exact types; b'' to let `_view_part` say why not."""
+        try:
+            text = _encode(value)
+        except (TypeError, ValueError, OverflowError, RecursionError):  # such as a lone surrogate
+            return b''
+        if not self._has_sets:
+            return text
+        return _encode(describe_state(value, msgspec.json.decode(text), is_complete=protocol > 1))
 
     def _view_part(self, value: Any, check: Callable[[str, Any, Any], None], protocol: int) -> Any:
         """Return a value as JSON text, or as JSON types."""
@@ -276,7 +296,7 @@ class Copier(Generic[T]):
                 add(decode(text if isinstance(text, bytes) else _encode(decode_part(text))))
                 yield
         else:
-            for part, is_large in divide(state):
+            for part, is_large, _ in divide(state):
                 if not is_large or not self._inner:
                     add(decode(_encode(Divided(part).join() if kind is dict else part)))
                     yield

@@ -18,7 +18,7 @@ from msgspec import inspect
 from consensual.objects.defaults import Default, default_of
 from consensual.objects.methods import Method
 from consensual.objects.normal_form import copy_default, describe_state, fill_in_defaults
-from consensual.objects.records import annotation_of, class_of
+from consensual.objects.records import LIMITS, annotation_of, class_of
 from consensual.raft.core.narrowing import encode_sorted
 from consensual.raft.core.shape_types import (
     ANY,
@@ -61,7 +61,6 @@ _CONTAINERS: dict[type, str] = {
     inspect.DictType: 'dict',
 }
 _NAMES = _SCALARS | _CONTAINERS
-_LIMITS = 'ge', 'gt', 'le', 'lt', 'multiple_of', 'min_length', 'max_length', 'pattern', 'tz'
 
 
 def describe(
@@ -154,7 +153,7 @@ class Description:
                 type_ = _SCALARS[type(info)]
             case _:
                 return self._describe_class(info)
-        limits = {name: getattr(info, name, None) for name in _LIMITS}
+        limits = {name: getattr(info, name, None) for name in LIMITS}
         text = ' '.join(f'{name}={limit!r}' for name, limit in limits.items() if limit is not None)
         return ('limited', type_, text) if text else type_
 

@@ -1,14 +1,14 @@
 """How a large value is taken apart, so that it can be copied and restored in short steps.
 
-A dict or list is divided into parts with a few items each, and a record (a dataclass or `Struct`)
-into its fields. An item or a field that is large itself is divided in the same way.
+A dict, list or tuple is divided into parts with a few items each, and a record (a dataclass or
+`Struct`) into its fields. An item or a field that is large itself is divided in the same way.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field, is_dataclass
 from itertools import islice
 from types import GenericAlias, NoneType, UnionType
-from typing import Annotated, Any, Union, get_args, get_origin
+from typing import Annotated, Any, Optional, TypeVar, Union, get_args, get_origin
 
 from msgspec import UNSET, inspect
 
@@ -18,6 +18,8 @@ from consensual.objects.normal_form import fill_in_own_defaults
 from consensual.objects.records import annotation_of, attributes_of, is_cached
 from consensual.objects.restoring import ARRAYS
 from consensual.raft.driver.batches import SIZE, Batches
+
+Found = TypeVar('Found')
 
 _COLLECTIONS: dict[type, type] = {inspect.DictType: dict, **ARRAYS}
 
@@ -125,24 +127,30 @@ def _is_plain_record(info: Any) -> bool:
     return not hasattr(info.cls, '__post_init__')
 
 
-def divide(value: Any) -> Iterator[tuple[Any, bool]]:
-    """Yield pairs `(part, is_large)`. Each part is a new dict or list with a few of the items.
+def divide(
+    value: Any, survey: Callable[[Any], Optional[Found]] = lambda _: None
+) -> Iterator[tuple[Any, bool, Optional[Found]]]:
+    """Yield `(part, is_large, found)`. Each part is a new dict, list or tuple with a few items.
 
     `is_large` is True for a part with a single item that is too large to be copied at once.
+
+    survey: returns `found` for a part, which must be None if the part is large.
     """
-    keys, waiting = iter(value), list[Any]()
+    is_dict = isinstance(value, dict)
+    items, waiting = iter(value.items() if is_dict else ()), dict[Any, Any]()
     start, size = 0, SIZE
     while start < len(value):
-        if isinstance(value, dict):
-            waiting += islice(keys, max(size - len(waiting), 0))
-            part: Any = {key: value[key] for key in waiting[:size]}
+        if is_dict:
+            waiting.update(islice(items, max(size - len(waiting), 0)))
+            part: Any = waiting if len(waiting) <= size else dict(islice(waiting.items(), size))
         else:
             part = value[start : start + size]
-        is_large = not is_small(part)
+        found = survey(part)
+        is_large = found is None and not is_small(part)
         if is_large and len(part) > 1:
             size = len(part) // 2
             continue
         start += len(part)
-        del waiting[: len(part)]
+        waiting = {} if part is waiting else dict(islice(waiting.items(), len(part), None))
         size = min(size + size // 4 + 1, SIZE)
-        yield part, is_large
+        yield part, is_large, found

@@ -30,7 +30,7 @@ from consensual.objects.programs import Programs
 from consensual.objects.used_shape import Narrow, UsedShape, find_used_shape
 from consensual.raft import CommandHandler, Processor
 from consensual.raft.core.program import Program
-from consensual.raft.driver.batches import Deferred, Divided, is_large, join
+from consensual.raft.driver.batches import Divided, join
 from consensual.raft.driver.parameters import SIZE_LIMIT
 from consensual.raft.driver.ports import MachineHooks
 from consensual.raft.driver.slices import finish
@@ -255,14 +255,7 @@ class MethodMachine:
         used = self._used
         if used is None or used.has_whole_state:
             return state
-
-        def narrow(prefix: str) -> Any:
-            return used.narrow_part(prefix, join(state[prefix]))
-
-        return Divided(
-            (name, Deferred(partial(narrow, name)) if is_large(state[name]) else narrow(name))
-            for name in used.used.state
-        )
+        return Divided((name, used.narrow_view(name, state[name])) for name in used.used.state)
 
     def _decode(self, state: Mapping[str, Any]) -> Generator[None, None, 'Changes']:
         """Return the values for `_write`, in steps. Attributes that `state` lacks get defaults.

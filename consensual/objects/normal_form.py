@@ -9,7 +9,7 @@ from datetime import date, timedelta
 from decimal import Decimal
 from functools import cache
 from types import MemberDescriptorType
-from typing import Any, TypeVar
+from typing import Any, Optional, TypeVar
 from uuid import UUID
 
 import msgspec
@@ -113,42 +113,44 @@ def describe_state(
         records regardless of the order of their fields. Versions of a program may differ in both.
     may_add: returns whether to add such a field. It gets the class and the name of the field.
     """
+    return _describe(value, state, may_add if is_complete else None)
+
+
+def _describe(value: Any, state: Any, may_add: Optional[Callable[[Any, str], bool]]) -> Any:
+    """Like `describe_state`. `may_add` is None unless the state is to be complete."""
     kind: Any = type(value)
     if kind in CONSTANTS or kind is msgspec.Raw:
         return state
-
-    def describe(value: Any, state: Any) -> Any:
-        return describe_state(value, state, is_complete=is_complete, may_add=may_add)
-
     if kind is set or kind is frozenset:
-        order = sort_set if is_complete else _sort_as_written
-        return order([describe(*pair) for pair in zip(value, state, strict=True)])
+        if {*map(type, value)} <= {str}:
+            return sorted(state)
+        order = sort_set if may_add else _sort_as_written
+        return order([_describe(*pair, may_add) for pair in zip(value, state, strict=True)])
     if kind is dict:
         pairs = zip(value.values(), state.items(), strict=True)
-        return {key: describe(item, part) for item, (key, part) in pairs}
+        return {key: _describe(item, part, may_add) for item, (key, part) in pairs}
     if isinstance(value, (list, tuple)):
-        return [describe(*pair) for pair in zip(value, state, strict=True)]
-    if isinstance(value, msgspec.Struct):
-        names = dict(zip(value.__struct_encode_fields__, value.__struct_fields__, strict=True))
-        if isinstance(state, list):  # with `array_like`, where a tag can precede the fields
-            tag = state[: len(state) - len(names)]
-            parts = zip(names.values(), state[len(tag) :], strict=True)
-            return tag + [describe(getattr(value, name), part) for name, part in parts]
-        if is_complete and value.__struct_config__.omit_defaults:
-            omitted = {
-                key: item
-                for key, name in names.items()
-                if key not in state
-                and (item := getattr(value, name)) is not msgspec.UNSET
-                and may_add(kind, name)
-            }
-            state = state | msgspec.json.decode(_encode(omitted))
-    elif isinstance(state, dict):  # a dataclass
-        names = {name: name for name in state}
-    else:  # such as an enum
-        return state
+        return [_describe(*pair, may_add) for pair in zip(value, state, strict=True)]
+    if not isinstance(value, msgspec.Struct):
+        if not isinstance(state, dict):  # such as an enum
+            return state
+        return {key: _describe(getattr(value, key), part, may_add) for key, part in state.items()}
+    names = dict(zip(value.__struct_encode_fields__, value.__struct_fields__, strict=True))
+    if isinstance(state, list):  # with `array_like`, where a tag can precede the fields
+        tag = state[: len(state) - len(names)]
+        parts = zip(names.values(), state[len(tag) :], strict=True)
+        return tag + [_describe(getattr(value, name), part, may_add) for name, part in parts]
+    if may_add and value.__struct_config__.omit_defaults:
+        omitted = {
+            key: item
+            for key, name in names.items()
+            if key not in state
+            and (item := getattr(value, name)) is not msgspec.UNSET
+            and may_add(kind, name)
+        }
+        state = state | msgspec.json.decode(_encode(omitted))
     return {
-        key: describe(getattr(value, names[key]), part) if key in names else part
+        key: _describe(getattr(value, names[key]), part, may_add) if key in names else part
         for key, part in state.items()
     }
 

@@ -8,6 +8,9 @@ from typing import Any, TypeVar, get_args, get_origin, get_type_hints, is_typedd
 from msgspec import Struct, inspect
 from msgspec.structs import force_setattr
 
+LIMITS = 'ge', 'gt', 'le', 'lt', 'multiple_of', 'min_length', 'max_length', 'pattern', 'tz'
+"""The constraints that `msgspec.Meta` can give a type."""
+
 
 def walk(info: Any, seen: set[Any], *, skips_metadata: bool = False) -> Iterator[Any]:
     """Yield a type and all types that it contains, as `msgspec.inspect` describes them.

@@ -83,14 +83,14 @@ _info_of = cache(inspect.type_info)
 @cache
 def has_hooks(type_: Any) -> bool:
     """Return whether a type contains a class with hooks."""
-    return any(_hooks_of(class_of(info)) for info in walk(_info_of(type_), set()))
+    return any(hooks_of(class_of(info)) for info in walk(_info_of(type_), set()))
 
 
 def _is_attrs(cls: Any) -> bool:
     return hasattr(cls, '__attrs_attrs__') and not is_dataclass(cls)
 
 
-def _hooks_of(cls: Any) -> list[Callable[[Any], object]]:
+def hooks_of(cls: Any) -> list[Callable[[Any], object]]:
     """Return what msgspec's decoder calls with a new record, in order. It calls no converters."""
     if not _is_attrs(cls):
         has_hook = hasattr(cls, '__post_init__') and (is_dataclass(cls) or issubclass(cls, Struct))
@@ -208,7 +208,7 @@ class _RecordBuilder:
         self._is_array = _is_array(self._info)
         self._names = {field.encode_name: field.name for field in self._info.fields}
         self._required = {field.name for field in self._info.fields if field.required}
-        self._hooks = _hooks_of(self._class)
+        self._hooks = hooks_of(self._class)
         self._puts_back = bool(self._hooks) and not _keeps_changes(self._class, protocol)
         self._has_sets = any(isinstance(each, SETS) for each in walk(self._info, set()))
 

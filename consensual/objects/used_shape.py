@@ -14,6 +14,7 @@ import msgspec
 from consensual.raft.core.narrowing import Narrower, Unused
 from consensual.raft.core.shape_types import Shape, decode
 from consensual.raft.core.shapes import add_commands, commands_of
+from consensual.raft.driver.batches import Batches, Deferred, Divided, decode_part, is_large, join
 from consensual.raft.errors import NotInUse
 
 Narrow = Callable[[Any], Any]
@@ -103,6 +104,27 @@ class UsedShape:
         if record is None:
             return state
         return self._lenient.narrow(state, self.own.state[prefix], record)
+
+    def narrow_view(self, prefix: str, view: Any) -> Any:
+        """Like `narrow_part`, for a result of `Attributes.view`. Large values are read later."""
+        record = self.used.state[prefix]
+        if record is None:
+            return view
+        own, used = _types_in(self.own, self.own.state[prefix]), _types_in(self.used, record)
+        return Divided(
+            (name, self._narrow_lazily(value, own[name], used[name]))
+            for name, value in view.items()
+            if name in used
+        )
+
+    def _narrow_lazily(self, view: Any, own: Any, used: Any) -> Any:
+        if self._lenient.is_same(own, used):
+            return view
+        narrow = partial(self._lenient.narrow, new=own, old=used)
+        if isinstance(view, Batches):
+            texts = (msgspec.json.encode(narrow(decode_part(text))) for text in view.texts)
+            return Batches(texts, is_dict=view.is_dict)
+        return Deferred(lambda: narrow(join(view))) if is_large(view) else narrow(join(view))
 
     def find_changes(self, later: 'UsedShape') -> Iterator[tuple[str, str, Optional[Narrow]]]:
         """Yield `(prefix, name, narrow)` for each attribute that a later shape adds or extends.

@@ -109,6 +109,7 @@ LARGE: dict[str, tuple[Any, Callable[[], Any]]] = {
     'set': (dict[str, set[str]], lambda: {'a': {f'{each}' for each in range(MANY)}}),
     'frozenset': (frozenset[int], lambda: frozenset(range(MANY))),
     'tuple': (tuple[int, ...], lambda: tuple(range(MANY))),
+    'tuple of large items': (tuple[list[int], ...], lambda: ([*range(MANY)], [1])),
 }
 QUICK = 'record', 'set'
 NAMES = [name if name in QUICK else pytest.param(name, marks=pytest.mark.more) for name in LARGE]
@@ -198,7 +199,7 @@ def with_owner(item: Item) -> Item:
 NOON = datetime(2026, 12, 18, 12, tzinfo=UTC)
 
 
-@pytest.mark.parametrize('position', [0, 70, 99])
+@pytest.mark.parametrize(('position', 'count'), [(0, 100), (70, 100), (99, 100), (70, 300)])
 @pytest.mark.parametrize(
     ('type_', 'right', 'wrong'),
     [
@@ -227,9 +228,9 @@ NOON = datetime(2026, 12, 18, 12, tzinfo=UTC)
     ids=str,
 )
 def test_one_value_among_many_whose_copy_would_differ_is_refused(
-    type_: Any, right: Any, wrong: Any, position: int
+    type_: Any, right: Any, wrong: Any, position: int, count: int
 ) -> None:
-    values = [deepcopy(right) for _ in range(100)]
+    values = [deepcopy(right) for _ in range(count)]
     write(list[type_], values, protocol=1)
     values[position] = deepcopy(wrong)
     with pytest.raises(ValueError, match='the value contains'):
