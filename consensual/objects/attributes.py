@@ -106,7 +106,7 @@ class Attributes:
     def _values(self) -> dict[str, Any]:
         return {name: getattr(self._instance, name) for name in self._copiers}
 
-    def view(self, comparison: Comparison, protocol: int) -> Any:
+    def view(self, comparison: Comparison, protocol: int = 1) -> Any:
         """Return the state as JSON types. Large values are read lazily; see `raft.driver.batches`.
 
         protocol: the active protocol version.
