@@ -117,7 +117,7 @@ def find_builder(type_: Any, protocol: int) -> Build:
     """Return a function that returns the value of a stored JSON text.
 
     That function raises `ValueError` if the text does not fit to the type. It does not check the
-    length of a collection with hooks in it, so it is no substitute for validating new values.
+    length of a collection with hooks in it, so it cannot validate new values.
 
     protocol: the protocol version under which the text was stored.
     """
