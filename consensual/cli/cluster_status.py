@@ -127,9 +127,9 @@ def why_not_healthy(cluster: Status, voters: int) -> str:
 
 
 def count_of(status: Status, position: str) -> int:
-    """Return how far a node's log has got at the position 'last', 'commit' or 'applied'.
+    """Return a position in a node's log: 'last', 'commit', 'applied' or 'snapshot'.
 
-    Unlike an index, this counts each command in a batch. Earlier releases report only the index.
+    This counts each command in a batch, which the indexes of release 2 do not.
     """
     return int(status.get(f'{position}_count') or status.get(f'{position}_index', 0))
 

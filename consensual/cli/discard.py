@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Optional
 
 from yarl import URL
 
-from consensual.cli.cluster_status import Status, wait_for_cluster
+from consensual.cli.cluster_status import Status, count_of, wait_for_cluster
 from consensual.cli.config import url_argument
 from consensual.cli.rest_client import (
     DONE,
@@ -223,7 +223,7 @@ class _DiscardCheck:
         self.url = urls_of_node[0].removesuffix('/') if urls_of_node else ''
         # A new leader may replace uncommitted entries of the old one: require the new leader's log.
         if leader['term'] != self._term:
-            self._term, self._required_index = leader['term'], leader['last_index']
+            self._term, self._required_index = leader['term'], count_of(leader, 'last')
         return self._describe_missing_majority(leader, statuses, cluster)
 
     def _describe_missing_majority(
@@ -242,12 +242,12 @@ class _DiscardCheck:
             if id_of(URL(status['url'])) in ids
             and status['cluster_id'] == leader['cluster_id']
             and status['term'] == self._term
-            and status['commit_index'] >= self._required_index
+            and count_of(status, 'commit') >= self._required_index
         ]
         if 2 * len(complete) > len(voters):
             return ''
         behind = [
-            f'{status["url"]} has committed {status["commit_index"]} of '
+            f'{status["url"]} has committed {count_of(status, "commit")} of '
             f'{self._required_index} entries'
             for status in statuses
             if status not in complete

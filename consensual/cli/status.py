@@ -14,6 +14,7 @@ from yarl import URL
 from consensual.cli.cluster_status import (
     TIMEOUT,
     Status,
+    count_of,
     describe_obstacles,
     fetch_cluster,
     is_same,
@@ -34,9 +35,6 @@ from consensual.raft.driver.validation import id_of
 
 HEAD = ('node', 'role', 'term', 'leader', 'last', 'commit', 'applied', 'snapshot', '')
 """The head of the table. The last column has notes and errors."""
-
-INDEX_FIELDS = ('last_index', 'commit_index', 'applied_index', 'snapshot_index')
-"""The fields of a node's status for the columns from 'last' to 'snapshot'."""
 
 NUMBER_COLUMNS = ('term', 'last', 'commit', 'applied', 'snapshot')
 
@@ -138,7 +136,7 @@ def _summary(cluster: Status) -> str:
 def _row(status: Status, cluster: Status) -> tuple[str, ...]:
     if 'error' in status:
         return (_name(status['url']), '?', *[''] * 6, printable(status['error']))
-    indexes = (str(status[field]) for field in INDEX_FIELDS)
+    indexes = (str(count_of(status, position)) for position in NUMBER_COLUMNS[1:])
     notes = [_note(status, cluster), describe_obstacles(status)]
     if failure := status.get('snapshot_failure'):  # older versions do not have it
         notes.append(f'snapshot failed: {failure}')

@@ -424,7 +424,9 @@ class Node:
             read = self._client_sessions.between_commands
             result = await read(lambda: queries[name](parameters), resets)
         elif consistency == 'local':
-            await self._lifecycle.running()
+            run = await self._lifecycle.running()
+            if self._applier.is_suspect:
+                await run.read_requests.until_applied(0, check_timeout(timeout))
             if self._applier.is_restoring:
                 # After a restart the state machine is empty until the snapshot is restored.
                 await self._applier.call_between_commands(lambda: None)

@@ -8,7 +8,13 @@ import pytest
 
 from consensual.http.rest import why_not_ready
 from consensual.raft import MessageKind, Node
-from consensual.raft.errors import NodeStopped, OutcomeUnknown, ProcessorFailed, SessionLost
+from consensual.raft.errors import (
+    InvariantViolated,
+    NodeStopped,
+    OutcomeUnknown,
+    ProcessorFailed,
+    SessionLost,
+)
 from tests.node.snapshotting_cluster import SnapshottingCluster
 from tests.support.cluster import Cluster, cut, delay_reply, lose_reply
 from tests.support.marks import in_virtual_time
@@ -24,6 +30,11 @@ def submit(node: Node, *actions: str) -> list['asyncio.Task[Any]']:
     ]
 
 
+def count_entries(cluster: Cluster) -> int:
+    """Return the number of log entries that a has stored."""
+    return len(cluster.storages['a'].copy_after_crash().load().entries)
+
+
 async def begin_batch_with_a_pause(cluster: Cluster, name: str) -> list['asyncio.Task[Any]']:
     """Begin three commands. On the node `name`, the second and the third wait for the gate."""
     cluster.ledgers[name].gate.clear()
@@ -37,10 +48,10 @@ async def test_commands_of_one_turn_share_an_entry(name: str) -> None:
     """On the leader and on a follower."""
     async with Cluster('abc') as cluster:
         await cluster[name].execute('look')
-        before = cluster['a'].status.last_index
+        before = count_entries(cluster)
         assert await asyncio.gather(*submit(cluster[name], *['add'] * 100)) == [*range(2, 102)]
         await cluster.until_equal()
-        assert cluster['a'].status.last_index == before + 1
+        assert count_entries(cluster) == before + 1
         assert [each.entries[1:] for each in cluster.ledgers.values()] == [[*range(100)]] * 3
 
 
@@ -51,9 +62,9 @@ async def test_each_command_has_an_entry_beside_nodes_of_release_1(
     monkeypatch.setattr('consensual.raft.node.describe', lambda *_: None)
     async with Cluster('abc') as cluster:
         await cluster['a'].execute('look')
-        before = cluster['a'].status.last_index
+        before = count_entries(cluster)
         await asyncio.gather(*submit(cluster['a'], *['add'] * 10))
-        assert cluster['a'].status.last_index == before + 10
+        assert count_entries(cluster) == before + 10
 
 
 async def test_error_is_the_outcome_of_one_command_only() -> None:
@@ -189,7 +200,7 @@ async def test_commands_that_their_client_has_given_up_are_left_out_of_a_batch()
 
 async def test_callers_before_a_command_that_stops_the_node_get_their_results() -> None:
     def exhaust(_: Any) -> None:
-        raise MemoryError
+        raise InvariantViolated('no more room')
 
     async with Cluster('a', processors={'exhaust': exhaust}) as cluster:
         calls = submit(cluster['a'], 'add', 'exhaust', 'add')
@@ -198,7 +209,7 @@ async def test_callers_before_a_command_that_stops_the_node_get_their_results() 
         assert cluster.ledgers['a'].entries == [0]
 
 
-async def test_counts_of_the_status_can_be_compared_with_the_index_of_a_command() -> None:
+async def test_indexes_of_the_status_can_be_compared_with_the_index_of_a_command() -> None:
     """Also in the middle of a batch, and on a node that has not applied everything."""
     async with Cluster('abc') as cluster:
         await asyncio.gather(*submit(cluster['a'], *['look'] * 50))
@@ -212,7 +223,23 @@ async def test_counts_of_the_status_can_be_compared_with_the_index_of_a_command(
         for name, applied in ('a', first + 5), ('b', first + 1):
             status = cluster[name].status
             counts = status.last_count, status.commit_count, status.applied_count
-            assert counts == (first + 5, first + 5, applied)
+            indexes = status.last_index, status.commit_index, status.applied_index
+            assert indexes == counts == (first + 5, first + 5, applied)
+
+
+async def test_indexes_count_commands_in_snapshots_metrics_and_reports() -> None:
+    async with SnapshottingCluster('ab', snapshot_every=10) as cluster:
+        await asyncio.gather(*submit(cluster['a'], *['add'] * 50))
+        index = (await cluster['a'].execute('look'))['index']
+        await cluster.until_equal()
+        await cluster['b'].take_snapshot()
+        await cluster.recover('b').start()
+        assert cluster['b'].status.snapshot_index == index  # before the snapshot is restored
+        await cluster.until_equal()
+        assert [peer.match_index for peer in cluster['a'].metrics().peers] == [index]
+        reported = (await cluster['a'].operations.report_members())[cluster['b'].url].status
+        names = 'last_index', 'commit_index', 'applied_index', 'snapshot_index'
+        assert [reported[name] for name in names] == [index] * 4
 
 
 async def test_node_with_many_commands_to_apply_is_not_ready() -> None:

@@ -9,11 +9,12 @@ from typing import Any, Self
 
 import pytest
 
-from consensual.raft import Node
+from consensual.http.rest import why_not_ready
+from consensual.raft import MessageKind, Node
 from consensual.raft.driver.divergence import PAUSE
-from consensual.raft.errors import InvariantViolated, ProcessorFailed
+from consensual.raft.errors import InvariantViolated, OutcomeUnknown, Overloaded, ProcessorFailed
 from tests.node.snapshotting_cluster import PausableExecutor
-from tests.support.cluster import HEARTBEAT, Cluster, delay_reply, join
+from tests.support.cluster import HEARTBEAT, Cluster, cut, delay_reply, join
 from tests.support.marks import in_virtual_time
 
 pytestmark = in_virtual_time
@@ -29,8 +30,11 @@ class Counter:
         self.value = 0
         self.snapshots = self.restores = 0
         self.bias = 0
+        self.format: Callable[[int], Any] = int
         self.fault: Callable[[], Any] = lambda: None
         self.processors = {'count': self.count, 'list': self.list, 'slow': self.count_slowly}
+        self.processors['ignore'] = bool
+        self.queries = {'value': lambda _: self.value}
 
     def count(self, _: Any) -> int:
         self.fault()
@@ -44,9 +48,9 @@ class Counter:
     def list(self, _: Any) -> Any:
         return {self.value, 'a', 'b'}
 
-    def snapshot(self) -> int:
+    def snapshot(self) -> Any:
         self.snapshots += 1
-        return self.value
+        return self.format(self.value)
 
     def restore(self, value: int) -> None:
         self.restores += 1
@@ -296,6 +300,97 @@ async def test_node_that_had_stopped_is_compared_again_after_its_start(value: in
         await cluster['d'].start()
         await asyncio.sleep(NOTICED)
         assert cluster.failed == ('d' if value else '')
+
+
+async def restart_after_a_wrong_state(cluster: Counters, value: int) -> Node:
+    """Let d stop, and start it with that value. It gets no reports, so it cannot compare states."""
+    cluster.make('d')
+    assert await cluster['a'].attach_nodes([cluster['d'].url]) is None
+    cluster.counters['d'].value = 7
+    await cluster['a'].execute('count')
+    await cluster.until(lambda: cluster.failed == 'd')
+    cluster.network.add(cut, sender='d', kinds=[MessageKind.GET_REPORT])
+    node = cluster.recover('d')
+    cluster.counters['d'].value, cluster.counters['d'].bias = value, -value
+    await node.start()
+    return node
+
+
+async def test_node_that_had_stopped_answers_nothing_from_its_state() -> None:
+    async with Counters() as cluster:
+        node = await restart_after_a_wrong_state(cluster, 7)
+        await asyncio.sleep(0)  # its first turn, in which it applies nothing
+        for consistency in 'local', 'linearizable':
+            with pytest.raises(Overloaded, match='differed from that of a majority'):
+                await node.query('value', consistency=consistency)
+        with pytest.raises(OutcomeUnknown):
+            await node.execute('count')
+        with pytest.raises(Overloaded):
+            await node.operations.back_up()
+        with pytest.raises(TimeoutError):  # a snapshot would drop the entry that names the node
+            await asyncio.wait_for(node.take_snapshot(), 5)
+        assert 'being compared again' in why_not_ready(node)
+        cluster.network.heal()
+        await cluster.until(lambda: cluster.failed == 'd', 2 * PAUSE)
+
+
+async def test_calls_wait_until_a_node_that_had_stopped_is_found_right() -> None:
+    async with Counters() as cluster:
+        node = await restart_after_a_wrong_state(cluster, 0)
+        calls = asyncio.gather(
+            node.execute('count', timeout=2 * PAUSE), node.query('value', timeout=2 * PAUSE)
+        )
+        await asyncio.sleep(NOTICED)
+        assert (calls.done(), cluster.counters['d'].value) == (False, 2)
+        cluster.network.heal()
+        assert await calls == [2, 2]
+        assert why_not_ready(node) is None
+
+
+async def test_node_that_had_stopped_answers_after_solo() -> None:
+    """An operator has chosen this copy."""
+    async with Counters() as cluster:
+        node = await restart_after_a_wrong_state(cluster, 7)
+        assert await node.solo() is None
+        assert await node.query('value') == 8
+
+
+async def test_class_of_an_exception_is_not_compared(caplog: pytest.LogCaptureFixture) -> None:
+    """A new version of the user's code may raise a subclass."""
+    async with Counters() as cluster:
+        for name, error in zip('abc', [LookupError, LookupError, KeyError], strict=True):
+            cluster.counters[name].fault = raise_(error())
+        cluster.counters['c'].format = str
+        assert await cluster['a'].enqueue('count') is not None
+        await asyncio.sleep(NOTICED)
+        assert cluster.failed == ''
+        assert 'not the same' not in caplog.text
+
+
+@pytest.mark.parametrize('wrong', 'ad')
+async def test_node_whose_outcomes_are_right_is_not_stopped_with_another(wrong: str) -> None:
+    """Node e writes an equal state in another format. The leader is a."""
+    async with Counters('abcde') as cluster:
+        cluster.counters['e'].format = str
+        cluster.counters[wrong].value = 7
+        await cluster['b'].execute('count')
+        await asyncio.sleep(NOTICED)
+        assert cluster.failed == wrong
+        assert await cluster['e'].query('value') == 1
+
+
+async def test_node_that_differs_only_in_an_old_interval_stops() -> None:
+    """The others have dropped their checksums of it, but the log has those of the leader."""
+    async with Counters() as cluster:
+        await cluster['a'].execute('count')
+        for _ in range(6):
+            await asyncio.sleep(NOTICED)
+            await cluster['a'].execute('ignore')
+        await asyncio.sleep(NOTICED)
+        await cluster.recover('c').start()
+        cluster.counters['c'].value = 7
+        await asyncio.sleep(NOTICED)
+        assert cluster.failed == 'c'
 
 
 async def test_node_with_another_program_is_not_stopped() -> None:

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from consensual.raft.errors import InvariantViolated
+from consensual.raft.errors import InvariantViolated, ProcessorFailed
 from consensual.storage import MemoryStorage
 from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, Cluster
 from tests.support.marks import in_virtual_time
@@ -107,21 +107,17 @@ async def test_node_cannot_restart_if_its_storage_was_erased_meanwhile() -> None
         assert await node.execute('add', 'new') == 1
 
 
-class FullList(list[Any]):
-    """A list for which there is no memory."""
+@pytest.mark.parametrize('is_async', [False, True])
+async def test_command_that_asks_for_too_much_memory_fails_alone(is_async: bool) -> None:
+    """It fails on all nodes, and at each start. If they stopped, they would never run again."""
 
-    def append(self, _: Any) -> None:
-        raise MemoryError
+    def pad(count: int) -> int:
+        return len('x' * count)
 
+    async def pad_later(count: int) -> int:
+        return pad(count)
 
-@pytest.mark.parametrize('action', ['add', 'add when open'])
-async def test_node_without_memory_stops_instead_of_skipping_a_command(action: str) -> None:
-    """The exception is not the command's outcome, because other nodes do not raise it."""
-    async with Cluster('abc') as cluster:
-        await cluster['a'].execute('add', 1)
-        cluster.ledgers['b'].entries = FullList()
-        await cluster['a'].execute(action, 2)
-        with pytest.raises(InvariantViolated):
-            await cluster['b'].ensure_linearizable()
-        assert cluster['b'].status.failure is not None
-        assert cluster.ledgers['a'].entries == [1, 2]
+    async with Cluster('ab', processors={'pad': pad_later if is_async else pad}) as cluster:
+        with pytest.raises(ProcessorFailed, match='MemoryError'):
+            await cluster['a'].execute('pad', 10**18)
+        assert await cluster['b'].execute('pad', 1) == 1

@@ -1,6 +1,6 @@
-"""A cluster is upgraded from the previous release, one node after the other, under load.
+"""A cluster is upgraded from each earlier release, one node after the other, under load.
 
-The previous release comes from the history of this repository.
+The earlier releases come from the history of this repository.
 """
 
 import asyncio
@@ -30,14 +30,17 @@ TIMEOUT = 300
 PAUSE = 0.08
 """Seconds between two writes of each of the four writers, which is 50 writes per second."""
 
+EARLIER = [it['commit'] for number, it in read_releases().items() if number and 'commit' in it]
+"""The commits of the releases whose nodes can be in one cluster with those of this one."""
+
 IN_CI = (0, 1, 2), (2, 1, 0)
 """The orders of upgrades that CI tries. Node 0 is the leader at first."""
 
 
-@pytest.fixture(scope='module')
-def previous(tmp_path_factory: pytest.TempPathFactory) -> Code:
-    """The code of the latest release that has a commit."""
-    commit = [it['commit'] for it in read_releases().values() if 'commit' in it][-1]
+@pytest.fixture(scope='module', params=EARLIER)
+def previous(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Code:
+    """The code of an earlier release."""
+    commit = request.param
     return code_of(commit, tmp_path_factory.mktemp(commit))
 
 

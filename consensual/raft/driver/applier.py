@@ -64,6 +64,8 @@ class Applier:
     checksums: checksums of the outcomes, by which the members notice that their states differ.
     parts: the objects to notify of what is applied. Each start sets new ones; see `lifecycle.Run`.
     session_limit: see `Settings`; set with `parts`.
+    is_suspect: the log says that this node's state was wrong, and it was not found right since;
+        see `divergence`. Entries are applied, but nothing may be answered from the state.
     fatal_error: set if the state machine may be half changed, ahead of the stored log, or different
         from other members'. Then nothing can be applied to it any more, not even after a restart.
     """
@@ -77,6 +79,7 @@ class Applier:
     ) -> None:
         self.applied_index = self.restored_index = self.resets = 0
         self.fatal_error: Optional[ConsensualError] = None
+        self.is_suspect = False
         self.parts: Sequence[RunPart] = ()
         self.session_limit = CAPACITY
         self.handlers = {name: handler_of(processor) for name, processor in processors.items()}
@@ -164,7 +167,7 @@ class Applier:
         self._cancel_restoring()
         self.copies.state_changes()
         self.applied_index = self.restored_index = self._sessions.batched = 0
-        self._commands = None
+        self._commands, self.is_suspect = None, False
         self.resets += 1
         for part in self.parts:
             part.was_reset()
@@ -177,7 +180,7 @@ class Applier:
     def _reset_state_machine(self) -> None:
         self._is_reset_due = False
         self._sessions = Sessions()
-        self.checksums.begin(None)
+        self.checksums.begin(None, frozenset())
         try:
             self.machine.reset()
         except Exception as error:  # noqa: BLE001 - user code; the state is undefined now
@@ -228,7 +231,7 @@ class Applier:
             if isinstance(error, KeyboardInterrupt):
                 raise
             return None
-        self.checksums.begin(None)
+        self.checksums.begin(None, self.machine.changes)
         self._commands = None  # not earlier: if a restore is cancelled, the batch goes on
         self.applied_index = self.restored_index = snapshot.index
         for part in self.parts:
@@ -257,6 +260,8 @@ class Applier:
     ) -> 'Future[Result]':
         """Call a function while no command or snapshot is half applied; immediately if possible.
 
+        It also waits while `is_suspect`.
+
         is_copy: the function copies the state at `applied_index`, so it waits for a whole batch.
 
         The returned future receives the function's result or exception, or `NodeStopped` if the
@@ -270,7 +275,15 @@ class Applier:
         return future
 
     def _run_between(self) -> None:
-        self._between.run(is_in_batch=self._commands is not None)
+        if not self.is_suspect:
+            self._between.run(is_in_batch=self._commands is not None)
+
+    def trust(self) -> None:
+        """End `is_suspect`, and answer the calls that have waited."""
+        self.is_suspect = False
+        if not self._is_awaiting and not self.is_restoring:
+            self._run_between()
+        self._report_index()
 
     @property
     def _can_apply(self) -> bool:
@@ -431,7 +444,7 @@ class Applier:
             elif type(payload) is Reconfiguration:
                 changes, converting = self.machine.changes, self.machine.use(payload.program)
                 if changes != self.machine.changes:  # commands may return other results from now on
-                    self.checksums.begin(index)
+                    self.checksums.begin(index, self.machine.changes)
                 self.checksums.is_watched = False  # so `divergence` also checks any new members
                 if converting is not None:
                     return index, payload, converting

@@ -117,6 +117,7 @@ class CommandRequests(LeaderRequests[PendingCommand]):
         self._duplicates: dict[Optional[Key], list[PendingCommand]] = {}
         self._pending_size = self._waiting_size = 0
         self._unsent: deque[PendingCommand] = deque()
+        self._withheld: list[tuple[PendingCommand, Outcome]] = []  # see `Applier.is_suspect`
         self._is_session_requested = False
         self._is_proposing = False
 
@@ -281,13 +282,32 @@ class CommandRequests(LeaderRequests[PendingCommand]):
     def commands_applied(self, index: int, applied: AppliedCommands) -> None:
         """Complete the calls that wait for these commands on this node."""
         pending, session, outcomes = self._pending, applied.session, applied.outcomes
+        is_suspect = self._runtime.applier.is_suspect
         for sequence in applied.sequences if pending else ():
             if (call := pending.get((session, sequence))) is not None:
+                if is_suspect:
+                    self._withhold(call, outcomes[sequence])
+                    continue
                 self._resolve(call, outcome := outcomes[sequence])
                 # Log a failure only where a caller waits: not on other nodes, nor after a restart.
                 if outcome.error is not None:
                     summary = summarise_failure(outcome.error)
                     self._runtime.logger.info('entry %d: %s', index, summary)
+
+    def _withhold(self, call: PendingCommand, outcome: Outcome) -> None:
+        """Keep an outcome from its caller, because the state may be wrong."""
+        # It is applied, so it must not stay pending: a rejected copy would give it a new number.
+        del self._pending[call.key]
+        self._pending_size -= call.size
+        call.is_proposed = True
+        self._withheld.append((call, outcome))
+
+    def index_advanced(self) -> None:
+        """Complete the calls whose outcomes were withheld, once the state is known to be right."""
+        if self._withheld and not self._runtime.applier.is_suspect:
+            withheld, self._withheld = self._withheld, []
+            for call, outcome in withheld:
+                self._resolve(call, outcome)
 
     def command_rejected(self, command: Command, reason: Rejection) -> None:
         """Send a rejected command of this node again under a new number.
@@ -321,11 +341,14 @@ class CommandRequests(LeaderRequests[PendingCommand]):
 
     def was_reset(self) -> None:
         """Leave the session, because the node was reset and all sessions were erased."""
+        self._withheld.clear()  # nobody will know whether they were right: the calls time out
         self._leave_session(is_all_seen=False)
 
     def was_restored(self, index: int, sessions: Mapping[int, Session[Outcome]]) -> None:
         """Complete the calls whose outcome is in a snapshot that replaced the log up to `index`."""
         self._runtime.schedule()
+        self._withheld.clear()  # as in `was_reset`
+        complete = self._withhold if self._runtime.applier.is_suspect else self._resolve
         if self._session is None:
             # The snapshot may have replaced the entry that opened the session: request another one.
             self._is_session_requested = False
@@ -341,7 +364,7 @@ class CommandRequests(LeaderRequests[PendingCommand]):
                     if call.is_proposed:
                         self._resolve(call, Outcome(None, OutcomeUnknown(_FORGOTTEN)))
                 elif (outcome := session.outcomes.get(call.payload.sequence)) is not None:
-                    self._resolve(call, outcome)
+                    complete(call, outcome)
         # Send the remaining calls again. A client's request for a session needs that: the snapshot
         # may have replaced the entry that opened the session, and does not contain the request id.
         self._unsent = deque(self._pending.values())

@@ -3,10 +3,14 @@
 While commands are applied, the leader writes the checksums of their outcomes every few seconds; see
 `outcome_checksums`. A node whose own checksums differ compares the states of all members:
 
-- If a majority of the voters has one state, the log gets the digest of that state. Each node with
-  another digest stops.
+- If a majority of the voters has one state, the log gets the digest of that state. Each node that
+  has another digest and had other outcomes stops. The digest alone is not enough: a new version of
+  the user's code may write an equal state in another format.
 - If no state has a majority, nothing stops. Logging, the web page and the metrics name the nodes.
 - If all states are equal, only the results of a command differ. A warning names the command.
+
+A node that finds itself named in the log, for example after a restart, is *suspect*. It answers
+nothing from its state until a comparison shows that a majority has the same one.
 """
 
 from asyncio import Future, Task, wait
@@ -26,7 +30,12 @@ from consensual.raft.driver.member_reports import (
     StateDigest,
     Verification,
 )
-from consensual.raft.driver.outcome_checksums import decode_interval, encode_interval
+from consensual.raft.driver.outcome_checksums import (
+    INTERVALS_KEPT,
+    Interval,
+    decode_interval,
+    encode_interval,
+)
 from consensual.raft.driver.run_part import RunPart
 from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.driver.validation import VERIFICATION_TIMEOUT, id_of
@@ -51,7 +60,7 @@ class RightState(Struct, frozen=True, array_like=True):
 
     index: the log entry after which the states were compared.
     digest: see `state_digest`.
-    right, wrong: the ids of the members that have this state, and of those with another one.
+    right, wrong: the ids of the members that have this state, and of those that must stop.
     """
 
     index: int
@@ -76,10 +85,33 @@ class Divergence(RunPart):
         self._suspects: set[str] = set()  # commands whose outcomes differ
         # For each former suspect, the earliest time at which it may cause another comparison.
         self._compared: dict[str, float] = {}
-        self._is_suspect = False  # this node's state was wrong before a restart or a snapshot
+        self._disputed: list[Interval] = []  # the checksums in the log that differ from this node's
+        self._has_read_log = False
+        # When a suspect node compares its state next, and how long it waits after that.
+        self._recheck_at, self._recheck_delay = -inf, INTERVAL
         checksums.on_outcome, checksums.on_process_error = self._begin, self._hurry
         checksums.is_watched = False
         self._is_stopped = False
+
+    def before_step(self) -> None:
+        """Find out whether the stored log names this node, before any of it is applied."""
+        state = self._runtime.state
+        if not self._has_read_log:
+            self._has_read_log = True
+            first = max(state.snapshot_index, self._applier.applied_index) + 1
+            self._applier.is_suspect |= any(
+                state.id in json.decode(command.parameters, type=RightState).wrong
+                for entry in state.log.entries(first, state.log.last_index)
+                if type(command := entry.payload) is Command
+                and not command.session
+                and command.action == RIGHT_STATE
+            )
+        if not self._applier.is_suspect:
+            return
+        if state.is_attached and state.configuration.members == (state.me,):
+            self._applier.trust()  # an operator has chosen this copy, for example by `solo`
+        else:
+            self._begin()
 
     def command_rejected(self, command: Command, _reason: Rejection) -> None:
         """Handle the checksums, or the right state, that a node has written to the log."""
@@ -130,25 +162,26 @@ class Divergence(RunPart):
 
     async def _watch(self, urgent: 'Future[None]') -> None:
         """Write checksums and compare states until nothing is left to compare."""
+        applier, checksums = self._applier, self._checksums
         try:
-            while self._is_in_use and (self._has_suspects or not self._checksums.is_empty):
+            while self._is_in_use and (
+                self._suspects or applier.is_suspect or not checksums.is_empty
+            ):
+                # Before the pause: a leader may end the interval, and fail to write its sums.
+                has_outcomes = not checksums.is_empty
                 await wait([urgent], timeout=INTERVAL)
                 if is_urgent := urgent.done():
                     urgent = self._urgent = self._runtime.loop.create_future()
-                state = self._runtime.state
+                state, now = self._runtime.state, self._runtime.loop.time()
                 try:
-                    if self._has_suspects:
+                    if self._suspects or (applier.is_suspect and now >= self._recheck_at):
                         await self._find_wrong_states()
-                    elif is_urgent or state.leader == state.id:
+                    elif is_urgent or (state.leader == state.id and has_outcomes):
                         await self._write_checksums()
                 except ConsensualError as error:  # try again after a pause
                     self._logger.info('outcomes were not compared yet: %s', error)
         finally:
-            self._task, self._checksums.is_watched = None, False
-
-    @property
-    def _has_suspects(self) -> bool:
-        return bool(self._suspects) or self._is_suspect
+            self._task, checksums.is_watched = None, False
 
     async def _write_checksums(self) -> None:
         """Add an entry that ends the current interval of the log, then one with its checksums."""
@@ -169,27 +202,35 @@ class Divergence(RunPart):
         }
         if differing:
             self._suspects |= differing
+            self._disputed = [*self._disputed[-INTERVALS_KEPT:], interval]
             self._wake()
         return None
 
     async def _find_wrong_states(self) -> None:
-        """Compare the states, because outcomes differ."""
-        suspects, next_time = sorted(self._suspects), inf
+        """Compare the states, because outcomes differ or this node is suspect."""
+        suspects, disputed, next_time = sorted(self._suspects), self._disputed, inf
         try:
             verification, reports = await self._verifier.compare_states(VERIFICATION_TIMEOUT)
         except SnapshotUnsupported as error:
             self._warn(suspects, f'The states cannot be compared: {error}.')
         else:
+            agreeing = {id_of(url) for url in verification.agreeing}
+            if self._runtime.state.id in agreeing and self._is_majority(agreeing):
+                self._applier.trust()
             if not verification.differing:
                 self._warn(suspects, 'The states are equal.')
             else:  # without a majority now, there can be one when other nodes are back
                 next_time = self._runtime.loop.time() + PAUSE
-                if (right := self._find_right_state(verification, reports)) is not None:
+                if (right := self._find_right_state(verification, reports, disputed)) is not None:
                     text = json.encode(right).decode()
                     await self._verifier.add_entry(RIGHT_STATE, text, INTERVAL)
         self._compared.update(dict.fromkeys(suspects, next_time))
         self._suspects.difference_update(suspects)
-        self._is_suspect = False
+        if self._disputed is disputed:
+            self._disputed = []
+        # A comparison delays the commands of all members, so repeat it less and less often.
+        self._recheck_at = self._runtime.loop.time() + self._recheck_delay
+        self._recheck_delay = min(2 * self._recheck_delay, PAUSE)
 
     def _warn(self, suspects: Collection[str], text: str) -> None:
         if suspects:
@@ -202,11 +243,16 @@ class Divergence(RunPart):
             )
 
     def _find_right_state(
-        self, verification: Verification, reports: Mapping[URL, MemberReport]
+        self,
+        verification: Verification,
+        reports: Mapping[URL, MemberReport],
+        disputed: Collection[Interval],
     ) -> Optional[RightState]:
         """Return the state that all nodes must have; None if no node may be stopped.
 
         While nodes run different programs, states may differ for that reason.
+
+        disputed: checksums in the log that differ from those of this node.
         """
         index, right = verification.index, {id_of(url) for url in verification.agreeing}
         compared = [reports[url] for url in verification.agreeing + verification.differing]
@@ -214,9 +260,25 @@ class Divergence(RunPart):
             _code_of(report) != _code_of(compared[0]) for report in compared
         ):
             return None
+        expected = [
+            each for url in verification.agreeing for each in reports[url].digests[index].outcomes
+        ]
+        # If this node is far behind, the majority has dropped these intervals, and the log counts.
+        is_known_wrong = self._applier.is_suspect or any(
+            not any(map(each.has_range_of, expected)) for each in disputed
+        )
+        wrong = sorted(
+            id_of(url)
+            for url in verification.differing
+            if (is_known_wrong and id_of(url) == self._runtime.state.id)
+            or any(
+                own.has_range_of(other) and own != other
+                for own in reports[url].digests[index].outcomes
+                for other in expected
+            )
+        )
         digest = compared[0].digests[index].text
-        wrong = sorted(id_of(url) for url in verification.differing)
-        return RightState(index, digest, sorted(right), wrong)
+        return RightState(index, digest, sorted(right), wrong) if wrong else None
 
     def _is_majority(self, ids: Collection[str]) -> bool:
         return all(
@@ -230,11 +292,15 @@ class Divergence(RunPart):
         if state.id not in right.wrong:
             return
         own = self._reports.digests.get(right.index, StateDigest()).text
-        if not own or right.index <= self._applier.restored_index:
+        is_current = bool(own) and right.index > self._applier.restored_index
+        if is_current and own == right.digest:
+            return
+        self._applier.is_suspect = True
+        if not is_current or not self._is_majority(right.right):
             # A restart or a snapshot may have corrected this node's state since, so compare again.
-            self._is_suspect = True
+            self._recheck_at, self._recheck_delay = -inf, INTERVAL
             self._wake()
-        elif own != right.digest and self._is_majority(right.right):
+        else:
             error = InvariantViolated(
                 f'the state of {state.id} after log entry {right.index} differs from that of a '
                 f'majority: {", ".join(right.right)}. So this node does not answer any more. Keep '

@@ -111,9 +111,8 @@ class EntryCommands:
                     value = processor.function(decoded, context=context)
                 else:
                     value = processor.function(decoded)
-            except (KeyboardInterrupt, InvariantViolated, MemoryError):
-                # The program is interrupted, the state machine asks to stop this node, or only this
-                # node has no memory left, so its state would differ from that of the others.
+            except (KeyboardInterrupt, InvariantViolated):
+                # The program is interrupted, or the state machine asks to stop this node.
                 raise
             except BaseException as error:  # noqa: BLE001 - the command's outcome
                 outcome = failure_of(action, error)

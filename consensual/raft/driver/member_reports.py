@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any, Optional
 
 from msgspec import MsgspecError, Struct, field, json, to_builtins
+from msgspec.structs import replace
 from yarl import URL
 
 from consensual import __version__
@@ -20,6 +21,7 @@ from consensual.raft.core.messages import GetReport, Refused, Reply, ReportReply
 from consensual.raft.core.program import Program
 from consensual.raft.driver.activity import ActivityCounter
 from consensual.raft.driver.metrics import measure_node
+from consensual.raft.driver.outcome_checksums import Interval
 from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.driver.status import make_status
 
@@ -28,10 +30,14 @@ PAGE_SIZE = 4096 if not hasattr(os, 'sysconf') else os.sysconf('SC_PAGE_SIZE')
 
 
 class StateDigest(Struct, frozen=True):
-    """The digest of a member's state, or why there is none. Both are '' while it is computed."""
+    """The digest of a member's state, or why there is none. Both are '' while it is computed.
+
+    outcomes: the member's latest checksums of outcomes at that entry; see `divergence`.
+    """
 
     text: str = ''
     error: str = ''
+    outcomes: tuple[Interval, ...] = ()
 
     @property
     def is_pending(self) -> bool:
@@ -140,6 +146,16 @@ class MemberReport(Struct, frozen=True):
     is_held: bool = False
 
 
+def for_users(report: MemberReport) -> MemberReport:
+    """Return a member's report with the indexes of `NodeStatus`, instead of those of entries."""
+    status = {**report.status}
+    for name in 'last', 'commit', 'applied', 'snapshot':
+        if f'{name}_count' in status:  # release 1 has no batches, and no counts
+            status[f'{name}_index'] = status[f'{name}_count']
+    status.pop('snapshot_count', None)
+    return replace(report, status=status)
+
+
 class MemberReports:
     """Makes this node's own report, and collects the reports of all members.
 
@@ -167,10 +183,17 @@ class MemberReports:
         runtime, state = self._runtime, self._runtime.state
         status = make_status(URL(runtime.address.url), state.id, state, runtime.applier, None)
         metrics = measure_node(state, runtime.settings.election_timeout, runtime.loop.time())
+        # Between nodes, the indexes are those of entries, as earlier releases expect.
+        entry_indexes = {
+            'last_index': state.log.last_index,
+            'commit_index': state.commit_index,
+            'applied_index': runtime.applier.applied_index,
+            'snapshot_index': state.snapshot_index,
+        }
         disk_used, disk_free = runtime.measure_disk() or (None, None)
         return MemberReport(
             version=__version__,
-            status=_to_json(status),
+            status=_to_json(status) | entry_indexes | {'snapshot_count': status.snapshot_index},
             metrics=_to_json(metrics),
             digests={**self.digests},
             verification=None if self.verification is None else _to_json(self.verification),

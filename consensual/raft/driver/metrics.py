@@ -16,13 +16,14 @@ from yarl import URL
 from consensual.old_names import with_old_names
 from consensual.raft.core.commitment import is_commit_index_current
 from consensual.raft.core.effects import Effects
-from consensual.raft.core.log import Command, Log, payload_count
+from consensual.raft.core.log import Command, payload_count
 from consensual.raft.core.progress import Progress
 from consensual.raft.core.roles import Follower, Leader
 from consensual.raft.core.state import State
 from consensual.raft.driver.applier import Applier
 from consensual.raft.driver.ports import Observer
 from consensual.raft.driver.run_part import RunPart
+from consensual.raft.driver.status import count_up_to
 
 
 @with_old_names
@@ -32,7 +33,7 @@ class PeerMetrics(Struct, frozen=True):
     url: the peer's address.
     flow: 'probe' while the leader searches for the last matching entry, 'replicate' while it sends
         entries, 'snapshot' while it sends a snapshot.
-    match_index: the last entry known to be stored by the peer.
+    match_index: the last entry known to be stored by the peer, counted as in `NodeStatus`.
     lag: number of entries in the leader's log after `match_index`. A batch counts as its commands.
     in_flight: messages with entries or snapshot chunks that the peer has not replied to yet.
     seconds_since_reply: seconds since the peer's last reply.
@@ -86,7 +87,7 @@ def measure_node(state: Optional[State], election_timeout: float, now: float) ->
     match state.role:
         case Leader() as role:
             silence = 0.0
-            peers = tuple(_measure_peer(peer, log, now) for peer in _one_per_node(role))
+            peers = tuple(_measure_peer(peer, state, now) for peer in _one_per_node(role))
         case Follower(last_heard_at=heard_at) if heard_at is not None:
             silence = now - heard_at
     return NodeMetrics(
@@ -109,8 +110,8 @@ def _one_per_node(leader: Leader) -> list[Progress]:
     return [*{peer.member.id: peer for peer in by_time}.values()]
 
 
-def _measure_peer(peer: Progress, log: Log, now: float) -> PeerMetrics:
-    kept = max(peer.match_index, log.base_index)  # the log has the entries after this one
+def _measure_peer(peer: Progress, state: State, now: float) -> PeerMetrics:
+    matched = peer.match_index and count_up_to(peer.match_index, state)
     chunks, progress = 0, None
     if peer.outgoing is not None:
         chunks = len(peer.outgoing.in_flight)
@@ -118,8 +119,8 @@ def _measure_peer(peer: Progress, log: Log, now: float) -> PeerMetrics:
     return PeerMetrics(
         URL(peer.member.url),
         peer.flow.value,
-        peer.match_index,
-        kept - peer.match_index + log.count(kept + 1, log.last_index),
+        matched,
+        count_up_to(state.log.last_index, state) - matched,
         len(peer.in_flight) + chunks,
         now - peer.last_reply_at,
         progress,
@@ -183,7 +184,10 @@ class MetricsReporter(RunPart):
             self._committed.clear()
         if effects.committed:
             payloads = (entry.payload for entry in effects.committed)
-            commands = sum(payload_count(each) for each in payloads if type(each) is Command)
+            # Session 0 has the markers that the nodes add by themselves; see `verification`.
+            commands = sum(
+                payload_count(it) for it in payloads if type(it) is Command and it.session
+            )
             last = effects.first_committed_index + len(effects.committed) - 1
             self._committed.append((last, commands, now))
             self.index_advanced()  # after a restart, they may be applied already

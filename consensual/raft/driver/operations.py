@@ -18,7 +18,7 @@ from consensual.raft.core.events import (
 from consensual.raft.core.state import Settings
 from consensual.raft.driver.applier import Applier
 from consensual.raft.driver.lifecycle import Lifecycle, Run
-from consensual.raft.driver.member_reports import MemberReport, Verification
+from consensual.raft.driver.member_reports import MemberReport, Verification, for_users
 from consensual.raft.driver.processors import forbid_in_processor
 from consensual.raft.driver.validation import (
     CHANGE_TIMEOUT,
@@ -179,7 +179,8 @@ class Operations:
         error. A node that is not in a cluster returns only its own report.
         """
         run = await self._running('report_members')
-        return await run.member_reports.collect()
+        reports = await run.member_reports.collect()
+        return {url: for_users(report) for url, report in reports.items()}
 
     async def upgrade(self, *, timeout: float = CHANGE_TIMEOUT) -> str:
         """Let the cluster use what the programs of all members have; return a description of that.

@@ -12,13 +12,18 @@ Each node computes the same checksums while it applies the log, also after a res
 has received a snapshot since entry 10 has no checksums of that interval, and compares none.
 
 This runs for every command, so it must be cheap. Numbers and None are only collected, and encoded
-many at a time. Any other result is encoded at once, which costs about a tenth of a command's time.
+many at a time. Any other result is encoded at once. The checksum must not depend on the order of
+sets and dicts, and sorting takes many times as long as encoding. So only a short result is sorted.
+Of a long one, the length and the sum of the bytes count.
+
+Protocol 2 sorts every result, and includes the class of an exception. Nodes must do the same while
+it is active, or their checksums would differ from those of release 2.
 """
 
 from collections import defaultdict, deque
 from collections.abc import Callable
 from typing import Any, Optional
-from zlib import crc32
+from zlib import adler32, crc32
 
 from msgspec import Struct, json
 
@@ -36,7 +41,11 @@ BATCH_SIZE = 256
 INTERVALS_KEPT = 4
 """Number of ended intervals that a node keeps, to compare them when another node's sums arrive."""
 
-_encode = json.Encoder(order='deterministic').encode  # equal sets and dicts have the same text
+SHORT = 1024
+"""Results of up to this many bytes are sorted."""
+
+_encode = json.Encoder().encode
+_encode_sorted = json.Encoder(order='deterministic').encode
 
 
 class Interval(Struct, frozen=True, array_like=True):
@@ -49,6 +58,10 @@ class Interval(Struct, frozen=True, array_like=True):
     start: int
     end: int
     sums: dict[str, int]
+
+    def has_range_of(self, other: 'Interval') -> bool:
+        """Return whether both cover the same entries."""
+        return (self.start, self.end) == (other.start, other.end)
 
 
 class OutcomeChecksums:
@@ -67,6 +80,7 @@ class OutcomeChecksums:
         self.on_process_error: Callable[[], None] = lambda: None
         self._sums: dict[str, int] = {}
         self._batch_end = 0
+        self._is_protocol_2 = False
         self._start: Optional[int] = None  # None if the node has not applied the whole interval
         self._ended: deque[Interval] = deque(maxlen=INTERVALS_KEPT)
 
@@ -83,20 +97,19 @@ class OutcomeChecksums:
         """
         if outcome.error is not None:
             cause = outcome.error.__cause__ or outcome.error
-            self.results[action].append(type(cause).__name__)
+            self.results[action].append(type(cause).__name__ if self._is_protocol_2 else 'failed')
             if _is_of_process(cause):
                 self.on_process_error()
             return len(str(outcome.error))
         if type(outcome.value) in CONSTANTS:
             self.results[action].append(outcome.value)
             return 0
-        try:
-            text = _encode(outcome.value)  # now, because the value can change later
+        try:  # now, because the value can change later
+            checksum, size = (_sum_sorted if self._is_protocol_2 else _sum)(outcome.value)
         except Exception:  # noqa: BLE001 - the result is an object of the user; compare its type
-            self.results[action].append(crc32(type(outcome.value).__name__.encode()))
-            return 0
-        self.results[action].append(crc32(text))
-        return len(text)
+            checksum, size = crc32(type(outcome.value).__name__.encode()), 0
+        self.results[action].append(checksum)
+        return size
 
     def end_slice(self, count: int) -> None:
         """Call `on_outcome` if it is due, and encode the results if there are many.
@@ -120,8 +133,12 @@ class OutcomeChecksums:
             self._sums[action] = crc32(b',', crc32(text, self._sums.get(action, 0)))
         self.results.clear()
 
-    def begin(self, index: Optional[int]) -> None:
-        """Drop all checksums and begin an interval at `index`. With None, it is never compared."""
+    def begin(self, index: Optional[int], changes: frozenset[str]) -> None:
+        """Drop all checksums and begin an interval at `index`. With None, it is never compared.
+
+        changes: `Context.changes` from now on.
+        """
+        self._is_protocol_2 = 'consensual 2' in changes and 'consensual 3' not in changes
         self._start, self._batch_end, self.is_watched = index, 0, False
         self._sums, self.results = {}, defaultdict(list)
         self._ended.clear()
@@ -143,13 +160,35 @@ class OutcomeChecksums:
         """
         return self._ended[-1] if self._ended else None
 
+    @property
+    def ended(self) -> tuple[Interval, ...]:
+        """The latest ended intervals that have a command and that this node applied whole."""
+        return tuple(self._ended)
+
     def compare(self, other: Interval) -> list[str]:
         """Return the actions whose checksums differ in `other`; [] if this node lacks its range."""
         for own in self._ended:
-            if (own.start, own.end) == (other.start, other.end):
+            if own.has_range_of(other):
                 names = own.sums.keys() | other.sums.keys()
                 return sorted(name for name in names if own.sums.get(name) != other.sums.get(name))
         return []
+
+
+def _sum(value: Any) -> tuple[int, int]:
+    """Return a checksum that is the same for equal values, and the size of the value as JSON."""
+    text = _encode(value)
+    if len(text) <= SHORT:
+        try:
+            return _sum_sorted(value)
+        except TypeError:  # it has keys or items that cannot be sorted
+            pass
+    # The low half of Adler-32 is the sum of the bytes, modulo 65521 (RFC 1950 §8.2).
+    return len(text) << 16 | adler32(text) & 0xFFFF, len(text)
+
+
+def _sum_sorted(value: Any) -> tuple[int, int]:
+    text = _encode_sorted(value)
+    return crc32(text), len(text)
 
 
 def _encode_number(number: Any) -> bytes:

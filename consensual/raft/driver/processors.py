@@ -302,7 +302,7 @@ def summarise_failure(failure: ConsensualError) -> str:
 def is_interruption(error: BaseException) -> bool:
     """Return whether an exception in an asynchronous processor was not raised by the processor.
 
-    That is so if the task is cancelled, memory runs out, or the program is interrupted or ends.
+    That is so if the task is cancelled, or the program is interrupted or ends.
     Then the command is half applied, and the node must stop. Any other exception is the command's
     outcome, because it is raised on every node. That includes `SystemExit`, unless a signal handler
     has called `sys.exit`, which happens on one node only.
@@ -311,7 +311,7 @@ def is_interruption(error: BaseException) -> bool:
         return is_being_cancelled()
     if isinstance(error, SystemExit):
         return _is_from_signal_handler(error)
-    return isinstance(error, KeyboardInterrupt | GeneratorExit | MemoryError)
+    return isinstance(error, KeyboardInterrupt | GeneratorExit)
 
 
 def _is_from_signal_handler(error: BaseException) -> bool:

@@ -17,6 +17,7 @@ from consensual.raft.core.configuration import Member
 from consensual.raft.core.messages import ReadIndex, ReadIndexReply, Reply
 from consensual.raft.driver.leader_requests import LeaderCall, LeaderRequests
 from consensual.raft.driver.runtime import RaftRuntime
+from consensual.raft.driver.status import SUSPECT
 from consensual.raft.errors import (
     ConsensualError,
     LeadershipLost,
@@ -69,13 +70,13 @@ class ReadRequests(LeaderRequests[_Read]):
         resets: int = read.future.result()
         return resets
 
-    async def until_applied(self, index: int) -> None:
-        """Wait until this node has applied the entry at that index, however long that takes.
+    async def until_applied(self, index: int, timeout: float = inf) -> None:
+        """Wait until this node has applied the entry at that index, and its state is not suspect.
 
         Raises `NotMember` if the node leaves its cluster before that. If the node stops before
         that, raises the error that stopped it.
         """
-        read = _Read(*self._begin(inf))  # the index is known, so the leader is not asked
+        read = _Read(*self._begin(timeout))  # the index is known, so the leader is not asked
         self._complete_when_applied(index, {read: None})
         await self._wait_for(read)
 
@@ -132,6 +133,8 @@ class ReadRequests(LeaderRequests[_Read]):
 
     def index_advanced(self) -> None:
         """Complete the reads whose entry is applied."""
+        if self._applier.is_suspect:
+            return
         while self._applying and self._applying[0][0] <= self._applier.applied_index:
             for read in self._applying.popleft()[1]:
                 if not read.future.done():
@@ -142,6 +145,8 @@ class ReadRequests(LeaderRequests[_Read]):
     def _timeout_error(self, call: _Read) -> ConsensualError:
         # The texts avoid the word "read": sending a command can also begin with such a call.
         seconds = f'{call.timeout:g} s'
+        if self._applier.is_suspect:
+            return Overloaded(f'timed out after {seconds}: {SUSPECT}; use another member')
         if call.index is not None:
             return Overloaded(
                 f'timed out after {seconds}: this node is behind the leader and has not applied '

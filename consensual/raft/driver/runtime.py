@@ -232,11 +232,32 @@ class RaftRuntime:
     def fail(self, error: ConsensualError) -> None:
         """Stop the node because of an unrecoverable error: log it and fail all waiting calls."""
         if self._stopped_by is None:
-            self.logger.critical(
-                '%s stops: %s: %s', self.address.id, type(error).__name__, error, exc_info=error
-            )
-            self._stop_turns(error)
-            self._on_failure(error)
+            try:
+                self.logger.critical(
+                    '%s stops: %s: %s', self.address.id, type(error).__name__, error, exc_info=error
+                )
+            finally:  # also if a handler or filter of the host raises
+                self._stop_turns(error)
+                self._on_failure(error)
+
+    def _abort(self, error: BaseException) -> None:
+        """Stop the node, because an exception has left a turn or a step of the core half done.
+
+        Raises an interruption such as `KeyboardInterrupt` again, because it is meant for the host.
+        """
+        if isinstance(error, ConsensualError):
+            return self.fail(error)
+        is_bug = isinstance(error, Exception)
+        failure = InvariantViolated(
+            f'bug in consensual, please report it: {error!r}'
+            if is_bug
+            else f'{type(error).__name__} interrupted the node in the middle of its work. Nothing '
+            'that was acknowledged is lost: call start()'
+        )
+        failure.__cause__ = error
+        self.fail(failure)
+        if not is_bug:
+            raise error
 
     def _stop_turns(self, error: ConsensualError) -> None:
         """Run no further turn, and fail everything that waits for one."""
@@ -271,8 +292,9 @@ class RaftRuntime:
         self.raise_if_stopped()
         try:
             self._raft.step(event, self.loop.time())
-        except InvariantViolated as error:
-            self.fail(error)
+        except BaseException as error:
+            if isinstance(error, InvariantViolated) or not isinstance(error, ConsensualError):
+                self._abort(error)
             raise
         self._turn()
 
@@ -357,14 +379,10 @@ class RaftRuntime:
             for event in events:
                 self._raft.step(event, now)
             self._run_effects(now)
-        except ConsensualError as error:
-            return self.fail(error)
-        except Exception as error:  # noqa: BLE001 - a bug: the core's state may be inconsistent
-            failure = InvariantViolated(f'bug in consensual, please report it: {error!r}')
-            failure.__cause__ = error
-            return self.fail(failure)
-        self.applier.run()
-        self._publish_status()
+            self.applier.run()
+            self._publish_status()
+        except BaseException as error:  # noqa: BLE001 - the core's state may be inconsistent
+            self._abort(error)
 
     def _run_effects(self, now: float) -> None:
         """Carry out the core's effects; repeat that while writes are durable immediately.
@@ -454,8 +472,8 @@ class RaftRuntime:
             return  # the program cancels all tasks of the loop; the storage has not failed
         error = CancelledError() if writing.cancelled() else writing.exception()
         if error is None:
-            self.metrics_reporter.record_write(self.loop.time() - began_at)
-            return self.add_event(WriteCompleted(number))
+            self.add_event(WriteCompleted(number))  # first, because an observer may raise
+            return self.metrics_reporter.record_write(self.loop.time() - began_at)
         self.fail(_storage_error(error))
 
     async def stage_snapshot(self, data: bytes) -> None:

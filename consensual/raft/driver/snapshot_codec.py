@@ -114,6 +114,12 @@ def join_lines(lines: Iterable[bytes]) -> Iterator[bytes]:
     yield b'\n' + END
 
 
+def read_batched(data: bytes) -> int:
+    """Return `Sessions.batched` from the data of a snapshot, without decoding them."""
+    found = _BATCHED.match(data)
+    return int(found[1]) if found else 0
+
+
 class DecodedSnapshot(Struct, frozen=True):
     """The decoded data of a snapshot."""
 

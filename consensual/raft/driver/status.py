@@ -13,9 +13,13 @@ from consensual.raft.core.configuration import Member
 from consensual.raft.core.roles import RoleName
 from consensual.raft.core.state import State
 from consensual.raft.core.upgrades import describe
+from consensual.raft.driver.snapshot_codec import read_batched
 
 if TYPE_CHECKING:
     from consensual.raft.driver.applier import Applier
+
+SUSPECT = 'the state of this node has differed from that of a majority, and is being compared again'
+"""Why a node does not answer; see `Applier.is_suspect`."""
 
 WATCH_LIMIT = 1024
 """Statuses that are buffered for a slow watcher. When there are more, the oldest are dropped."""
@@ -26,6 +30,9 @@ class NodeStatus(Struct, frozen=True):
 
     A stopped node has the role 'detached'; only its url, id, failure and what it has applied are
     known.
+
+    The indexes count like `Context.index`: commands that share a log entry count one by one. When
+    `execute` has returned, `applied_index` is at least the `Context.index` of that command.
 
     url: the node's address.
     id: host and port of the URL.
@@ -48,14 +55,13 @@ class NodeStatus(Struct, frozen=True):
     awaits_readmission: the node's data are out of date, so it does not vote or serve requests
         until its cluster adds it again. That needs a majority of the voters without this node.
     obstacles: while a new cluster forms from `peers`, what the node still waits for, as sentences.
+        Also why a node whose state was wrong does not answer yet.
     version: the version of this library on the node.
     in_use: the release and the named changes that all members have agreed to use, such as
-        'consensual 2'; see docs/operations.md.
+        'consensual 3'; see docs/operations.md.
     differing: the members whose state differed from that of the majority, or from each other, in
         the latest comparison of states. Empty unless this node has started that comparison.
-    last_count, commit_count, applied_count: like the indexes of these names, but commands that
-        share an entry count one by one, as in `Context.index`. When `execute` has returned,
-        `applied_count` includes that command, and `applied_index` may not include its entry yet.
+    last_count, commit_count, applied_count: the same as the indexes of these names.
     snapshot_failure: why the latest snapshot failed or was refused, so that the log keeps growing.
         None again after the next snapshot that succeeds.
     """
@@ -101,17 +107,17 @@ def make_status(
     differing: see `NodeStatus`.
     """
     failure_text = f'{type(failure).__name__}: {failure}' if failure is not None else None
-    applied_index, applied_count = applier.applied_index, applier.applied_count
+    applied_count = applier.applied_count
     if state is None:
-        applied: Any = {'applied_index': applied_index, 'applied_count': applied_count}
+        applied: Any = {'applied_index': applied_count, 'applied_count': applied_count}
         return NodeStatus(url, node_id, 'detached', failure=failure_text, **applied)
-
-    def count_up_to(index: int) -> int:
-        # `batched` is how many more commands than entries were applied. It includes the commands
-        # of a snapshot only once that snapshot is restored.
-        first = max(applied_index, state.log.base_index) + 1
-        return min(index, first - 1) + applier.batched + state.log.count(first, index)
-
+    last, commit, snapshot = (
+        count_up_to(index, state)
+        for index in (state.log.last_index, state.commit_index, state.snapshot_index)
+    )
+    obstacles = founding.find_obstacles(state)
+    if applier.is_suspect and state.is_attached:
+        obstacles = [*obstacles, SUSPECT]
     leader = state.leader
     leader_url = None
     if leader == state.id:
@@ -133,21 +139,35 @@ def make_status(
         _urls(configuration.all_voters) if is_member else (),
         _urls(configuration.learners) if is_member else (),
         configuration.is_stable or not is_member,  # nothing changes for a detached node
-        state.log.last_index,
-        state.commit_index,
-        applied_index,
-        state.snapshot_index,
+        last,
+        commit,
+        applied_count,
+        snapshot,
         failure_text,
         state.awaits_readmission,
-        tuple(founding.find_obstacles(state)),
+        tuple(obstacles),
         share,
         in_use=describe(state.committed_configuration.change.program),
         differing=differing,
-        last_count=count_up_to(state.log.last_index),
-        commit_count=count_up_to(state.commit_index),
+        last_count=last,
+        commit_count=commit,
         applied_count=applied_count,
         snapshot_failure=applier.copies.snapshot_failure,
     )
+
+
+def count_up_to(index: int, state: State) -> int:
+    """Return the position of an entry as `Context.index` counts it: that of its last command.
+
+    Entries that the log has dropped count as one command each.
+    """
+    # The snapshot says how many more commands than entries it covers.
+    snapshot, log, known = state.snapshot, state.log, state.snapshot_index
+    count = known + (0 if snapshot is None else read_batched(snapshot.data))
+    if index >= known:
+        return count + log.count(known + 1, index)
+    kept = max(index, log.base_index)
+    return count - log.count(kept + 1, known) - (kept - index)
 
 
 def _urls(members: tuple[Member, ...]) -> tuple[URL, ...]:

@@ -31,6 +31,7 @@ from consensual.raft.driver.member_reports import (
     Unverified,
     Verification,
 )
+from consensual.raft.driver.outcome_checksums import Interval
 from consensual.raft.driver.processors import describe_error
 from consensual.raft.driver.run_part import RunPart
 from consensual.raft.driver.runtime import RaftRuntime
@@ -89,7 +90,7 @@ class Verifier(RunPart):
             self._add(index, StateDigest(error=str(error)))
             return
         self._add(index, StateDigest())
-        computing.add_done_callback(partial(self._end, index))
+        computing.add_done_callback(partial(self._end, index, self._applier.checksums.ended))
 
     def _add(self, index: int, digest: StateDigest) -> None:
         digests = self._reports.digests
@@ -97,12 +98,12 @@ class Verifier(RunPart):
         while len(digests) > MAX_DIGESTS:
             del digests[min(digests)]
 
-    def _end(self, index: int, computing: 'Future[Copy]') -> None:
+    def _end(self, index: int, outcomes: tuple[Interval, ...], computing: 'Future[Copy]') -> None:
         if computing.cancelled() or index not in self._reports.digests:
             return
         error = computing.exception()
         self._reports.digests[index] = (
-            StateDigest(computing.result().data.decode())
+            StateDigest(computing.result().data.decode(), outcomes=outcomes)
             if error is None
             else StateDigest(error=f'its state cannot be encoded: {describe_error(error)}')
         )

@@ -146,13 +146,12 @@ def _check_nothing_lost(
     """
     history = checker.world_history.clusters[cluster_id]
     for node in members:
-        log, applied_index = state_of(node).log, node.status.applied_index
-        last = history.last_command_index(applied_index)
+        log, last = state_of(node).log, node.status.applied_index
         last_command = max((index for index in history.applied if index <= last), default=0)
         if node.life.checker.last_applied < last_command:
             checker.report(
                 'no_acknowledged_command_is_lost',
-                f'{node.name} reports applied index {applied_index}, but the last command that it '
+                f'{node.name} reports applied index {last}, but the last command that it '
                 f'has applied is at index {node.life.checker.last_applied}',
             )
         for index in acknowledged:
@@ -289,9 +288,9 @@ def _why_not_at_rest(simulation: Simulation, cluster_id: str) -> Optional[str]:
     if without_data:
         return f'nodes that lost their data were not added again: {without_data}'
     for node in members:
-        status, state = node.status, state_of(node)
+        status = node.status
         if _log_position(node) != _log_position(leader):
             return f'the log of {node} differs from that of the leader, {leader}'
-        if not state.log.last_index == status.commit_index == status.applied_index:
+        if not status.last_index == status.commit_index == status.applied_index:
             return f'{node} has not applied all entries of its log'
     return None

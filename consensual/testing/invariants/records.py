@@ -182,8 +182,8 @@ class ClusterHistory:
 
     @property
     def acknowledged_index(self) -> int:
-        """The index of the last entry with an acknowledged command; 0 if there is none."""
-        return self.locate(max(self.acknowledged, default=0))[0]
+        """The `Context.index` of the last acknowledged command; 0 if there is none."""
+        return max(self.acknowledged, default=0)
 
 
 class WorldHistory:

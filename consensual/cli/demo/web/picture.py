@@ -8,7 +8,7 @@ from consensual.cli.demo.replica import Replica
 from consensual.cli.demo.web.controls import NODE_LIMIT, Controls
 from consensual.raft import Entry, NodeStatus, Stored
 from consensual.raft.core.command_batches import split
-from consensual.raft.core.log import Command, NoOp, OpenSession
+from consensual.raft.core.log import Command, NoOp, OpenSession, payload_count
 
 ENTRIES_SHOWN = 40
 """Number of entries that the page gets of each log: the last ones."""
@@ -55,12 +55,23 @@ def _node_picture(replica: Replica, latest: Optional[NodeStatus]) -> dict[str, A
         'name': replica.name,
         'role': 'down' if status is None else status.role,
         'membership': 'learner' if is_learner else 'voter' if is_voter else '',
-        'commit_index': 0 if status is None else status.commit_index,
-        'applied_index': 0 if status is None else status.applied_index,
+        'commit_index': 0 if status is None else _entry_at(status.commit_index, status, stored),
+        'applied_index': 0 if status is None else _entry_at(status.applied_index, status, stored),
         # The page also shows the term and the log of a node that is down.
         'term': 0 if stored is None else stored.hard_state.current_term,
         'log': [] if stored is None else _last_entries(stored),
     }
+
+
+def _entry_at(index: int, status: NodeStatus, stored: Optional[Stored]) -> int:
+    """Return the log entry at an index of a status, which counts the commands of a batch."""
+    if stored is None or not index:
+        return 0
+    position, after = len(stored.entries), status.last_index - index
+    while position and after > 0:
+        position -= 1
+        after -= payload_count(stored.entries[position].payload)
+    return stored.first_index + position - 1
 
 
 def _last_entries(stored: Stored) -> list[ShownEntry]:
