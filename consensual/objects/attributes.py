@@ -164,10 +164,11 @@ class Attributes:
             for name, copier in self._copiers.items()
         } or state  # an object with its own snapshots has no copiers
 
-    async def convert(self, name: str, narrow: Optional[Narrow]) -> Any:
+    async def convert(self, name: str, narrow: Optional[Narrow], protocol: int) -> Any:
         """Return the value that an attribute must have after an upgrade: new fields get defaults.
 
         narrow: removes the new fields; None if the attribute is new. See `UsedShape.find_changes`.
+        protocol: the active protocol version.
 
         A large value is converted in slices, so that heartbeats go on. A value that JSON cannot
         represent is returned unchanged; it is in no snapshot either.
@@ -178,7 +179,7 @@ class Attributes:
 
         def convert(part: Any) -> Any:
             state = msgspec.json.decode(copier.describe(part))
-            return copier.restore(msgspec.json.encode(narrow(state)))
+            return copier.restore(msgspec.json.encode(narrow(state)), protocol)
 
         try:
             if type(value) not in (dict, list, set) or len(value) <= SLICE_SIZE:

@@ -135,10 +135,11 @@ class MethodMachine:
     async def _begin_use(
         self, used: UsedShape, changes: Iterable[tuple[str, str, Optional[Narrow]]]
     ) -> None:
-        converted = [
-            (self._attributes[prefix], {name: await self._attributes[prefix].convert(name, narrow)})
-            for prefix, name, narrow in changes
-        ]
+        converted: Changes = []
+        for prefix, name, narrow in changes:
+            attributes = self._attributes[prefix]
+            value = await attributes.convert(name, narrow, self._protocol)
+            converted.append((attributes, {name: value}))
         _write(converted)
         self._used = used
 
