@@ -319,5 +319,6 @@ OBJECTS = (
     CachingDiary,
     DiaryThatDropsItsCache,
     DiaryWithConstant,
+    DiaryWithTax,
 )
 """Each has the command `write(text)` and the query `read()`."""

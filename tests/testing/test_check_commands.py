@@ -259,6 +259,32 @@ def test_script_can_check_its_own_class(end: str, tmp_path: Path) -> None:
     assert 'Does it use the order of a set?' in done.stderr.splitlines()[-1]
 
 
+HIGH_PRECISION = """
+import decimal, random
+from consensual import command
+from consensual.testing import check_commands
+
+decimal.getcontext().prec = 50
+
+
+class Ledger:
+    @command
+    def book(self) -> float:
+        decimal.Decimal('1e30').quantize(decimal.Decimal('0.01'))  # raises with 28 digits
+        return random.random()
+
+
+check_commands(Ledger, ['book'])
+"""
+
+
+@pytest.mark.more
+def test_commands_run_in_the_decimal_context_that_their_module_sets(tmp_path: Path) -> None:
+    """In the default context, both copies would raise before the fault, and so be equal."""
+    (tmp_path / 'script.py').write_text(HIGH_PRECISION, encoding='utf-8')
+    assert 'let the caller draw' in run_python('script.py', folder=tmp_path).stderr
+
+
 @pytest.mark.more
 def test_module_can_be_run_by_its_name(tmp_path: Path) -> None:
     """With `python -m`, its relative imports work in the other processes, too."""

@@ -1,6 +1,7 @@
 """Objects with marked methods run in a `Simulation`, as in a `Cluster`."""
 
 import asyncio
+import decimal
 import time
 from contextlib import closing
 from dataclasses import dataclass, field
@@ -8,7 +9,7 @@ from dataclasses import dataclass, field
 import pytest
 
 from consensual import Cluster, command, query
-from consensual.raft.errors import ProcessorFailed
+from consensual.raft.errors import InvalidParameters, ProcessorFailed
 from consensual.testing import InvariantsBroken, ProcessCrashed, Simulation, check, faults, settle
 from consensual.testing.models import Counter as CounterModel
 
@@ -135,6 +136,37 @@ def test_part_that_is_also_in_another_part_becomes_two_objects(
         node.call(node.machine.right.add(2)).result()
         assert (node.machine.left.total, node.machine.right.counter.total) == (0, 2)
     assert 'is in Pair.left and again in Sum.counter' in caplog.text
+
+
+@dataclass
+class Price:
+    amount: decimal.Decimal
+
+    def __post_init__(self) -> None:
+        if self.amount < 0:
+            raise ValueError('a negative price')
+
+
+class Till:
+    @command
+    def round(self, price: Price) -> str:
+        return str(price.amount.quantize(decimal.Decimal('0.01')))
+
+
+def test_command_by_name_is_validated_by_the_hook_of_its_argument() -> None:
+    with Simulation(Till) as simulation:
+        (node,) = simulation.start_cluster(1)
+        with pytest.raises(InvalidParameters, match='a negative price'):
+            node.execute('round', {'price': {'amount': '-1'}}).result()
+
+
+def test_all_nodes_use_the_decimal_context_in_which_the_cluster_was_started() -> None:
+    with Simulation(Till) as simulation:
+        with decimal.localcontext(rounding=decimal.ROUND_HALF_UP):
+            n1, n2, _ = simulation.start_cluster(3)
+        n2.restart()
+        for node in n1, n2:
+            assert node.execute('round', {'price': {'amount': '0.125'}}).result() == '0.13'
 
 
 def test_lock_of_a_simulated_cluster_is_part_of_snapshots() -> None:

@@ -12,6 +12,7 @@ from consensual.objects.copying import Comparison, attributes_of
 from consensual.objects.machine import MethodMachine
 from consensual.objects.methods import Method, has_methods
 from consensual.raft import Context
+from consensual.raft.core.program import RELEASE
 from consensual.raft.driver.batches import join
 from consensual.testing.copies import definitions
 from consensual.testing.copies.comparison import find_difference
@@ -76,7 +77,7 @@ def _check_parts(instance: object) -> None:
     owners = {id(part): f'{type(instance).__name__}.{name}' for name, part in parts.items()}
     comparison = Comparison(owners)
     for part in parts.values():
-        join(Attributes(part).view(comparison))
+        join(Attributes(part).view(comparison, RELEASE))
 
 
 def _context_of(index: int) -> Context:

@@ -5,20 +5,27 @@ attributes with such methods. As in a `Cluster`, calls of these methods go throu
 """
 
 from collections.abc import Coroutine, Generator, Mapping
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
+from weakref import WeakKeyDictionary
 
 import msgspec
 
 from consensual.leases import PREFIX
 from consensual.machines import Lock
+from consensual.objects.decimal_context import describe_context
 from consensual.objects.machine import MethodMachine
 from consensual.objects.methods import Method, has_methods
 from consensual.raft.core.program import Program
 from consensual.raft.driver.batches import Divided
+from consensual.raft.driver.processors import handler_of
 
 if TYPE_CHECKING:
     from consensual.testing.simulation.environment import Environment
     from consensual.testing.simulation.simulated_node import SimulatedNode
+
+_contexts: WeakKeyDictionary['Environment', str] = WeakKeyDictionary()
+"""The `decimal` context of each simulation: that at the start of its first node, as in a log."""
 
 
 def is_replicated_object(made: object) -> bool:
@@ -44,7 +51,7 @@ def object_machine(instance: object, initial_state: Any = None) -> MethodMachine
     machine = MethodMachine(instance)
     if initial_state is not None:
         machine.begin_with(initial_state)
-    machine.use(Program(shape=machine.shape))
+    machine.use(Program(shape=machine.shape, environment=describe_context()))
     return machine
 
 
@@ -67,9 +74,16 @@ class SimulatedObject(MethodMachine):
         self._timeout = world.timeout
         if world.initial_state is None:
             world.initial_state = self.initial
+        environment = _contexts.setdefault(world, describe_context())
+        self._program = Program(shape=self.shape, environment=environment)
         self.begin_with(world.initial_state)
         for part in self.parts:
             part.connect(self)
+            # A simulated node does not `complete` the arguments of a command. So the hooks of their
+            # classes have not run yet, and each node must decode them, and not only restore them.
+            for action in part.methods.keys() & self.processors.keys():
+                handler, packer = handler_of(self.processors[action]), part.methods[action].packer
+                self.processors[action] = replace(handler, decode=packer.decode)
 
     def view(self) -> Any:
         """Return the state for a snapshot: the object's, and that of the locks if they are used."""
@@ -89,8 +103,9 @@ class SimulatedObject(MethodMachine):
             self.locks.restore(locks)
 
     def reset(self) -> None:
-        """Return to the initial state."""
+        """Return to the initial state. Snapshots are those of a cluster with this version."""
         super().reset()
+        self.use(self._program)
         self.locks.reset()
 
     def disconnect(self) -> None:
