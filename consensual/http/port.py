@@ -28,6 +28,7 @@ from yarl import URL
 from consensual.http.connection_errors import explain
 from consensual.http.fork import close_in_children
 from consensual.http.name_lookup import find_addresses
+from consensual.http.public_requests import is_public
 from consensual.http.rate_limited_warnings import RateLimitedWarnings
 from consensual.http.responses import Handler, error_response
 from consensual.http.sender import PEER_PATH
@@ -269,6 +270,8 @@ class Port:
         While a request is handled, its connection does not count as unauthorised, so it is not
         closed. That is safe, because requests without authorisation are refused at once.
         """
+        if is_public(request):  # it neither authorises the connection, nor needs a client's slot
+            return await handler(request)
         protocol = request.protocol
         connection = self._unauthorised.pop(protocol, None)
         if connection is None:  # an earlier request on this connection was authorised

@@ -7,7 +7,7 @@ the limit, `/health` would be refused, so a supervisor would restart a healthy n
 
 from aiohttp import web
 
-from consensual.http.responses import Handler, json_errors
+from consensual.http.responses import Handler
 
 
 def mark_as_public(handler: Handler) -> Handler:
@@ -16,10 +16,6 @@ def mark_as_public(handler: Handler) -> Handler:
     return handler
 
 
-@web.middleware
-async def answer_public_requests(request: web.Request, handler: Handler) -> web.StreamResponse:
-    """Answer a public request without the other middlewares. Add this one in front of them."""
-    own = request.match_info.handler
-    if getattr(own, 'is_public', False):
-        return await json_errors(request, own)
-    return await handler(request)
+def is_public(request: web.Request) -> bool:
+    """Return whether the route of a request needs no token."""
+    return getattr(request.match_info.handler, 'is_public', False)

@@ -19,7 +19,6 @@ from consensual.http.client_server import ClientServer
 from consensual.http.handshake import HandshakeServer
 from consensual.http.peer_server import PeerServer
 from consensual.http.port import Port
-from consensual.http.public_requests import answer_public_requests
 from consensual.http.responses import Handler, error_response
 from consensual.http.rest import Rest
 from consensual.http.sender import Sender
@@ -171,7 +170,6 @@ class Receiver(_Receiver):
         # Repeated requests (see `short_way`) skip the middlewares below, which are per connection.
         short_way = answer_repeated_requests([*app.middlewares])
         self._port.install(app)  # to limit the number of connections
-        app.middlewares.insert(0, answer_public_requests)
         connections = AcceptedConnections()
         connections.install(app)
         app.middlewares.insert(0, short_way)

@@ -173,3 +173,8 @@ async def test_application_can_add_to_the_responses_of_repeated_requests(add: An
             async with session.post('/echo', json=number) as response:
                 assert (await answer_of(response)).result == number
                 assert response.headers.get('Set-Cookie') == 'node=a; Path=/'
+
+
+async def test_middleware_of_the_application_sees_requests_that_need_no_token() -> None:
+    async with receiver_with(add_cookie) as session, session.get('/health') as response:
+        assert response.headers.get('Set-Cookie') == 'node=a; Path=/'
