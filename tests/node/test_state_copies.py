@@ -21,6 +21,7 @@ from consensual.machines import KeyValueStore
 from consensual.raft import Node, communication
 from consensual.raft.driver import regular_verification, slices, state_copies
 from consensual.raft.driver.batches import Batches, Divided
+from consensual.raft.driver.ports import MachineHooks
 from consensual.raft.errors import NodeStopped, SnapshotFailed
 from tests.support.waiting import until
 
@@ -47,6 +48,7 @@ class Words:
     def __init__(self) -> None:
         self.words: list[str] = []
         self.processors = {'say': self.say}
+        self.consensual_hooks = MachineHooks(view=self.view)
         self.on_line: Callable[[], Any] = lambda: None
         self.is_being_read = asyncio.Event()
 
