@@ -269,10 +269,13 @@ async def _acquire(lease: Lease) -> tuple[Lease, float]:
                 pause = 0.0
             sent_at = get_running_loop().time()
             call = create_task(lease.acquire())
-            if await shield(call):
+            if not await shield(call):
+                await lease.wait_until_free()
+            elif get_running_loop().time() - sent_at <= max(lease.timeout, lease.ttl / 3):
                 # The cluster began the lease after `sent_at`, so it lasts at least this long.
                 return lease, sent_at + lease.ttl
-            await lease.wait_until_free()
+            # Otherwise a capture has paused the node, and little may be left of the lease. Another
+            # attempt renews it.
         except CancelledError:
             await shield(create_task(_give_up(lease, call)))
             raise
