@@ -291,7 +291,7 @@ async def test_file_that_is_not_a_storage_is_refused_and_not_changed(
         connection.execute('CREATE TABLE t (a)')
     newer = await make(tmp_path / 'newer')
     with closing(sqlite3.connect(newer)) as connection:
-        connection.execute('PRAGMA user_version = 4')
+        connection.execute('PRAGMA user_version = 99')
     before = contents_of(tmp_path)
     for name, problem in (
         ('nothing', 'there is no file'),
@@ -299,7 +299,7 @@ async def test_file_that_is_not_a_storage_is_refused_and_not_changed(
         ('text', 'is not an SQLite file'),
         ('empty', 'is empty'),
         ('other', 'of another program'),
-        ('newer', 'has format 4'),
+        ('newer', 'has format 99'),
     ):
         for action, *arguments in ACTIONS:
             assert run(action, tmp_path / name, *arguments) == 2
@@ -385,7 +385,7 @@ async def test_commands_that_share_an_entry_are_shown_one_by_one(
     async with Node.from_url(url, sender=sender, storage=storage, processors={'a': str}) as node:
         assert await node.solo() is None
         await asyncio.gather(node.execute('a', 1), node.execute('a', [2]))
-        index = node.status.last_index
+        index = node.status.last_index - 1  # the status counts both commands
     assert run('inspect', path) == 0
     assert 'commands          2 in the log\n' in capsys.readouterr().out
     assert run('export', path, '--from', index) == 0

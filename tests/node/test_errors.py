@@ -221,10 +221,10 @@ async def _(cluster: Cluster) -> Any:
     await cluster['e'].execute('new', 1)
 
 
-@raises(errors.ProgramOutdated, "e cannot join.*the command 'add'.*start the newest version")
+@raises(errors.ProgramOutdated, "d cannot join.*the change 'new'.*start the newest version")
 async def _(cluster: Cluster) -> Any:
-    cluster.make('e', state_machine=None, processors={'new': str})
-    return await cluster['b'].attach_nodes(urls_of('e'))
+    assert await cluster.make('e', changes=['new']).solo() is None
+    return await cluster['e'].attach_nodes(urls_of('d'))
 
 
 @raises(errors.AttachFailed, r'\bd\b')

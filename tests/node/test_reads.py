@@ -236,7 +236,7 @@ async def test_confirmed_read_raises_overloaded_if_the_node_lags_behind() -> Non
         gate.clear()
         calls = [asyncio.create_task(node.enqueue('add when open', timeout=60)) for _ in range(2)]
         await asyncio.sleep(HEARTBEAT)
-        index = node.status.commit_index
+        index = node.status.commit_index - 1  # the two commands share an entry
         with pytest.raises(Overloaded, match=f'after 1 s: .* not applied entry {index} yet'):
             await node.ensure_linearizable(timeout=1)
         gate.set()

@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from consensual.raft import MessageKind, Node
+from consensual.raft import RELEASE, MessageKind, Node
 from consensual.raft.errors import ConsensualError, InvalidMessage
 from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, Cluster, answer, fail
 from tests.support.ids import readable
@@ -191,7 +191,7 @@ async def test_message_of_another_protocol_version_is_refused() -> None:
         await asyncio.sleep(2 * HEARTBEAT)
         name, kind, message = log.of_kind(MessageKind.APPEND_ENTRIES)[0]
         before = cluster[name].status
-        reply = await cluster[name].receive(kind=kind, message=message | {'version': 3})
+        reply = await cluster[name].receive(kind=kind, message=message | {'version': RELEASE + 1})
         assert reply['reason'] == 'version'
         assert 'term' not in reply
         assert '3' in reply['detail']

@@ -167,7 +167,8 @@ class Applier:
         self._cancel_restoring()
         self.copies.state_changes()
         self.applied_index = self.restored_index = self._sessions.batched = 0
-        self._commands, self.is_suspect = None, False
+        self.is_suspect = False
+        self._commands = None
         self.resets += 1
         for part in self.parts:
             part.was_reset()
@@ -281,7 +282,7 @@ class Applier:
     def trust(self) -> None:
         """End `is_suspect`, and answer the calls that have waited."""
         self.is_suspect = False
-        if not self._is_awaiting and not self.is_restoring:
+        if not (self._is_awaiting or self.is_restoring):
             self._run_between()
         self._report_index()
 
