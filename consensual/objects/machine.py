@@ -192,14 +192,10 @@ class MethodMachine:
             return result
 
         def decode(text: str) -> Any:
-            return (
-                packer.decode(text) if self._used is None else packer.restore(text, self._protocol)
-            )
+            return packer.restore(text, self._protocol)
 
         def complete(text: str) -> str:
-            text = '{}' if text.strip() == 'null' else text
-            method.validate(text)
-            return packer.complete(text)
+            return packer.complete('{}' if text.strip() == 'null' else text)
 
         def narrow(text: str, used: str) -> str:
             shape = find_used_shape(self.shape, used)
@@ -214,6 +210,7 @@ class MethodMachine:
             empty='{}',
             complete=complete,
             narrow=narrow,
+            validate=method.validate,
         )
 
     def _check(self, action: str) -> None:

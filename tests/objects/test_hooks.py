@@ -13,6 +13,8 @@ from consensual.objects import command, query
 from consensual.objects.copying import Copier
 from consensual.objects.machine import SET_INITIAL_STATE, ObjectMachine
 from consensual.raft.core.program import Program
+from consensual.raft.driver.processors import text_for_log
+from consensual.raft.errors import InvalidParameters
 from consensual.remote_object import MARK
 from tests.objects.test_machine import apply
 
@@ -107,7 +109,7 @@ def days_of(office: Any) -> list[int]:
 
 
 @for_each_ticket
-@pytest.mark.parametrize('protocol', [2, 3])
+@for_each_protocol
 def test_entry_is_applied_although_a_hook_rejects_it_now(ticket: Any, protocol: int) -> None:
     machine = start(office := make_office(ticket), protocol)
     Clock.day = 5
@@ -149,11 +151,12 @@ def test_result_reaches_its_caller_although_a_hook_rejects_it_now(ticket: Any) -
 
 
 @for_each_ticket
-def test_new_arguments_are_rejected(ticket: Any) -> None:
-    processor: Any = start(make_office(ticket), 3).processors['sell']
+@for_each_protocol
+def test_new_arguments_are_rejected(ticket: Any, protocol: int) -> None:
+    processor = start(make_office(ticket), protocol).processors['sell']
     Clock.day = 5
-    with pytest.raises(ValueError, match='expired'):
-        processor.complete('{"sold": {"day": 3}}')
+    with pytest.raises(InvalidParameters, match='expired'):
+        text_for_log('sell', '{"sold": {"day": 3}}', processor)
 
 
 @dataclass

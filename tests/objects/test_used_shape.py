@@ -14,7 +14,8 @@ from consensual.objects import command
 from consensual.objects.machine import SET_INITIAL_STATE, ObjectMachine
 from consensual.raft.core.program import Program
 from consensual.raft.core.shapes import begin_use, describe_names
-from consensual.raft.errors import NotInUse
+from consensual.raft.driver.processors import text_for_log
+from consensual.raft.errors import InvalidParameters, NotInUse
 
 
 def log(machine: Any, action: str, parameters: Any, used: Optional[str]) -> str:
@@ -219,8 +220,8 @@ def test_all_nodes_get_what_one_has_made(monkeypatch: pytest.MonkeyPatch) -> Non
     assert second.snapshot() == first.snapshot() == snapshot
     second.restore(snapshot)
     assert second.snapshot() == snapshot
-    with pytest.raises(ValueError, match='too late'):
-        log(first, 'book', {'name': 'ann', 'booking': {'day': 3, 'number': 1}}, used)
+    with pytest.raises(InvalidParameters, match='too late'):
+        text_for_log('book', text, first.processors['book'])
 
 
 def test_without_a_program_everything_is_written_as_before() -> None:

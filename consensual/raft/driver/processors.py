@@ -106,9 +106,11 @@ class CommandHandler:
     complete: takes the parameters as JSON text, and returns them with all defaults filled in.
     narrow: takes that text and the active schema. Returns the text as nodes with that schema read
         it, or raises `NotInUse` if they cannot.
+    validate: takes new parameters as JSON text, and raises `ValueError` if they must not enter the
+        log. It must reject all that `decode` rejects, which is the default.
 
-    Attributes with these names that are set on a plain function count, too. Of any other callable,
-    only `decode` counts.
+    Attributes with these names, except `validate`, that are set on a plain function count, too. Of
+    any other callable, only `decode` counts.
     """
 
     function: Processor
@@ -120,6 +122,7 @@ class CommandHandler:
     release: int = 1
     complete: Optional[Callable[[str], str]] = None
     narrow: Optional[Callable[[str, str], str]] = None
+    validate: Optional[Callable[[str], object]] = None
 
     def __post_init__(self) -> None:
         vars(self)['__wrapped__'] = self.function  # for `inspect.signature`
@@ -136,7 +139,8 @@ class CommandHandler:
     @cached_property
     def takes_any_json(self) -> bool:
         """Whether any JSON text can enter the log unchanged."""
-        return self.decode in (parameters.decode, Raw) and self.empty == 'null'
+        is_plain = self.empty == 'null' and self.validate is None
+        return is_plain and self.decode in (parameters.decode, Raw)
 
 
 _OPTIONS = 'decode', 'check', 'empty', 'size_limit', 'release', 'complete', 'narrow'
@@ -219,7 +223,7 @@ def text_for_log(action: str, text: str, processor: Processor) -> str:
     if text.strip() == 'null':
         text = handler.empty
     try:
-        handler.decode(text)
+        (handler.validate or handler.decode)(text)
     except ValueError as error:
         raise InvalidParameters(f'invalid parameters of {action!r}: {error}') from error
     return text
