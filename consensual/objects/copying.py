@@ -11,6 +11,8 @@ a type gives: dicts, lists, strings, numbers, booleans and None.
 from collections.abc import Callable, Generator, Iterator
 from contextlib import suppress
 from functools import cached_property, partial
+from heapq import merge
+from itertools import islice, repeat
 from math import isfinite
 from typing import Any, Generic, Optional, TypeVar
 
@@ -30,13 +32,16 @@ from consensual.objects.normal_form import (
 from consensual.objects.records import attributes_of, class_of, walk
 from consensual.objects.replicable_types import find_problem, ignores_fields, omits_defaults
 from consensual.objects.restoring import SETS, find_builder, has_hooks
+from consensual.raft.core.narrowing import encode_sorted
 from consensual.raft.core.program import RELEASE
 from consensual.raft.driver.batches import (
     SIZE,
+    STEP,
     Batches,
     Deferred,
     Divided,
     LargeItem,
+    SortedBatches,
     decode_part,
     join,
 )
@@ -47,6 +52,9 @@ T = TypeVar('T')
 
 LEVELS = 8
 """A large value is taken apart down to this level. A deeper tree would need too much recursion."""
+
+RUN_SIZE = 2048
+"""Items of a large set that are sorted at once."""
 
 _encode = msgspec.json.Encoder().encode
 
@@ -171,6 +179,8 @@ class Copier(Generic[T]):
             if self._layout.kind is type(value):
                 parts = self._view_parts(value, comparison, protocol)
                 return Batches(parts, is_dict=isinstance(value, dict))
+        elif is_large and isinstance(value, set | frozenset) and self._layout.kind is type(value):
+            return SortedBatches(self._view_set(value, comparison, protocol), is_dict=False)
         elif (
             is_large
             and self._inner
@@ -225,6 +235,25 @@ class Copier(Generic[T]):
                 key = _encode(keys).removeprefix(b'{').removesuffix(b'null}')
             (item,) = part.values() if isinstance(part, dict) else part
             yield LargeItem(key, self._inner['item'].view(item, comparison, protocol))
+
+    def _view_set(self, value: Any, comparison: Comparison, protocol: int) -> Iterator[bytes]:
+        """Yield the parts of a large set, in the order of `describe_state`: a merge sort."""
+        comparison.check_owners(self.name, [value])
+        items, runs, are_strings = iter(value), list[list[Any]](), True
+        while chunk := [*islice(items, RUN_SIZE)]:
+            runs.append([])
+            for part, _, _ in divide(chunk):
+                runs[-1] += self._view_part(type(value)(part), comparison.check_part, protocol)
+                yield STEP
+            are_strings = are_strings and {*map(type, runs[-1])} == {str}
+        key = None if are_strings else encode_sorted if protocol > 1 else _encode
+        for run in runs:
+            run.sort(key=key, reverse=True)
+            yield STEP
+        # Take the items out of the runs, or they would all be freed in the last step.
+        merged = merge(*(map(list.pop, repeat(run, len(run))) for run in runs), key=key)
+        while chunk := [*islice(merged, SIZE)]:
+            yield from (_encode(part) for part, _, _ in divide(chunk))
 
     def _encode_exact(self, value: Any, protocol: int) -> bytes:
         """Return the text of a value that has exact types; b'' to let `_view_part` say why not."""
@@ -292,7 +321,7 @@ class Copier(Generic[T]):
         value: Any = {dict: dict, set: set, frozenset: set}.get(kind, list)()
         add = value.extend if isinstance(value, list) else value.update
         if isinstance(state, Batches):
-            for text in state.texts:
+            for text in (each for each in state.texts if each is not STEP):
                 add(decode(text if isinstance(text, bytes) else _encode(decode_part(text))))
                 yield
         else:

@@ -1,7 +1,7 @@
 """How a large value is taken apart, so that it can be copied and restored in short steps.
 
-A dict, list or tuple is divided into parts with a few items each, and a record (a dataclass or
-`Struct`) into its fields. An item or a field that is large itself is divided in the same way.
+A collection is divided into parts with a few items each, and a record (a dataclass or `Struct`)
+into its fields. An item or a field that is large itself is divided in the same way.
 """
 
 from collections.abc import Callable, Iterator, Mapping

@@ -14,7 +14,15 @@ import msgspec
 from consensual.raft.core.narrowing import Narrower, Unused
 from consensual.raft.core.shape_types import Shape, decode
 from consensual.raft.core.shapes import add_commands, commands_of
-from consensual.raft.driver.batches import Batches, Deferred, Divided, decode_part, is_large, join
+from consensual.raft.driver.batches import (
+    Batches,
+    Deferred,
+    Divided,
+    SortedBatches,
+    decode_part,
+    is_large,
+    join,
+)
 from consensual.raft.errors import NotInUse
 
 Narrow = Callable[[Any], Any]
@@ -121,7 +129,7 @@ class UsedShape:
         if self._lenient.is_same(own, used):
             return view
         narrow = partial(self._lenient.narrow, new=own, old=used)
-        if isinstance(view, Batches):
+        if isinstance(view, Batches) and not isinstance(view, SortedBatches):
             texts = (msgspec.json.encode(narrow(decode_part(text))) for text in view.texts)
             return Batches(texts, is_dict=view.is_dict)
         return Deferred(lambda: narrow(join(view))) if is_large(view) else narrow(join(view))

@@ -13,13 +13,14 @@ from consensual.raft.driver.snapshot_codec import (
     encode_in_batches,
     join_lines,
     session_lines,
+    without_steps,
 )
 
 
 def write(type_: Any, value: Any, *, protocol: int = RELEASE) -> list[bytes]:
     """Return the lines of a value that is as deep in the state as an attribute of a `Cluster`."""
     view = Copier(type_, 'the value').view(value, Comparison(), protocol)
-    return [*encode_in_batches(Divided(parts=Divided(part=Divided(value=view))))]
+    return [*without_steps(encode_in_batches(Divided(parts=Divided(part=Divided(value=view)))))]
 
 
 def read(type_: Any, lines: list[bytes], *, protocol: int = RELEASE) -> tuple[Any, int]:

@@ -14,7 +14,7 @@ from msgspec import Meta, Struct, json
 
 from consensual.objects.columns import FEW
 from consensual.objects.copying import LEVELS, Comparison, Copier
-from consensual.raft.driver.batches import join
+from consensual.raft.driver.batches import is_deferred, join
 from consensual.raft.driver.state_digest import compute_digest
 from tests.objects.snapshot_lines import count_steps, read, write
 
@@ -107,6 +107,8 @@ LARGE: dict[str, tuple[Any, Callable[[], Any]]] = {
     'optional': (Optional[dict[int, Item]], make_items),
     'new type': (dict[str, Numbers], lambda: {'a': [*range(MANY)]}),
     'set': (dict[str, set[str]], lambda: {'a': {f'{each}' for each in range(MANY)}}),
+    'set of two types': (set[str | int], lambda: {*range(10), *map(str, range(MANY))}),
+    'set of records': (set[Point], lambda: {Point(each / 2) for each in range(MANY)}),
     'frozenset': (frozenset[int], lambda: frozenset(range(MANY))),
     'tuple': (tuple[int, ...], lambda: tuple(range(MANY))),
     'tuple of large items': (tuple[list[int], ...], lambda: ([*range(MANY)], [1])),
@@ -152,6 +154,18 @@ def test_few_but_long_texts_do_not_share_a_line(is_key: bool, length: int) -> No
     assert max(map(len, lines)) < 1.1 * length
     restored, steps = read(dict[str, str], lines)
     assert (restored, steps >= len(value)) == (value, True)
+
+
+@pytest.mark.parametrize('protocol', [1, 3])
+def test_large_set_is_read_in_short_steps(protocol: int) -> None:
+    view = Copier[Any](set[int], 'the value').view({*range(MANY)}, Comparison(), protocol)
+    assert not is_deferred(view)
+    assert join(view) == sorted(range(MANY), key=str)
+
+
+def test_one_item_of_a_large_set_whose_copy_would_differ_is_refused() -> None:
+    with pytest.raises(ValueError, match=r'the value contains 7, which would be 7\.0'):
+        write(set[float], {7, *(each + 0.5 for each in range(MANY))})
 
 
 def test_new_fields_of_a_large_record_get_their_defaults_as_in_a_small_one() -> None:

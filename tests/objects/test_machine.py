@@ -17,7 +17,13 @@ from consensual.objects import command, context
 from consensual.objects.machine import SET_INITIAL_STATE, ObjectMachine
 from consensual.raft.core.sessions import Sessions
 from consensual.raft.driver.ports import Context
-from consensual.raft.driver.snapshot_codec import END, decode, encode_in_batches, session_lines
+from consensual.raft.driver.snapshot_codec import (
+    END,
+    decode,
+    encode_in_batches,
+    session_lines,
+    without_steps,
+)
 from consensual.raft.errors import InvalidParameters
 from tests.objects.stock import Size, Stock
 
@@ -436,7 +442,9 @@ def test_large_state_is_restored_from_its_lines(size: int) -> None:
     hall: Any = machine.parts[0].instance
     for name, value in vars(make_hall(size)).items():
         setattr(hall, name, value)
-    text = b'\n'.join([*session_lines(Sessions()), *encode_in_batches(machine.view()), END])
+    text = b'\n'.join(
+        [*session_lines(Sessions()), *without_steps(encode_in_batches(machine.view())), END]
+    )
     for is_divided in (False, True):
         value = decode(BytesIO(text), is_divided=is_divided).state
         other.restore(value)
@@ -446,7 +454,7 @@ def test_large_state_is_restored_from_its_lines(size: int) -> None:
 
 
 def restore_from_lines(machine: ObjectMachine, state: Any) -> None:
-    text = b'\n'.join([*session_lines(Sessions()), *encode_in_batches(state), END])
+    text = b'\n'.join([*session_lines(Sessions()), *without_steps(encode_in_batches(state)), END])
     machine.restore(decode(BytesIO(text), is_divided=True).state)
 
 

@@ -5,12 +5,13 @@ import os
 import subprocess
 import sys
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any, NamedTuple, Optional, Union
 
 import pytest
 from msgspec import Struct
 
-from consensual.objects import command
+from consensual.objects import Cluster, command
 from consensual.objects.machine import ObjectMachine
 from tests.objects.stock import Size
 
@@ -102,3 +103,28 @@ def test_result_is_the_same_on_all_nodes() -> None:
     machine.has_initial_state = True
     read: Any = machine.processors['read']
     assert read(read.decode('{}')) == sorted(LETTERS)
+
+
+@dataclass
+class Guests:
+    names: set[str] = field(default_factory=set)
+
+    @command
+    def invite(self, count: int) -> None:
+        self.names.update(map(str, range(count)))
+
+
+@pytest.mark.more
+@pytest.mark.asyncio
+@pytest.mark.filterwarnings('ignore:This process .* is multi-threaded:DeprecationWarning')
+@pytest.mark.parametrize('may_fork', [False, True])
+async def test_large_set_is_restored_from_a_snapshot(may_fork: bool, tmp_path: Path) -> None:
+    def make() -> Cluster[Guests]:
+        url = 'memory://a'
+        return Cluster(url, peers=[url], state=Guests(), data=tmp_path, may_fork=may_fork)
+
+    async with make() as cluster:
+        await cluster.state.invite(50_000)
+        await cluster.node.operations.take_snapshot()
+    async with make() as cluster:
+        assert cluster.state.names == {*map(str, range(50_000))}

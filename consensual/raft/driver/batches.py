@@ -12,6 +12,9 @@ from msgspec import json
 SIZE = 256
 """Maximum number of items in one text."""
 
+STEP = b'\0'
+"""Takes the place of a text or line after work without output, so that the event loop can run."""
+
 _decode = json.Decoder().decode
 
 
@@ -29,7 +32,8 @@ class LargeItem(NamedTuple):
 class Batches:
     """A large dict or list.
 
-    texts: each is a JSON dict or list with some of the items, or a `LargeItem`. Iterate only once.
+    texts: each is a JSON dict or list with some of the items, or a `LargeItem`, or `STEP`. Iterate
+        only once.
     """
 
     def __init__(self, texts: Iterable[bytes | LargeItem], *, is_dict: bool) -> None:
@@ -38,7 +42,7 @@ class Batches:
 
     def join(self) -> Any:
         """Return the whole value, as JSON types."""
-        parts = map(decode_part, self.texts)
+        parts = (decode_part(text) for text in self.texts if text is not STEP)
         if self.is_dict:
             return {key: item for part in parts for key, item in part.items()}
         return [item for part in parts for item in part]
@@ -49,6 +53,10 @@ def decode_part(text: bytes | LargeItem) -> Any:
     if isinstance(text, bytes):
         return _decode(text)
     return {_decode(text.key[:-1]): join(text.value)} if text.key else [join(text.value)]
+
+
+class SortedBatches(Batches):
+    """A large set, as a sorted list. If its items are changed, it must be sorted as a whole."""
 
 
 class Deferred:

@@ -33,7 +33,7 @@ from consensual.raft.core.messages import SNAPSHOT_LIMIT
 from consensual.raft.core.sessions import Sessions
 from consensual.raft.driver import parameters
 from consensual.raft.driver.batches import SIZE as BATCH_SIZE
-from consensual.raft.driver.batches import Batches, Deferred, Divided
+from consensual.raft.driver.batches import STEP, Batches, Deferred, Divided
 from consensual.raft.driver.processors import Outcome
 from consensual.raft.errors import OutcomeUnknown, ProcessorFailed, SnapshotFailed
 
@@ -206,7 +206,8 @@ def encode_copy(state: Any) -> Iterator[bytes]:
 def encode_in_batches(value: Any, depth: int = 4, path: str = 'it') -> Iterator[bytes]:
     """Yield the JSON text of a value in short lines. Only the outer `depth` levels are split.
 
-    value: JSON types, or a `Divided` dict.
+    value: JSON types, or a `Divided` dict. Only with the latter, a line can be `STEP`; see
+        `without_steps`.
     path: see `_encode_checked`.
     """
     if isinstance(value, Deferred | Batches):
@@ -243,17 +244,26 @@ def encode_in_batches(value: Any, depth: int = 4, path: str = 'it') -> Iterator[
         yield _encode_checked(value, path)
 
 
+def without_steps(lines: Iterable[bytes]) -> Iterator[bytes]:
+    """Return the lines of `encode_in_batches` that are output."""
+    return (line for line in lines if line is not STEP)
+
+
 def _encode_large(value: Deferred | Batches) -> Iterator[bytes]:
     if isinstance(value, Deferred):
         return (yield from encode_in_batches(value.make()))
     yield b'{' if value.is_dict else b'['
-    for number, text in enumerate(value.texts):
-        comma = b',' if number else b''
+    comma = b''
+    for text in value.texts:
+        if text is STEP:
+            yield STEP
+            continue
         if isinstance(text, bytes):
             yield comma + text[1:-1]
         else:
             yield comma + text.key
             yield from encode_in_batches(text.value)
+        comma = b','
     yield b'}' if value.is_dict else b']'
 
 

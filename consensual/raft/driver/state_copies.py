@@ -25,7 +25,7 @@ from consensual.raft.driver.forked_job import (
 from consensual.raft.driver.guarded_machine import GuardedMachine
 from consensual.raft.driver.processors import Outcome, describe_error
 from consensual.raft.driver.slices import SLICE_TIME, run_in_slices
-from consensual.raft.driver.snapshot_codec import session_lines
+from consensual.raft.driver.snapshot_codec import session_lines, without_steps
 from consensual.raft.driver.threads import own_threads
 from consensual.raft.errors import SnapshotFailed
 
@@ -147,7 +147,7 @@ class StateCopies:
         self.is_state_large = True
         if self._can_fork:
             try:
-                forked = ForkedJob(job, chain(lines, current, copied))
+                forked = ForkedJob(job, without_steps(chain(lines, current, copied)))
             except Exception as error:  # noqa: BLE001 - an audit hook can raise anything
                 self._warn_once(
                     'the process cannot fork, so commands wait while a large state is captured: '
@@ -226,7 +226,7 @@ class StateCopies:
 
 
 def _run(job: Job, lines: Iterator[bytes]) -> Copy:
-    return collect(job(lines))
+    return collect(job(without_steps(lines)))
 
 
 def _read_all(lines: Iterable[bytes]) -> Generator[None, None, list[bytes]]:
