@@ -59,7 +59,7 @@ try {
     # many tests wait for timers, so one more of them runs at a time than there are processors
     $env:PYTEST_XDIST_AUTO_NUM_WORKERS = [Environment]::ProcessorCount + 1
     # tests that kill and stop real processes run by themselves; they run even if the others failed
-    $alone = @('tests/processes', 'tests/crashes', 'tests/clients')
+    $alone = @('tests/integration/processes', 'tests/system/crashes', 'tests/system/clients')
     $ignored = @($alone | ForEach-Object { "--ignore=$_" })
     $status = 0
     python -m pytest @selection --numprocesses auto --dist worksteal @ignored

@@ -40,7 +40,7 @@ fi
 # many tests wait for timers, so one more of them runs at a time than there are processors
 export PYTEST_XDIST_AUTO_NUM_WORKERS=$(($(getconf _NPROCESSORS_ONLN) + 1))
 # tests that kill and stop real processes run by themselves; they run even if the others failed
-alone=(tests/processes tests/crashes tests/clients)
+alone=(tests/integration/processes tests/system/crashes tests/system/clients)
 status=0
 python -m pytest ${selection[@]+"${selection[@]}"} --numprocesses auto --dist worksteal "${alone[@]/#/--ignore=}" || status=$?
 python -m pytest ${selection[@]+"${selection[@]}"} "${alone[@]}" || status=$?

@@ -15,8 +15,15 @@ from environment import LOCK, ROOT, create, install_packages, python_of
 FOLDER = ROOT / 'build' / 'oldest'
 TOOLS = 'hypothesis', 'looptime', 'psutil', 'pytest', 'pytest-asyncio', 'trustme'
 STEPS = {
-    'requirements.txt': ('tests/node/test_construction.py', 'tests/node/test_parameters.py'),
-    'setup.py': ('tests/http', 'tests/etcd/test_grpc_port.py', 'tests/cli/test_demo_live.py'),
+    'requirements.txt': (
+        'tests/unit/raft/node/test_construction.py',
+        'tests/unit/raft/node/test_parameters.py',
+    ),
+    'setup.py': (
+        'tests/unit/http',
+        'tests/unit/etcd/test_grpc_port.py',
+        'tests/unit/cli/test_demo_live.py',
+    ),
 }
 """The files that state the oldest versions, and the tests that use these packages."""
 

@@ -1,4 +1,4 @@
-"""The API's tests on uvloop: `python -m pytest -p tests.on_uvloop tests/node`.
+"""The API's tests on uvloop: `python -m pytest -p tests.on_uvloop tests/unit/raft/node`.
 
 uvloop has no virtual time, so this takes minutes. Tests that need virtual time are left out.
 """

@@ -19,4 +19,4 @@ jobs:
       - run: ./run-tests.sh
         env:
           PYTHON: python
-      - run: .venv/bin/python -m pytest -p tests.on_uvloop tests/node --numprocesses 8
+      - run: .venv/bin/python -m pytest -p tests.on_uvloop tests/unit/raft/node --numprocesses 8

@@ -10,7 +10,7 @@ import pytest
 from consensual.raft import Storage, Stored
 from consensual.raft.errors import StorageCorrupted
 from consensual.testing.conformance import StorageConformance, page_cache
-from tests.conformance import file_storages as storages
+from tests.integration.conformance import file_storages as storages
 
 
 class TestFileStorage(StorageConformance):

@@ -9,7 +9,7 @@ from yarl import URL
 
 from consensual.raft.driver.ports import Endpoint
 from consensual.testing.conformance import TransportConformance
-from tests.conformance import socket_transports as transports
+from tests.integration.conformance import socket_transports as transports
 
 
 class TestSocketTransport(TransportConformance):

@@ -15,10 +15,10 @@ from yarl import URL
 from consensual.raft import Storage
 from consensual.raft.driver.ports import Endpoint
 from consensual.testing.conformance import StorageConformance, TransportConformance
-from tests.conformance import broken_storages as storages
-from tests.conformance import broken_transports as transports
-from tests.conformance import file_storages, socket_transports
-from tests.conformance.broken_transports import posting
+from tests.integration.conformance import broken_storages as storages
+from tests.integration.conformance import broken_transports as transports
+from tests.integration.conformance import file_storages, socket_transports
+from tests.integration.conformance.broken_transports import posting
 from tests.support.marks import in_virtual_time
 
 pytestmark = in_virtual_time

@@ -1,4 +1,4 @@
 """Mutants: errors in one line of the library, on purpose, that the simulator or a test must find.
 
-`python -m tests.mutants` runs the simulator with each mutant and prints the results.
+`python -m tests.integration.mutants` runs the simulator with each mutant and prints the results.
 """

@@ -1,4 +1,4 @@
-"""`python -m tests.mutants`: run the simulator, or tests, with each mutant; print the results."""
+"""`python -m tests.integration.mutants`: run the simulator, or tests, with each mutant."""
 
 import argparse
 import sys
@@ -6,10 +6,10 @@ from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Optional
 
-from tests.mutants.catalogue import MUTANTS, TESTED
-from tests.mutants.mutant import Mutant
-from tests.mutants.runner import SimulationResult, run_tests, simulate
-from tests.mutants.survivors import HARMLESS, OUT_OF_REACH
+from tests.integration.mutants.catalogue import MUTANTS, TESTED
+from tests.integration.mutants.mutant import Mutant
+from tests.integration.mutants.runner import SimulationResult, run_tests, simulate
+from tests.integration.mutants.survivors import HARMLESS, OUT_OF_REACH
 
 ALL = *MUTANTS, *TESTED, *HARMLESS, *OUT_OF_REACH
 
@@ -17,7 +17,7 @@ ALL = *MUTANTS, *TESTED, *HARMLESS, *OUT_OF_REACH
 def main(arguments: Sequence[str]) -> int:
     """Print a table; return 0 if all mutants are killed, 1 if one survives, 2 for bad input."""
     parser = argparse.ArgumentParser(
-        prog='python -m tests.mutants',
+        prog='python -m tests.integration.mutants',
         description='Run the simulator with errors in the library, which it must find.',
     )
     parser.add_argument(

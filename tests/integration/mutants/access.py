@@ -1,11 +1,14 @@
 """Mutants of the protection against unauthorised access: the peer handshake, tokens, host names."""
 
-from tests.mutants.mutant import Edit, Mutant
+from tests.integration.mutants.mutant import Edit, Mutant
 
 HANDSHAKE, ACCESS_FILE, REST = '../http/handshake.py', '../http/access.py', '../http/rest.py'
 PUBLIC = '../http/public_requests.py'
-SHORT_WAY, SHORT_WAY_TESTS = '../http/short_way.py', 'tests/http/test_short_way.py'
-HANDSHAKE_TESTS, ACCESS_TESTS = 'tests/http/test_handshake.py', 'tests/http/test_access.py'
+SHORT_WAY, SHORT_WAY_TESTS = '../http/short_way.py', 'tests/unit/http/test_short_way.py'
+HANDSHAKE_TESTS, ACCESS_TESTS = (
+    'tests/unit/http/test_handshake.py',
+    'tests/unit/http/test_access.py',
+)
 
 ACCESS = (
     Mutant(
@@ -90,7 +93,7 @@ ACCESS = (
         'an empty request does not detach a member of a cluster',
         0,
         killed_by=(
-            'tests/http/test_rest.py',
+            'tests/unit/http/test_rest.py',
             'test_member_does_not_leave_its_cluster_by_an_empty_request',
         ),
     ),
@@ -103,7 +106,7 @@ ACCESS = (
         ),
         'the data of the web page need a login',
         0,
-        killed_by=('tests/http/test_dashboard.py', 'test_data_need_a_login'),
+        killed_by=('tests/unit/http/test_dashboard.py', 'test_data_need_a_login'),
     ),
     Mutant(
         'pages_at_other_ports_can_read_the_data',
@@ -114,7 +117,7 @@ ACCESS = (
         ),
         'only the web page of the node itself can read its data',
         0,
-        killed_by=('tests/http/test_dashboard.py', 'test_other_sites_cannot_read_the_data'),
+        killed_by=('tests/unit/http/test_dashboard.py', 'test_other_sites_cannot_read_the_data'),
     ),
     Mutant(
         'file_of_the_page_authorises_a_connection',
@@ -122,7 +125,7 @@ ACCESS = (
         'a connection is authorised only by a request that needs a token',
         0,
         killed_by=(
-            'tests/http/test_dashboard.py',
+            'tests/unit/http/test_dashboard.py',
             'test_reading_the_files_does_not_authorise_a_connection',
         ),
     ),

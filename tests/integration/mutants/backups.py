@@ -1,8 +1,8 @@
 """Mutants of backups, and of clusters that begin with one."""
 
-from tests.mutants.mutant import Edit, Mutant
+from tests.integration.mutants.mutant import Edit, Mutant
 
-SOLO, SOLO_TESTS = 'core/solo.py', 'tests/core/test_solo.py'
+SOLO, SOLO_TESTS = 'core/solo.py', 'tests/unit/raft/core/test_solo.py'
 
 BACKED_UP = (
     Mutant(
@@ -29,7 +29,7 @@ BACKED_UP = (
         'a backup has every command that was completed before (docs/design.md §4)',
         0,
         killed_by=(
-            'tests/http/test_backups.py',
+            'tests/unit/http/test_backups.py',
             'test_backup_of_a_follower_has_every_completed_command',
         ),
     ),

@@ -1,9 +1,9 @@
 """Mutants of batches: commands that share an entry of the log."""
 
-from tests.mutants.mutant import Edit, Mutant
+from tests.integration.mutants.mutant import Edit, Mutant
 
-CORE, NODE = 'tests/core/test_command_batches.py', 'tests/node/test_batches.py'
-BLOCKING = 'tests/node/test_blocking_processors.py'
+CORE, NODE = 'tests/unit/raft/core/test_command_batches.py', 'tests/unit/raft/node/test_batches.py'
+BLOCKING = 'tests/unit/raft/node/test_blocking_processors.py'
 
 BATCHES = (
     Mutant(

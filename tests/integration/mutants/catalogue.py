@@ -6,24 +6,24 @@ TESTED: a test kills them, and the simulator is not tried.
 For mutants that the simulator cannot kill, with the reasons, see `survivors`.
 """
 
-from tests.mutants.access import ACCESS
-from tests.mutants.backups import BACKED_UP
-from tests.mutants.batches import BATCHES
-from tests.mutants.compaction import SENDING, TAKING
-from tests.mutants.elections import DURABLE, ELECTIONS
-from tests.mutants.files import FILES
-from tests.mutants.founding import FOUNDED
-from tests.mutants.installing import INSTALLING, RESTORING
-from tests.mutants.limits import LIMITS
-from tests.mutants.logs import LOGS
-from tests.mutants.lost import LOST, NOTICED
-from tests.mutants.members import MEMBERS
-from tests.mutants.outcomes import OUTCOMES
-from tests.mutants.programs import IN_USE
-from tests.mutants.retention import RETAINED
-from tests.mutants.services import SERVICES
-from tests.mutants.slow_links import SLOW_LINKS
-from tests.mutants.snapshots import COMPACTED
+from tests.integration.mutants.access import ACCESS
+from tests.integration.mutants.backups import BACKED_UP
+from tests.integration.mutants.batches import BATCHES
+from tests.integration.mutants.compaction import SENDING, TAKING
+from tests.integration.mutants.elections import DURABLE, ELECTIONS
+from tests.integration.mutants.files import FILES
+from tests.integration.mutants.founding import FOUNDED
+from tests.integration.mutants.installing import INSTALLING, RESTORING
+from tests.integration.mutants.limits import LIMITS
+from tests.integration.mutants.logs import LOGS
+from tests.integration.mutants.lost import LOST, NOTICED
+from tests.integration.mutants.members import MEMBERS
+from tests.integration.mutants.outcomes import OUTCOMES
+from tests.integration.mutants.programs import IN_USE
+from tests.integration.mutants.retention import RETAINED
+from tests.integration.mutants.services import SERVICES
+from tests.integration.mutants.slow_links import SLOW_LINKS
+from tests.integration.mutants.snapshots import COMPACTED
 
 MUTANTS = (*ELECTIONS, *DURABLE, *LOGS, *MEMBERS, *SERVICES, *COMPACTED, *NOTICED)
 TESTED = (

@@ -1,15 +1,15 @@
 """Mutants of compaction, and of sending snapshots."""
 
-from tests.mutants.mutant import Edit, Mutant
+from tests.integration.mutants.mutant import Edit, Mutant
 
 SNAPSHOTS = 'core/snapshots.py'
 LOG = 'core/log.py'
 REPLICATION = 'core/replication.py'
 PROGRESS = 'core/progress.py'
 
-CORE_TESTS = 'tests/core/test_snapshots.py'
-LOG_TESTS = 'tests/core/test_log.py'
-TRANSFER_TESTS = 'tests/core/test_snapshot_transfer.py'
+CORE_TESTS = 'tests/unit/raft/core/test_snapshots.py'
+LOG_TESTS = 'tests/unit/raft/core/test_log.py'
+TRANSFER_TESTS = 'tests/unit/raft/core/test_snapshot_transfer.py'
 
 TAKING = (
     Mutant(
@@ -110,7 +110,7 @@ SENDING = (
         'a peer that lacks compacted entries gets a snapshot (§7)',
         0,
         killed_by=(
-            'tests/paper/test_7_log_compaction.py',
+            'tests/unit/raft/paper/test_7_log_compaction.py',
             'test_leader_sends_a_snapshot_if_it_has_discarded_the_next_entry',
         ),
     ),

@@ -1,6 +1,6 @@
 """Mutants of elections, terms and durability."""
 
-from tests.mutants.mutant import Edit, Mutant
+from tests.integration.mutants.mutant import Edit, Mutant
 
 ELECTION, TERMS = 'core/election.py', 'core/terms.py'
 QUORUM, STATE, DURABILITY = 'core/quorum.py', 'core/state.py', 'core/durability.py'

@@ -1,16 +1,16 @@
 """Mutants of the marks in a database that show whether its write-ahead log is missing."""
 
-from tests.mutants.mutant import Edit, Mutant
+from tests.integration.mutants.mutant import Edit, Mutant
 
 SQLITE_WRITER = '../storage/sqlite_writer.py'
 SQLITE_READER = '../storage/sqlite_reader.py'
 SQLITE_PATHS = '../storage/sqlite_paths.py'
 DISCARD = '../cli/discard.py'
 
-MISSING_TESTS = 'tests/storage/test_sqlite_missing_wal.py'
-LOG_TESTS = 'tests/storage/test_sqlite_log.py'
-LINK_TESTS = 'tests/storage/test_sqlite_links.py'
-DISCARD_TESTS = 'tests/cli/test_storage_discard.py'
+MISSING_TESTS = 'tests/unit/storage/test_sqlite_missing_wal.py'
+LOG_TESTS = 'tests/unit/storage/test_sqlite_log.py'
+LINK_TESTS = 'tests/unit/storage/test_sqlite_links.py'
+DISCARD_TESTS = 'tests/unit/cli/test_storage_discard.py'
 
 NEEDED = "        _set_meta(connection, 'wal', f'{records.WAL_NEEDED} {name}')"
 INCLUDED = "        _set_meta(connection, 'wal', f'{records.WAL_INCLUDED} {name}')"
@@ -61,7 +61,7 @@ FILES = (
         'a second torn write at the same place is not reported as damage',
         0,
         killed_by=(
-            'tests/storage/test_sqlite_damage.py',
+            'tests/unit/storage/test_sqlite_damage.py',
             'test_second_torn_write_at_the_same_place_is_not_reported_as_damage',
         ),
     ),
@@ -71,7 +71,7 @@ FILES = (
         'a forked process leaves the file of its parent alone',
         0,
         killed_by=(
-            'tests/storage/test_sqlite_fork.py',
+            'tests/unit/storage/test_sqlite_fork.py',
             'test_forked_child_loses_no_write_of_its_parent',
         ),
     ),

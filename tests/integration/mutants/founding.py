@@ -1,10 +1,10 @@
 """Mutants of the founding of a cluster from a list of nodes."""
 
-from tests.mutants.mutant import Edit, Mutant
+from tests.integration.mutants.mutant import Edit, Mutant
 
 FOUNDING, LEARNERS, MEMBERSHIP = 'core/founding.py', 'core/learners.py', 'core/membership.py'
 DEPARTURE = 'core/departure.py'
-TEST, NODE_TEST = 'tests/core/test_founding.py', 'tests/node/test_founding.py'
+TEST, NODE_TEST = 'tests/unit/raft/core/test_founding.py', 'tests/unit/raft/node/test_founding.py'
 
 FOUNDED = (
     Mutant(

@@ -1,6 +1,6 @@
 """Mutants of snapshots that are installed, restored and stored."""
 
-from tests.mutants.mutant import Edit, Mutant
+from tests.integration.mutants.mutant import Edit, Mutant
 
 MESSAGES = 'core/message_codec.py'
 SNAPSHOT_TRANSFER = 'core/snapshot_transfer.py'
@@ -15,16 +15,16 @@ SQLITE_WRITER = '../storage/sqlite_writer.py'
 LOG_RANGE = '../storage/log_range.py'
 SQLITE_READER = '../storage/sqlite_reader.py'
 
-PIECE_TESTS = 'tests/core/test_snapshot_pieces.py'
-PAPER = 'tests/paper/test_7_log_compaction.py'
-DURABILITY_TESTS = 'tests/core/test_snapshot_durability.py'
-TRANSFER_TESTS = 'tests/node/test_snapshot_transfers.py'
-RESTORING_TESTS = 'tests/node/test_restoring.py'
-BETWEEN_TESTS = 'tests/node/test_between_commands.py'
-COPY_TESTS = 'tests/node/test_state_copies.py'
-TAKING_TESTS = 'tests/node/test_snapshots.py'
-STORAGE_TESTS = 'tests/storage/test_sqlite_snapshots.py'
-DAMAGE_TESTS = 'tests/storage/test_sqlite_damage.py'
+PIECE_TESTS = 'tests/unit/raft/core/test_snapshot_pieces.py'
+PAPER = 'tests/unit/raft/paper/test_7_log_compaction.py'
+DURABILITY_TESTS = 'tests/unit/raft/core/test_snapshot_durability.py'
+TRANSFER_TESTS = 'tests/unit/raft/node/test_snapshot_transfers.py'
+RESTORING_TESTS = 'tests/unit/raft/node/test_restoring.py'
+BETWEEN_TESTS = 'tests/unit/raft/node/test_between_commands.py'
+COPY_TESTS = 'tests/unit/raft/node/test_state_copies.py'
+TAKING_TESTS = 'tests/unit/raft/node/test_snapshots.py'
+STORAGE_TESTS = 'tests/unit/storage/test_sqlite_snapshots.py'
+DAMAGE_TESTS = 'tests/unit/storage/test_sqlite_damage.py'
 
 INSTALLING = (
     Mutant(
@@ -161,7 +161,7 @@ INSTALLING = (
         'entries that were compacted away are committed, so they match (§7)',
         0,
         killed_by=(
-            'tests/core/test_snapshots.py',
+            'tests/unit/raft/core/test_snapshots.py',
             'test_late_entries_below_the_base_are_skipped',
         ),
     ),
@@ -276,7 +276,7 @@ RESTORING = (
         'the state is not read while a command is applied (docs/design.md §2)',
         0,
         killed_by=(
-            'tests/node/test_reads.py',
+            'tests/unit/raft/node/test_reads.py',
             'test_read_that_waits_for_a_processor_fails_if_the_node_is_reset_meanwhile',
         ),
     ),
@@ -364,7 +364,7 @@ RESTORING = (
         'a snapshot is written in pieces, with other writes between them (docs/design.md §3)',
         0,
         killed_by=(
-            'tests/node/test_staging.py',
+            'tests/unit/raft/node/test_staging.py',
             'test_snapshot_is_staged_before_the_write_that_refers_to_it',
         ),
     ),

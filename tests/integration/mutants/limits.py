@@ -1,13 +1,13 @@
 """Mutants of the limits for commands and connections, and of clients that use one cluster."""
 
-from tests.mutants.mutant import Edit, Mutant
+from tests.integration.mutants.mutant import Edit, Mutant
 
 COMMAND_REQUESTS, LEADER_TRACKER, PORT = (
     'driver/command_requests.py',
     '../http/leader_tracker.py',
     '../http/port.py',
 )
-WAITING_TESTS = 'tests/node/test_waiting_commands.py'
+WAITING_TESTS = 'tests/unit/raft/node/test_waiting_commands.py'
 
 LIMITS = (
     Mutant(
@@ -45,7 +45,7 @@ LIMITS = (
         'a command does not go to a node that left the cluster of its client',
         0,
         killed_by=(
-            'tests/http/test_client_clusters.py',
+            'tests/unit/http/test_client_clusters.py',
             'test_detached_seed_is_not_used_when_the_leader_is_lost',
         ),
     ),
@@ -55,7 +55,7 @@ LIMITS = (
         'connections without an authorised request cannot use up the file descriptors',
         0,
         killed_by=(
-            'tests/http/test_port.py',
+            'tests/unit/http/test_port.py',
             'test_oldest_connection_without_an_authorised_request_is_closed',
         ),
     ),

@@ -1,6 +1,6 @@
 """Mutants of replication and commitment."""
 
-from tests.mutants.mutant import Edit, Mutant
+from tests.integration.mutants.mutant import Edit, Mutant
 
 REPLICATION, COMMITMENT, QUORUM = 'core/replication.py', 'core/commitment.py', 'core/quorum.py'
 

@@ -3,18 +3,18 @@
 The simulator kills those in `NOTICED`, and tests kill those in `LOST`.
 """
 
-from tests.mutants.mutant import Edit, Mutant
+from tests.integration.mutants.mutant import Edit, Mutant
 
 DEPARTURE, ROUTING = 'core/departure.py', 'core/routing.py'
 LEARNERS, REPLICATION = 'core/learners.py', 'core/replication.py'
 MEMBERSHIP, STATE = 'core/membership.py', 'core/state.py'
 SNAPSHOTS = 'core/snapshots.py'
 
-LOST_DATA_TESTS = 'tests/core/test_lost_data.py'
-READMISSION_TESTS = 'tests/core/test_readmission.py'
-MEMBER_TESTS = 'tests/core/test_snapshot_membership.py'
-LEARNER_TESTS = 'tests/paper/test_thesis_4_2_learners.py'
-STALL_TESTS = 'tests/core/test_stalled_disks.py'
+LOST_DATA_TESTS = 'tests/unit/raft/core/test_lost_data.py'
+READMISSION_TESTS = 'tests/unit/raft/core/test_readmission.py'
+MEMBER_TESTS = 'tests/unit/raft/core/test_snapshot_membership.py'
+LEARNER_TESTS = 'tests/unit/raft/paper/test_thesis_4_2_learners.py'
+STALL_TESTS = 'tests/unit/raft/core/test_stalled_disks.py'
 
 NOTICED = (
     Mutant(

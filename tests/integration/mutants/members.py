@@ -1,6 +1,6 @@
 """Mutants of membership and identity: voters, learners, and incarnations."""
 
-from tests.mutants.mutant import Edit, Mutant
+from tests.integration.mutants.mutant import Edit, Mutant
 
 MEMBERSHIP, ROUTING, STATE = 'core/membership.py', 'core/routing.py', 'core/state.py'
 JOINT, LEARNERS, DEPARTURE = 'core/joint.py', 'core/learners.py', 'core/departure.py'

@@ -1,14 +1,14 @@
 """Mutants of the outcomes that callers get. Tests kill them, not the simulator."""
 
-from tests.mutants.mutant import Edit, Mutant
+from tests.integration.mutants.mutant import Edit, Mutant
 
 LEADER_REQUESTS, MEMBERSHIP_REQUESTS, COMMAND_REQUESTS = (
     'driver/leader_requests.py',
     'driver/membership_requests.py',
     'driver/command_requests.py',
 )
-TEST = 'tests/node/test_outcomes.py'
-SESSIONS_TEST = 'tests/node/test_evicted_sessions.py'
+TEST = 'tests/unit/raft/node/test_outcomes.py'
+SESSIONS_TEST = 'tests/unit/raft/node/test_evicted_sessions.py'
 
 OUTCOMES = (
     Mutant(
@@ -90,6 +90,9 @@ OUTCOMES = (
         ),
         'a reset erases the state machine (docs/design.md §2)',
         0,
-        killed_by=('tests/node/test_detach.py', 'test_detach_of_a_detached_node_resets_it'),
+        killed_by=(
+            'tests/unit/raft/node/test_detach.py',
+            'test_detach_of_a_detached_node_resets_it',
+        ),
     ),
 )

@@ -1,12 +1,12 @@
 """Mutants of the rules for upgrades: which program is in use, and what follows from it."""
 
-from tests.mutants.mutant import Edit, Mutant
+from tests.integration.mutants.mutant import Edit, Mutant
 
 UPGRADES, PROGRAM, LEARNERS = 'core/upgrades.py', 'core/program.py', 'core/learners.py'
 SOLO, CHECK = 'core/solo.py', 'driver/command_check.py'
 MACHINE, SHAPES = '../objects/machine.py', 'core/shapes.py'
-SHAPE_TEST = 'tests/objects/test_used_shape.py'
-TEST, SIMULATION = 'tests/core/test_programs.py', 'tests/simulation/test_upgrades.py'
+SHAPE_TEST = 'tests/unit/objects/test_used_shape.py'
+TEST, SIMULATION = 'tests/unit/raft/core/test_programs.py', 'tests/unit/simulation/test_upgrades.py'
 
 IN_USE = (
     # When a program comes into use.
@@ -262,6 +262,9 @@ IN_USE = (
         ),
         'a program with another default for the same field does not contain the other one',
         0,
-        killed_by=('tests/objects/test_shapes.py', 'test_shape_must_read_old_values_as_before'),
+        killed_by=(
+            'tests/unit/objects/test_shapes.py',
+            'test_shape_must_read_old_values_as_before',
+        ),
     ),
 )

@@ -1,10 +1,10 @@
 """Mutants of how long things are kept: keys that have expired, and the results of commands."""
 
-from tests.mutants.mutant import Edit, Mutant
+from tests.integration.mutants.mutant import Edit, Mutant
 
 RESULTS, SESSIONS = 'driver/retained_results.py', 'core/sessions.py'
 STORE = '../machines/store.py'
-MASS_EXPIRY = 'tests/machines/test_mass_expiry.py'
+MASS_EXPIRY = 'tests/unit/machines/test_mass_expiry.py'
 
 RETAINED = (
     Mutant(
@@ -24,7 +24,7 @@ RETAINED = (
         'a log of an earlier release leads to the same state',
         0,
         killed_by=(
-            'tests/machines/test_release_1.py',
+            'tests/unit/machines/test_release_1.py',
             'test_log_of_release_1_leads_to_the_same_state',
         ),
     ),
@@ -34,7 +34,7 @@ RETAINED = (
         'the results that all nodes keep for retries have a limit in total',
         0,
         killed_by=(
-            'tests/node/test_retained_results.py',
+            'tests/unit/raft/node/test_retained_results.py',
             'test_results_of_clients_that_have_left_are_limited_in_total',
         ),
     ),
@@ -48,7 +48,7 @@ RETAINED = (
         'the leader acknowledges only results of commands that were applied',
         0,
         killed_by=(
-            'tests/simulation/test_retained_results.py',
+            'tests/unit/simulation/test_retained_results.py',
             'test_commands_are_applied_once_while_results_are_given_up',
         ),
     ),
@@ -58,7 +58,7 @@ RETAINED = (
         'a leader gives a node of release 2 no cause to apply a command twice',
         0,
         killed_by=(
-            'tests/node/test_overtaken_commands.py',
+            'tests/unit/raft/node/test_overtaken_commands.py',
             'test_no_command_is_overtaken_while_protocol_2_is_active',
         ),
     ),
@@ -68,7 +68,7 @@ RETAINED = (
         'a configuration does not grow with the number of earlier members',
         0,
         killed_by=(
-            'tests/core/test_detached_nodes.py',
+            'tests/unit/raft/core/test_detached_nodes.py',
             'test_node_that_was_detached_first_is_forgotten',
         ),
     ),

@@ -18,7 +18,7 @@ from typing import Any, Optional
 
 from msgspec import Struct
 
-from tests.mutants.mutant import PACKAGE, Mutant, OutdatedMutant, copy_package
+from tests.integration.mutants.mutant import PACKAGE, Mutant, OutdatedMutant, copy_package
 
 SECONDS = 20.0
 """Duration of one simulation, in virtual time."""

@@ -1,6 +1,6 @@
 """Mutants of reads, of client sessions, and of applying commands."""
 
-from tests.mutants.mutant import Edit, Mutant
+from tests.integration.mutants.mutant import Edit, Mutant
 
 READS, COMMITMENT, SESSIONS = 'core/reads.py', 'core/commitment.py', 'core/sessions.py'
 READ_REQUESTS, COMMAND_REQUESTS, APPLIER = (
@@ -99,7 +99,7 @@ SERVICES = (
         'a command gets a new number only if the old one cannot be applied (thesis §6.3)',
         100,
         killed_by=(
-            'tests/node/test_overtaken_commands.py',
+            'tests/unit/raft/node/test_overtaken_commands.py',
             'test_overtaken_command_and_a_later_one_are_applied_once',
         ),
         has_stress=True,
@@ -114,7 +114,7 @@ SERVICES = (
         'a command of an evicted session is never applied (thesis §6.3)',
         100,
         killed_by=(
-            'tests/paper/test_thesis_6_3_sessions.py',
+            'tests/unit/raft/paper/test_thesis_6_3_sessions.py',
             'test_command_of_an_unknown_session_is_not_applied',
         ),
         has_stress=True,

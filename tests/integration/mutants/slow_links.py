@@ -1,9 +1,9 @@
 """Errors in what a leader sends to a peer behind a slow link."""
 
-from tests.mutants.mutant import Edit, Mutant
+from tests.integration.mutants.mutant import Edit, Mutant
 
 REPLICATION, PROGRESS = 'core/replication.py', 'core/progress.py'
-TESTS = 'tests/core/test_slow_links.py'
+TESTS = 'tests/unit/raft/core/test_slow_links.py'
 
 SLOW_LINKS = (
     Mutant(

@@ -3,7 +3,7 @@
 The simulator kills those in `COMPACTED`. It does not kill those in `RARE`: see `survivors`.
 """
 
-from tests.mutants.mutant import Edit, Mutant
+from tests.integration.mutants.mutant import Edit, Mutant
 
 SNAPSHOTS, APPLIER = 'core/snapshots.py', 'driver/applier.py'
 INSTALL = '    if state.log.matches(snapshot.index, snapshot.term):'
@@ -15,7 +15,7 @@ COMPACTED = (
         'a log that conflicts with a snapshot is dropped (§7)',
         400,
         killed_by=(
-            'tests/paper/test_7_log_compaction.py',
+            'tests/unit/raft/paper/test_7_log_compaction.py',
             'test_log_without_the_last_entry_of_the_snapshot_is_discarded',
         ),
     ),
@@ -29,7 +29,7 @@ COMPACTED = (
         'nothing is acknowledged before it is durable (docs/design.md §3, §4)',
         400,
         killed_by=(
-            'tests/core/test_snapshot_durability.py',
+            'tests/unit/raft/core/test_snapshot_durability.py',
             'test_installed_snapshot_is_acknowledged_when_it_is_durable',
         ),
     ),
@@ -39,7 +39,7 @@ COMPACTED = (
         'a follower matches a snapshot once it has installed it (§7)',
         200,
         killed_by=(
-            'tests/core/test_snapshot_transfer.py',
+            'tests/unit/raft/core/test_snapshot_transfer.py',
             'test_each_reply_allows_the_next_chunk',
         ),
     ),
@@ -53,7 +53,7 @@ COMPACTED = (
         'a snapshot has the latest configuration of what it covers (§7)',
         200,
         killed_by=(
-            'tests/paper/test_7_log_compaction.py',
+            'tests/unit/raft/paper/test_7_log_compaction.py',
             'test_snapshot_contains_the_configuration_at_its_last_entry',
         ),
     ),
@@ -67,7 +67,7 @@ COMPACTED = (
         'client sessions are part of a snapshot (thesis §6.3)',
         200,
         killed_by=(
-            'tests/node/test_snapshot_transfers.py',
+            'tests/unit/raft/node/test_snapshot_transfers.py',
             'test_sessions_survive_a_restart_of_the_whole_cluster',
         ),
     ),
@@ -82,7 +82,7 @@ COMPACTED = (
         'the log on the disk has no gap (docs/design.md §4, Storage)',
         400,
         killed_by=(
-            'tests/core/test_snapshots.py',
+            'tests/unit/raft/core/test_snapshots.py',
             'test_entries_are_not_compacted_before_they_are_durable',
         ),
     ),
@@ -96,7 +96,7 @@ RARE = (
         'then brings back the entries that it dropped (§7)',
         200,
         killed_by=(
-            'tests/paper/test_7_log_compaction.py',
+            'tests/unit/raft/paper/test_7_log_compaction.py',
             'test_entries_after_the_snapshot_are_kept_if_the_log_matches',
         ),
     ),
@@ -106,7 +106,7 @@ RARE = (
         'all pieces must arrive twice, the second time after the entries that follow (design §4)',
         200,
         killed_by=(
-            'tests/paper/test_7_log_compaction.py',
+            'tests/unit/raft/paper/test_7_log_compaction.py',
             'test_snapshot_of_entries_that_are_applied_already_changes_nothing',
         ),
     ),
@@ -116,7 +116,7 @@ RARE = (
         'the simulated network does not damage messages',
         100,
         killed_by=(
-            'tests/core/test_snapshot_pieces.py',
+            'tests/unit/raft/core/test_snapshot_pieces.py',
             'test_snapshot_with_a_wrong_checksum_is_not_installed',
         ),
     ),
@@ -130,7 +130,7 @@ RARE = (
         'the transfer only takes longer',
         100,
         killed_by=(
-            'tests/core/test_snapshot_transfer.py',
+            'tests/unit/raft/core/test_snapshot_transfer.py',
             'test_lost_reply_causes_no_repeated_chunk',
         ),
     ),
@@ -144,7 +144,7 @@ RARE = (
         'a slow peer gets one snapshot after another, and reaches the same state',
         100,
         killed_by=(
-            'tests/core/test_snapshots.py',
+            'tests/unit/raft/core/test_snapshots.py',
             'test_log_is_kept_for_a_slow_peer_that_answers',
         ),
     ),
@@ -158,7 +158,7 @@ RARE = (
         'a node must be reset while its snapshot is encoded, which takes no time in a simulation',
         100,
         killed_by=(
-            'tests/core/test_snapshots.py',
+            'tests/unit/raft/core/test_snapshots.py',
             'test_snapshot_of_an_earlier_incarnation_is_dropped',
         ),
     ),

@@ -4,8 +4,8 @@ HARMLESS: no cluster can break a rule because of them, since another line ensure
 OUT_OF_REACH: the simulator would have to produce a situation that is too rare, or impossible there.
 """
 
-from tests.mutants.mutant import Edit, Mutant
-from tests.mutants.snapshots import RARE
+from tests.integration.mutants.mutant import Edit, Mutant
+from tests.integration.mutants.snapshots import RARE
 
 HARMLESS = (
     Mutant(
@@ -19,7 +19,7 @@ HARMLESS = (
         'a node without others sends no message with its term before its first commit',
         300,
         killed_by=(
-            'tests/paper/test_figure_2_servers.py',
+            'tests/unit/raft/paper/test_figure_2_servers.py',
             'test_only_voter_elects_itself',
         ),
     ),
@@ -33,7 +33,7 @@ HARMLESS = (
         'only leaders send these requests, and a term is durable before votes are requested',
         300,
         killed_by=(
-            'tests/core/test_durability.py',
+            'tests/unit/raft/core/test_durability.py',
             'test_append_entries_waits_until_the_leaders_term_is_durable',
         ),
     ),
@@ -48,7 +48,7 @@ HARMLESS = (
         'commits_past_the_matched_entry breaks that line, too',
         300,
         killed_by=(
-            'tests/paper/test_figure_2_append_entries.py',
+            'tests/unit/raft/paper/test_figure_2_append_entries.py',
             'test_commit_index_stops_at_the_last_entry_that_the_message_confirms',
         ),
     ),
@@ -62,7 +62,7 @@ HARMLESS = (
         'entries are committed later, after the reply to the next heartbeat, but never wrongly',
         300,
         killed_by=(
-            'tests/core/test_replication.py',
+            'tests/unit/raft/core/test_replication.py',
             'test_late_success_does_not_move_match_index_back',
         ),
     ),
@@ -76,7 +76,7 @@ HARMLESS = (
         'the target campaigns and is not elected, but no entry is lost (thesis §3.10)',
         300,
         killed_by=(
-            'tests/paper/test_thesis_3_10_transfer.py',
+            'tests/unit/raft/paper/test_thesis_3_10_transfer.py',
             'test_target_gets_missing_entries_before_timeout_now',
         ),
     ),
@@ -91,7 +91,7 @@ HARMLESS = (
         'reason; reads do not rely on the rule (thesis §4.2.3, §9.6)',
         300,
         killed_by=(
-            'tests/paper/test_thesis_4_2_3_disruption.py',
+            'tests/unit/raft/paper/test_thesis_4_2_3_disruption.py',
             'test_voter_refuses_to_vote_while_the_leader_is_alive',
         ),
     ),
@@ -106,7 +106,7 @@ HARMLESS = (
         'two transfers, which lose no entry',
         300,
         killed_by=(
-            'tests/core/test_late_replies.py',
+            'tests/unit/raft/core/test_late_replies.py',
             'test_reply_to_a_request_of_an_earlier_term_is_ignored',
         ),
     ),
@@ -120,7 +120,7 @@ HARMLESS = (
         'an accepted change begins only after the one before, but may replace another one (§6)',
         200,
         killed_by=(
-            'tests/paper/test_6_joint_consensus.py',
+            'tests/unit/raft/paper/test_6_joint_consensus.py',
             'test_second_membership_change_is_refused_until_the_first_is_committed',
         ),
     ),
@@ -134,7 +134,7 @@ HARMLESS = (
         'an accepted change begins only after such a commit (docs/design.md §4)',
         300,
         killed_by=(
-            'tests/paper/test_6_joint_consensus.py',
+            'tests/unit/raft/paper/test_6_joint_consensus.py',
             'test_new_leader_refuses_changes_until_its_no_op_is_committed',
         ),
     ),
@@ -153,7 +153,7 @@ OUT_OF_REACH = (
         'of its last entry',
         100,
         killed_by=(
-            'tests/core/test_clock.py',
+            'tests/unit/raft/core/test_clock.py',
             'test_new_leader_continues_from_the_stamp_of_its_last_entry',
         ),
     ),
@@ -167,7 +167,7 @@ OUT_OF_REACH = (
         'the simulator does not check how long leases last',
         100,
         killed_by=(
-            'tests/core/test_clock.py',
+            'tests/unit/raft/core/test_clock.py',
             'test_follower_sets_its_clock_back_to_that_of_its_leader',
         ),
     ),
@@ -182,7 +182,7 @@ OUT_OF_REACH = (
         'log and the lowest term: a disk must be lost within the milliseconds of an election',
         2500,
         killed_by=(
-            'tests/paper/test_thesis_9_6_pre_vote.py',
+            'tests/unit/raft/paper/test_thesis_9_6_pre_vote.py',
             'test_pre_candidate_adopts_the_later_term_of_a_refusal',
         ),
     ),
@@ -197,7 +197,7 @@ OUT_OF_REACH = (
         'elected and commit an entry, and only the reply to this message must be late',
         300,
         killed_by=(
-            'tests/paper/test_thesis_6_4_reads.py',
+            'tests/unit/raft/paper/test_thesis_6_4_reads.py',
             'test_read_waits_for_replies_to_messages_sent_after_it',
         ),
     ),
@@ -211,7 +211,7 @@ OUT_OF_REACH = (
         'the soak test has only one cluster',
         300,
         killed_by=(
-            'tests/core/test_identity.py',
+            'tests/unit/raft/core/test_identity.py',
             'test_message_for_another_cluster_or_incarnation_changes_nothing',
         ),
     ),
@@ -225,7 +225,7 @@ OUT_OF_REACH = (
         'a client of the soak test makes one attempt at a time',
         300,
         killed_by=(
-            'tests/node/test_client_sessions.py',
+            'tests/unit/raft/node/test_client_sessions.py',
             'test_concurrent_copies_of_a_command_get_the_same_result',
         ),
     ),
@@ -241,7 +241,7 @@ OUT_OF_REACH = (
         'before it expects progress',
         100,
         killed_by=(
-            'tests/node/test_detach.py',
+            'tests/unit/raft/node/test_detach.py',
             'test_live_voter_is_not_removed_just_after_another_one_has_crashed',
         ),
     ),

@@ -1,15 +1,15 @@
 """The mutants fit the source, and some of them are killed.
 
-To run all of them: `python -m tests.mutants`, and `python -m tests.mutants --tests`.
+To run all of them: `python -m tests.integration.mutants`, with and without `--tests`.
 """
 
 import pytest
 
-from tests.mutants.__main__ import main, show, show_tests
-from tests.mutants.catalogue import MUTANTS, TESTED
-from tests.mutants.mutant import PACKAGE, Edit, Mutant, OutdatedMutant
-from tests.mutants.runner import FOUND_AT, run_tests, simulate
-from tests.mutants.survivors import HARMLESS, OUT_OF_REACH
+from tests.integration.mutants.__main__ import main, show, show_tests
+from tests.integration.mutants.catalogue import MUTANTS, TESTED
+from tests.integration.mutants.mutant import PACKAGE, Edit, Mutant, OutdatedMutant
+from tests.integration.mutants.runner import FOUND_AT, run_tests, simulate
+from tests.integration.mutants.survivors import HARMLESS, OUT_OF_REACH
 
 BY_TESTS = (*TESTED, *HARMLESS, *OUT_OF_REACH)
 
@@ -73,14 +73,14 @@ def test_mutants_are_killed_by_their_tests() -> None:
 
 @pytest.mark.more
 def test_mutant_that_survives_its_test_is_reported(capsys: pytest.CaptureFixture[str]) -> None:
-    test = 'tests/core/test_log.py', 'test_terms_never_decrease_along_a_log'
+    test = 'tests/unit/raft/core/test_log.py', 'test_terms_never_decrease_along_a_log'
     assert show_tests([Mutant('a_docstring', NOTHING, 'none', 0, killed_by=test)]) == 1
     assert '1 mutants; these survived: a_docstring' in capsys.readouterr().out
 
 
 @pytest.mark.more
 def test_unknown_test_raises_an_error() -> None:
-    test = 'tests/core/test_log.py', 'test_of_nothing'
+    test = 'tests/unit/raft/core/test_log.py', 'test_of_nothing'
     with pytest.raises(RuntimeError, match='test_of_nothing'):
         show_tests([Mutant('a_docstring', NOTHING, 'none', 0, killed_by=test)])
 

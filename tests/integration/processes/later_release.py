@@ -8,8 +8,8 @@ from pathlib import Path
 from shutil import copytree, ignore_patterns
 
 from consensual.raft.core.program import RELEASE
-from tests.processes.releases import Code, code_in
-from tests.releases.history import ROOT
+from tests.integration.processes.releases import Code, code_in
+from tests.integration.releases.history import ROOT
 
 EDITS = {
     'raft/core/program.py': (rf'(?m)^RELEASE = {RELEASE}$', f'RELEASE = {RELEASE + 1}'),

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.releases.history import ROOT, extract
+from tests.integration.releases.history import ROOT, extract
 
 Code = Mapping[str, str]
 """The environment of a process that uses the code of one release, and today's tests."""

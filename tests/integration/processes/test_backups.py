@@ -9,17 +9,17 @@ from yarl import URL
 
 from consensual.cli.rest_client import RestClient
 from consensual.storage.backup import read_backup
-from tests.cli.served_cluster import consensual
-from tests.http.test_backups import restored
-from tests.processes.cluster import Process, free_urls, local_cluster, wait_until
-from tests.processes.program import killed_at_the_end
-from tests.processes.test_serving import (
+from tests.integration.processes.cluster import Process, free_urls, local_cluster, wait_until
+from tests.integration.processes.program import killed_at_the_end
+from tests.integration.processes.test_serving import (
     has_logged,
     run_serve,
     status_of,
     wait_until_leader,
     wait_until_voter,
 )
+from tests.unit.cli.served_cluster import consensual
+from tests.unit.http.test_backups import restored
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.more]
 

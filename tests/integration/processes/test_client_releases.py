@@ -6,9 +6,9 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from tests.processes.cluster import Process, free_urls
-from tests.processes.program import Program, killed_at_the_end
-from tests.processes.releases import PRESENT, code_of
+from tests.integration.processes.cluster import Process, free_urls
+from tests.integration.processes.program import Program, killed_at_the_end
+from tests.integration.processes.releases import PRESENT, code_of
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.more]
 
@@ -22,9 +22,11 @@ async def test_client_of_another_release_makes_all_calls(
     client_code, node_code = (old, PRESENT) if is_client_old else (PRESENT, old)
     store_url, shop_url = free_urls(2)
     store = Process(store_url, tmp_path / 'store', environment=node_code)
-    shop = Program([sys.executable, '-m', 'tests.processes.shop', shop_url], environment=node_code)
+    shop = Program(
+        [sys.executable, '-m', 'tests.integration.processes.shop', shop_url], environment=node_code
+    )
     has_queries = is_client_old or commit != '0cfa070'  # its objects answer only their own process
-    command = [sys.executable, '-m', 'tests.processes.client_calls']
+    command = [sys.executable, '-m', 'tests.integration.processes.client_calls']
     client = Program([*command, store_url, shop_url, has_queries], environment=client_code)
     async with killed_at_the_end(store, shop, client):
         await store.start('--solo')

@@ -12,7 +12,7 @@ from uuid import uuid4
 
 import pytest
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 NODES = 'a', 'b', 'c'
 TIMEOUT = 900
 """Seconds that one command may take. It may have to download and build an image."""

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.processes.cluster import wait_until
-from tests.processes.large_shop import NUMBER
+from tests.integration.processes.cluster import wait_until
+from tests.integration.processes.large_shop import NUMBER
 
 pytestmark = [
     pytest.mark.asyncio,
@@ -24,7 +24,13 @@ pytestmark = [
 async def running_shop(folder: Path, way: str, end: str) -> AsyncIterator[StreamReader]:
     """Start the program, check that its nodes have the same state, and yield its output."""
     program = await create_subprocess_exec(
-        sys.executable, '-m', 'tests.processes.large_shop', str(folder), way, end, stdout=PIPE
+        sys.executable,
+        '-m',
+        'tests.integration.processes.large_shop',
+        str(folder),
+        way,
+        end,
+        stdout=PIPE,
     )
     assert program.stdout is not None
     try:

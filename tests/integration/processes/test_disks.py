@@ -9,9 +9,15 @@ from pathlib import Path
 import pytest
 import pytest_asyncio
 
-from tests.processes import rights
-from tests.processes.cluster import Cluster, Process, free_urls, started_cluster, wait_until
-from tests.processes.load import running_load
+from tests.integration.processes import rights
+from tests.integration.processes.cluster import (
+    Cluster,
+    Process,
+    free_urls,
+    started_cluster,
+    wait_until,
+)
+from tests.integration.processes.load import running_load
 
 pytestmark = [
     pytest.mark.asyncio,

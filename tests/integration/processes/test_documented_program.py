@@ -9,8 +9,8 @@ from random import Random
 import pytest
 from yarl import URL
 
-from tests.processes.cluster import free_urls, wait_until
-from tests.processes.program import Program, killed_at_the_end
+from tests.integration.processes.cluster import free_urls, wait_until
+from tests.integration.processes.program import Program, killed_at_the_end
 from tests.support.marks import seeds
 from tests.support.pages import ROOT, blocks, environment
 

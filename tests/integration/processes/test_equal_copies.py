@@ -23,9 +23,9 @@ from yarl import URL
 from consensual.cli.rest_client import RequestError, RestClient
 from consensual.http import Client
 from consensual.raft.errors import ProcessorFailed
-from tests.processes.cluster import free_urls, wait_until
-from tests.processes.program import Program, killed_at_the_end
-from tests.processes.till import Payment, Sale, Till
+from tests.integration.processes.cluster import free_urls, wait_until
+from tests.integration.processes.program import Program, killed_at_the_end
+from tests.integration.processes.till import Payment, Sale, Till
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.more]
 
@@ -74,7 +74,13 @@ class Node(Program):
 
     async def start(self, *arguments: object) -> Self:
         """Start a process."""
-        self.command = [self.python, '-m', 'tests.processes.till', self.digits, *self._arguments]
+        self.command = [
+            self.python,
+            '-m',
+            'tests.integration.processes.till',
+            self.digits,
+            *self._arguments,
+        ]
         if self.is_log_closed:
             self.command = ['sh', '-c', '"$@" 2>&1 | :', 'sh', *self.command]
         return await super().start(*arguments)

@@ -14,8 +14,8 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.processes.cluster import free_urls
-from tests.processes.program import Program, killed_at_the_end
+from tests.integration.processes.cluster import free_urls
+from tests.integration.processes.program import Program, killed_at_the_end
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.more]
 
@@ -101,7 +101,7 @@ async def running_job(
     resource, urls = Resource(), free_urls(3)
     async with await asyncio.start_server(resource.serve, '127.0.0.1', 0) as server:
         port = server.sockets[0].getsockname()[1]
-        command = [sys.executable, '-m', 'tests.processes.job', port, folder]
+        command = [sys.executable, '-m', 'tests.integration.processes.job', port, folder]
         programs = {f'{url}': Program([*command, url, *urls]) for url in urls}
         async with killed_at_the_end(*programs.values(), timeout=TIMEOUT * (1 + failures)):
             for program in programs.values():

@@ -16,11 +16,17 @@ import pytest
 from yarl import URL
 
 from consensual.cli.rest_client import RequestError, RestClient
-from tests.processes.cluster import Cluster, Process, free_urls, started_cluster, wait_until
-from tests.processes.later_release import later_release
-from tests.processes.program import Program, killed_at_the_end
-from tests.processes.releases import PRESENT, Code, code_of
-from tests.releases.inventory import read_releases
+from tests.integration.processes.cluster import (
+    Cluster,
+    Process,
+    free_urls,
+    started_cluster,
+    wait_until,
+)
+from tests.integration.processes.later_release import later_release
+from tests.integration.processes.program import Program, killed_at_the_end
+from tests.integration.processes.releases import PRESENT, Code, code_of
+from tests.integration.releases.inventory import read_releases
 
 pytestmark = pytest.mark.asyncio
 
@@ -90,7 +96,7 @@ async def written_to(cluster: Cluster, codes: Sequence[Code]) -> AsyncIterator[N
     No write may fail. At the end, each node must have all keys.
     """
     urls = cluster.client.urls
-    command = [sys.executable, '-m', 'tests.processes.writer']
+    command = [sys.executable, '-m', 'tests.integration.processes.writer']
     clients = [
         Program([*command, f'client {number} ', PAUSE, *urls], environment=code)
         for number, code in enumerate(codes)

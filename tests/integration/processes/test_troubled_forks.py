@@ -8,9 +8,9 @@ import pytest
 
 from consensual.cli.rest_client import RestClient
 from consensual.testing.free_ports import free_url
-from tests.processes.cluster import Process
-from tests.processes.program import Program, killed_at_the_end
-from tests.processes.test_serving import wait_until_leader
+from tests.integration.processes.cluster import Process
+from tests.integration.processes.program import Program, killed_at_the_end
+from tests.integration.processes.test_serving import wait_until_leader
 
 pytestmark = [
     pytest.mark.more,
@@ -36,7 +36,7 @@ pytestmark = [
     ],
 )
 async def test_node_goes_on_and_nothing_is_left(trouble: str, first_snapshot: str) -> None:
-    program = Program([sys.executable, '-m', 'tests.processes.troubled_fork', trouble])
+    program = Program([sys.executable, '-m', 'tests.integration.processes.troubled_fork', trouble])
     async with killed_at_the_end(program):
         await program.start()
         assert await program.ended() == 0

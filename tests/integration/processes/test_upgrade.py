@@ -8,9 +8,9 @@ from signal import SIGINT, SIGKILL, Signals
 
 import pytest
 
-from tests.processes.cluster import free_urls
-from tests.processes.orders import NEW_CALLS
-from tests.processes.program import Program, killed_at_the_end
+from tests.integration.processes.cluster import free_urls
+from tests.integration.processes.orders import NEW_CALLS
+from tests.integration.processes.program import Program, killed_at_the_end
 
 pytestmark = pytest.mark.asyncio
 
@@ -41,7 +41,7 @@ async def test_rolling_upgrade_loses_no_command(signal: Signals, tmp_path: Path)
     With SIGINT, the processes stop their nodes. With SIGKILL, they cannot.
     """
     urls = free_urls(3)
-    command = [sys.executable, '-m', 'tests.processes.orders', tmp_path]
+    command = [sys.executable, '-m', 'tests.integration.processes.orders', tmp_path]
     programs = [Program([*command, url, *urls]) for url in urls]
     async with killed_at_the_end(*programs, timeout=TIMEOUT):
         for program in programs:

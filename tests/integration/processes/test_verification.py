@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from consensual.cli.rest_client import DONE, FAILED
-from tests.processes.cluster import Process, free_urls, started_cluster, wait_until
+from tests.integration.processes.cluster import Process, free_urls, started_cluster, wait_until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.more]
 
@@ -28,7 +28,7 @@ async def verify(process: Process) -> tuple[int, str]:
 
 async def test_process_that_iterates_a_set_differently_is_named(tmp_path: Path) -> None:
     """The leader also finds it by itself, logs it as an error, and goes on."""
-    flags = ['--state-machine', 'tests.processes.raffle:Raffle', '--verify-every', '1s']
+    flags = ['--state-machine', 'tests.integration.processes.raffle:Raffle', '--verify-every', '1s']
     processes = [
         Process(
             url, tmp_path / str(url.port), environment={'PYTHONHASHSEED': f'{seed}'}, flags=flags

@@ -21,7 +21,7 @@ from typing import Any
 from consensual import Cluster
 from consensual.raft.driver import forked_job, state_copies
 from consensual.raft.errors import SnapshotFailed
-from tests.processes.large_shop import Shop
+from tests.integration.processes.large_shop import Shop
 from tests.support.waiting import until
 
 PARENT = os.getpid()

@@ -1,5 +1,11 @@
-"""Prints what the present code has and `releases.toml` does not: `python -m tests.releases`."""
+"""`python -m tests.integration.releases`: print what the code has and `releases.toml` lacks."""
 
-from tests.releases.inventory import read_releases, subtract, sum_up, take_inventory, to_toml
+from tests.integration.releases.inventory import (
+    read_releases,
+    subtract,
+    sum_up,
+    take_inventory,
+    to_toml,
+)
 
 print(to_toml(subtract(take_inventory(), sum_up(read_releases()))))  # noqa: T201 - its task

@@ -19,8 +19,8 @@ from consensual.raft.core.message_codec import decode_request_from_msgpack
 from consensual.raft.core.messages import Refused, Reply
 from consensual.storage import SQLiteStorage
 from consensual.testing.traces.recorder import load
-from tests.releases.inventory import read_releases
-from tests.releases.states import (
+from tests.integration.releases.inventory import read_releases
+from tests.integration.releases.states import (
     Order,
     digest_of_backup,
     digest_of_shop,
@@ -28,7 +28,7 @@ from tests.releases.states import (
     open_shop,
     open_store,
 )
-from tests.releases.write import archive_of, checksum_of
+from tests.integration.releases.write import archive_of, checksum_of
 
 RELEASES = {number: it for number, it in read_releases().items() if 'data' in it}
 LATER = sorted(RELEASES.keys() - {0})

@@ -4,7 +4,13 @@
 """
 
 from consensual.raft.core.program import RELEASE
-from tests.releases.inventory import Inventory, read_releases, subtract, sum_up, take_inventory
+from tests.integration.releases.inventory import (
+    Inventory,
+    read_releases,
+    subtract,
+    sum_up,
+    take_inventory,
+)
 
 RELEASES = read_releases()
 PRESENT = take_inventory()
@@ -15,7 +21,7 @@ def test_list_ends_with_the_release_in_development() -> None:
 
 
 def test_everything_in_the_code_belongs_to_a_release() -> None:
-    assert subtract(PRESENT, sum_up(RELEASES)) == {}, 'run: python -m tests.releases'
+    assert subtract(PRESENT, sum_up(RELEASES)) == {}, 'run: python -m tests.integration.releases'
 
 
 def test_code_has_everything_that_a_release_had() -> None:

@@ -1,4 +1,4 @@
-"""Writes the data of a release with that release's own code: `python -m tests.releases.write 2`.
+"""`python -m tests.integration.releases.write 2`: write the data of a release with its own code.
 
 The code comes from the history of this repository, by the commit in `releases.toml`. Run this once,
 when a release is complete, and add the checksum that it prints. The data never change afterwards.
@@ -12,8 +12,8 @@ import tarfile
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from tests.releases.history import ROOT, extract
-from tests.releases.inventory import read_releases
+from tests.integration.releases.history import ROOT, extract
+from tests.integration.releases.inventory import read_releases
 
 
 def main(number: int) -> None:
@@ -23,7 +23,13 @@ def main(number: int) -> None:
         extract(read_releases()[number]['commit'], code)
         data.mkdir()
         subprocess.run(
-            [sys.executable, '-P', '-m', f'tests.releases.write_{"data" if number else "0"}', data],
+            [
+                sys.executable,
+                '-P',
+                '-m',
+                f'tests.integration.releases.write_{"data" if number else "0"}',
+                data,
+            ],
             env={**os.environ, 'PYTHONPATH': os.pathsep.join([str(code), str(ROOT)])},
             check=True,
         )

@@ -14,7 +14,7 @@ from yarl import URL
 from consensual.machines import Lock
 from consensual.raft import Node, communication
 from consensual.storage import SQLiteStorage
-from tests.releases.serving import post, serving
+from tests.integration.releases.serving import post, serving
 
 LONG = 1_000_000
 """Seconds for which a key or a lock lives. No test lasts as long."""

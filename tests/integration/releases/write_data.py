@@ -23,8 +23,8 @@ from consensual.raft import Node, communication
 from consensual.raft.core.log import Entry, Payload
 from consensual.raft.core.messages import REQUEST_TYPES, MessageKind, Reply
 from consensual.testing import TraceRecorder
-from tests.releases.serving import post, serving
-from tests.releases.states import (
+from tests.integration.releases.serving import post, serving
+from tests.integration.releases.states import (
     Colour,
     Item,
     Order,

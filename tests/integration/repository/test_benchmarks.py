@@ -12,7 +12,7 @@ from benchmarks.network import SYSTEMS, TARGETS, Target
 from benchmarks.size import find_missed
 from benchmarks.systems import EtcdByPython
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 LIMIT = 120
 """Seconds that a benchmark may take."""
 

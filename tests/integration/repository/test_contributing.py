@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 import yaml
 
-from tests.mutants.__main__ import ALL
+from tests.integration.mutants.__main__ import ALL
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 PAGES = 'CONTRIBUTING.md', 'SECURITY.md', 'CODE_OF_CONDUCT.md'
 CONTRIBUTING = (ROOT / PAGES[0]).read_text(encoding='utf-8')
 COMMANDS = re.findall(r'^    (\S.*)$', CONTRIBUTING, re.MULTILINE)

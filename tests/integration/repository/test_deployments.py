@@ -24,7 +24,7 @@ from consensual.http import Receiver, Sender
 from consensual.raft import Node
 from consensual.testing.free_ports import free_url
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 SERVICES = yaml.safe_load((ROOT / 'docker-compose.yml').read_text(encoding='utf-8'))['services']
 RESOURCES = [*yaml.safe_load_all((ROOT / 'deploy' / 'kubernetes.yml').read_text(encoding='utf-8'))]
 STATEFUL_SET = RESOURCES[-1]

@@ -22,7 +22,7 @@ from packaging.requirements import Requirement
 
 from consensual.testing.free_ports import free_url
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 EXCLUDED = '.git', '.venv', '.hypothesis', '.*_cache', '__pycache__', '*.egg-info', 'build', 'dist'
 LIMIT = 120
 """Seconds that a command may take."""
@@ -187,6 +187,6 @@ def test_tests_can_be_run_from_the_sdist(built: Built, tmp_path: Path) -> None:
     """Two small test files are enough to check this."""
     shutil.unpack_archive(built.sdist, tmp_path, filter='data')
     (unpacked,) = tmp_path.iterdir()
-    tests = 'tests/repository/test_version.py', 'tests/core/test_quorum.py'
+    tests = 'tests/integration/repository/test_version.py', 'tests/unit/raft/core/test_quorum.py'
     output = run(sys.executable, '-m', 'pytest', '-p', 'no:cacheprovider', *tests, cwd=unpacked)
     assert '100%' in output

@@ -15,7 +15,7 @@ DOCS = ROOT / 'docs'
 TUTORIAL = DOCS / 'testing.md'
 SIMULATOR = DOCS / 'simulator.md'
 TESTED_ELSEWHERE = 'storage.md'
-"""Its commands need the file of a stopped node. They are tested in `tests/cli/test_storage.py`."""
+"""Its commands need the file of a stopped node. See `tests/unit/cli/test_storage.py`."""
 
 PAGES = [path for path in sorted(DOCS.rglob('*.md')) if '```' in path.read_text('utf-8')]
 FOLLOWED = [path for path in PAGES if path.relative_to(DOCS) != Path(TESTED_ELSEWHERE)]

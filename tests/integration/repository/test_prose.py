@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-PACKAGE = Path(__file__).parents[2] / 'consensual'
+PACKAGE = Path(__file__).parents[3] / 'consensual'
 PATTERNS = {
     r'\b[Ww]hoever\b': 'name the subject: the caller, the node, the leader',
     r'\b([Nn]obody|[Ss]omebody|[Ee]verybody)\b': 'name it: no leader, a caller, all peers',

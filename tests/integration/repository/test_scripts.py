@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 SCRIPTS = {'run-tests.sh': ('bash',), 'run-tests.ps1': ('pwsh', '-NoProfile', '-File')}
 PROGRAMS = 'python', 'ruff', 'mypy', 'lint-imports'
 RECORD_CALL = """#!/bin/sh
@@ -39,9 +39,12 @@ PYTEST = 'python <-m> <pytest>'
 SHORT = f'{PYTEST} <-m> <not long and not more>'
 MORE = f'{PYTEST} <-m> <(more or hypothesis) and not long> <--hypothesis-profile> <more>'
 LONG = f'{PYTEST} <--hypothesis-profile> <long>'
-IGNORED = '<--ignore=tests/processes> <--ignore=tests/crashes> <--ignore=tests/clients>'
+IGNORED = (
+    '<--ignore=tests/integration/processes> <--ignore=tests/system/crashes> '
+    '<--ignore=tests/system/clients>'
+)
 PARALLEL = f'<--numprocesses> <auto> <--dist> <worksteal> {IGNORED}'
-SEQUENTIAL = '<tests/processes> <tests/crashes> <tests/clients>'
+SEQUENTIAL = '<tests/integration/processes> <tests/system/crashes> <tests/system/clients>'
 SESSION = """\
 $PSNativeCommandUseErrorActionPreference = $true
 function Get-State { (Get-ChildItem env:) + (Get-Location) | Out-String }
@@ -98,7 +101,10 @@ def run_script(
         ([], [f'{SHORT} {PARALLEL}', f'{SHORT} {SEQUENTIAL}']),
         (['--more'], [f'{MORE} {PARALLEL}', f'{MORE} {SEQUENTIAL}']),
         (['--long'], [f'{LONG} {PARALLEL}', f'{LONG} {SEQUENTIAL}']),
-        (['tests/node', '-k', 'a or b'], [f'{SHORT} <tests/node> <-k> <a or b>']),
+        (
+            ['tests/unit/raft/node', '-k', 'a or b'],
+            [f'{SHORT} <tests/unit/raft/node> <-k> <a or b>'],
+        ),
         (['--long', '-x'], [f'{LONG} <-x>']),
     ],
 )
@@ -185,7 +191,7 @@ def test_powershell_session_is_not_changed(script: list[str]) -> None:
 def test_powershell_runs_the_real_checks_and_tests() -> None:
     """One small test file is selected."""
     result = subprocess.run(
-        [*SCRIPTS['run-tests.ps1'], ROOT / 'run-tests.ps1', 'tests/core/test_quorum.py'],
+        [*SCRIPTS['run-tests.ps1'], ROOT / 'run-tests.ps1', 'tests/unit/raft/core/test_quorum.py'],
         env=os.environ | {'PYTHON': sys.executable},
         capture_output=True,
         encoding='utf-8',

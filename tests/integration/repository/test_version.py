@@ -10,7 +10,7 @@ import pytest
 
 from consensual import __version__
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 SETTINGS, CODE = '.bumpversion.cfg', 'consensual/__init__.py'
 
 

@@ -16,10 +16,15 @@ from yarl import URL
 
 from consensual.cli.cluster_status import fetch_cluster
 from consensual.cli.status import table
-from tests.processes import namespaces
-from tests.processes.cluster import Process, free_urls, local_cluster, started_cluster, wait_until
-from tests.processes.program import killed_at_the_end
-from tests.processes.relay import Relay, running_relays
+from tests.integration.processes.cluster import (
+    Process,
+    free_urls,
+    local_cluster,
+    started_cluster,
+    wait_until,
+)
+from tests.integration.processes.program import killed_at_the_end
+from tests.integration.processes.relay import Relay, running_relays
 from tests.support.browser import (
     DESKTOP,
     FIND_LAYOUT_PROBLEMS,
@@ -28,6 +33,7 @@ from tests.support.browser import (
     set_screen,
 )
 from tests.support.browser import browser as browser  # noqa: PLC0414 - a fixture
+from tests.system.network import namespaces
 
 pytestmark = [pytest.mark.asyncio, *NEEDS_BROWSER]
 SCRIPT = '<img src=x onerror="document.title = 1">'

@@ -8,7 +8,7 @@ from contextlib import AsyncExitStack
 import pytest
 import pytest_asyncio
 
-from tests.clients.stores import START_TIMEOUT, Store, started_consensual, started_etcd
+from tests.system.clients.stores import START_TIMEOUT, Store, started_consensual, started_etcd
 
 STORES = {'consensual': started_consensual, 'etcd': started_etcd}
 

@@ -9,8 +9,8 @@ from typing import Optional, Self
 from aiohttp import ClientError, ClientSession, ClientTimeout
 from yarl import URL
 
-from tests.processes.cluster import free_urls, local_cluster, wait_until
-from tests.processes.program import Program, killed_at_the_end
+from tests.integration.processes.cluster import free_urls, local_cluster, wait_until
+from tests.integration.processes.program import Program, killed_at_the_end
 
 SIZE = 3
 START_TIMEOUT = 60

@@ -16,9 +16,9 @@ from uuid import uuid4
 import pytest
 import pytest_asyncio
 
-from tests.clients.patroni_client import Patroni, running_patroni
-from tests.clients.stores import Store
-from tests.processes.cluster import wait_until
+from tests.integration.processes.cluster import wait_until
+from tests.system.clients.patroni_client import Patroni, running_patroni
+from tests.system.clients.stores import Store
 
 pytestmark = [pytest.mark.asyncio(loop_scope='module'), pytest.mark.more]
 

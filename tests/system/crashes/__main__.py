@@ -1,4 +1,4 @@
-"""`python -m tests.crashes`: kill a cluster, damage its files, or crash simulated nodes.
+"""`python -m tests.system.crashes`: kill a cluster, damage its files, or crash simulated nodes.
 
 After each failure, no acknowledged command may be lost or applied twice.
 """
@@ -13,14 +13,14 @@ from collections.abc import Sequence
 from pathlib import Path
 from random import Random
 
-from tests.crashes.boundaries import NAMES, all_modes, crash_at_every_write
-from tests.crashes.damaging import Round, damage_repeatedly
-from tests.crashes.killing import Kill, draw_moments, kill_repeatedly
+from tests.system.crashes.boundaries import NAMES, all_modes, crash_at_every_write
+from tests.system.crashes.damaging import Round, damage_repeatedly
+from tests.system.crashes.killing import Kill, draw_moments, kill_repeatedly
 
 
 def main(arguments: Sequence[str]) -> int:
     """Print a line for each kill, round or node; return 0 if nothing was lost, else 1."""
-    parser = argparse.ArgumentParser(prog='python -m tests.crashes', description=__doc__)
+    parser = argparse.ArgumentParser(prog='python -m tests.system.crashes', description=__doc__)
     parser.add_argument('--kills', type=int, default=200, help='number of kills (200)')
     parser.add_argument('--seed', type=int, default=1, help='seed of all random choices (1)')
     parser.add_argument(

@@ -12,7 +12,7 @@ from typing import Optional
 
 from msgspec import Struct, field
 
-from tests.crashes.story import Boundary, Story
+from tests.system.crashes.story import Boundary, Story
 
 NAMES = 'n1', 'n2', 'n3', 'n4'
 ROLES = {'newcomer', 'founder', 'leader', 'follower', 'candidate', 'learner', 'removed'}

@@ -19,9 +19,9 @@ from typing import Any
 
 from msgspec import Struct, field
 
-from tests.crashes.judge import Judge
+from tests.system.crashes.judge import Judge
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 TIMEOUT = 120.0
 """Seconds in which a cluster must recover."""
 
@@ -143,7 +143,7 @@ class WorkerProcess:
     def __init__(self, summary: Summary, directory: Path, storage: str) -> None:
         self._summary, self._judge = summary, summary.judge
         self._command = [
-            *(sys.executable, '-m', 'tests.crashes.worker', os.fspath(directory)),
+            *(sys.executable, '-m', 'tests.system.crashes.worker', os.fspath(directory)),
             *('--first', str(self._judge.last + 1), '--storage', storage),
             # Until a cluster was complete once, each process must create it, or go on with that.
             *(() if summary.checks else ('--founding',)),

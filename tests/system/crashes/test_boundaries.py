@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from consensual.raft.core import joint, sessions
-from tests.crashes.boundaries import NAMES, ROLES, all_modes, crash_at_every_write
-from tests.crashes.story import Story
+from tests.system.crashes.boundaries import NAMES, ROLES, all_modes, crash_at_every_write
+from tests.system.crashes.story import Story
 
 Patch = pytest.MonkeyPatch
 

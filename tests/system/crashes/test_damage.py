@@ -9,7 +9,7 @@ from random import Random
 
 import pytest
 
-from tests.crashes.damaging import damage_repeatedly
+from tests.system.crashes.damaging import damage_repeatedly
 
 pytestmark = [
     pytest.mark.asyncio,

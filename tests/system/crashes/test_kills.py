@@ -7,8 +7,8 @@ from random import Random
 
 import pytest
 
-from tests.crashes.__main__ import main
-from tests.crashes.killing import MOMENTS, Broken, Moment, draw_moments, kill_repeatedly
+from tests.system.crashes.__main__ import main
+from tests.system.crashes.killing import MOMENTS, Broken, Moment, draw_moments, kill_repeatedly
 
 pytestmark = pytest.mark.skipif(sys.platform == 'win32', reason='there is no SIGKILL')
 

@@ -1,4 +1,4 @@
-"""`python -m tests.etcd.compare`: compare consensual with a real etcd, which must be installed."""
+"""`python -m tests.system.etcd.compare`: compare consensual with an installed etcd."""
 
 import argparse
 import random
@@ -8,16 +8,16 @@ from collections.abc import Sequence
 from contextlib import ExitStack
 from itertools import count
 
-from tests.etcd.comparison import Difference, find_difference
-from tests.etcd.sequences import requests
-from tests.etcd.server import Server
-from tests.etcd.stores import running_consensual, running_etcd
+from tests.system.etcd.comparison import Difference, find_difference
+from tests.system.etcd.sequences import requests
+from tests.system.etcd.server import Server
+from tests.system.etcd.stores import running_consensual, running_etcd
 
 
 def main(arguments: Sequence[str]) -> int:
     """Print the smallest sequences that differ; return 1 if there is one, otherwise 0."""
     parser = argparse.ArgumentParser(
-        prog='python -m tests.etcd.compare',
+        prog='python -m tests.system.etcd.compare',
         description='Send the same requests to etcd and consensual, and compare the answers.',
     )
     parser.add_argument(

@@ -8,8 +8,8 @@ from typing import Any, Optional
 from hypothesis import HealthCheck, Phase, Verbosity, given, seed, settings
 from hypothesis.errors import Flaky
 
-from tests.etcd.sequences import Request, Step, requests, sequences
-from tests.etcd.server import Answers, Server
+from tests.system.etcd.sequences import Request, Step, requests, sequences
+from tests.system.etcd.server import Answers, Server
 
 DEPENDS = 'not again when repeated: it depends on time, or on what earlier sequences left behind'
 

@@ -4,8 +4,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.etcd.server import Server
-from tests.etcd.stores import running_consensual
+from tests.system.etcd.server import Server
+from tests.system.etcd.stores import running_consensual
 
 
 @pytest.fixture(scope='package')

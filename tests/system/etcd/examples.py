@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from tests.etcd.sequences import Body, Expiry, Request, Step, Watch
+from tests.system.etcd.sequences import Body, Expiry, Request, Step, Watch
 
 EVERYTHING = {'key': b'\0', 'range_end': b'\0'}
 

@@ -16,7 +16,7 @@ from grpc import aio
 from consensual.grpc.messages import METHODS, class_of
 from consensual.grpc.server import PATHS
 from consensual.http.etcd.errors import STATUSES
-from tests.etcd.connection import Answer
+from tests.system.etcd.connection import Answer
 
 NAMES = {path[1:]: name for name, path in PATHS.items()}
 """The method for each path of the JSON API."""

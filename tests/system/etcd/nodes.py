@@ -14,7 +14,7 @@ from consensual.testing.free_ports import free_url
 
 T = TypeVar('T')
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 
 TIMEOUT = 60.0
 """Seconds to wait for anything. Only a test that fails waits so long."""

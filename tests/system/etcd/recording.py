@@ -1,7 +1,7 @@
 """The answers of a real etcd in a file, for test runs where etcd is not installed.
 
-`python -m tests.etcd.recording` records them again. Do so after a change of `examples`, or of what
-`server` compares. It needs an installed etcd.
+`python -m tests.system.etcd.recording` records them again. Do so after a change of `examples`,
+or of what `server` compares. It needs an installed etcd.
 
 Each line is a JSON list of three items: the name of an example, or the steps of a drawn sequence;
 the answers to its steps; the events of all keys. Bytes are objects like `{"b": "text"}`, with one
@@ -16,11 +16,11 @@ from typing import Any
 
 from hypothesis import HealthCheck, Phase, given, seed, settings
 
-from tests.etcd.comparison import outline
-from tests.etcd.examples import EXAMPLES, REFUSED
-from tests.etcd.sequences import Request, sequences
-from tests.etcd.server import Answers, Server
-from tests.etcd.stores import running_etcd
+from tests.system.etcd.comparison import outline
+from tests.system.etcd.examples import EXAMPLES, REFUSED
+from tests.system.etcd.sequences import Request, sequences
+from tests.system.etcd.server import Answers, Server
+from tests.system.etcd.stores import running_etcd
 
 PATH = Path(__file__).with_name('answers.jsonl')
 

@@ -6,10 +6,10 @@ import time
 from collections.abc import Mapping, Sequence
 from typing import Any, Union
 
-from tests.etcd.connection import Answer, Connection
-from tests.etcd.examples import EVERYTHING
-from tests.etcd.grpc_connection import GrpcConnection
-from tests.etcd.sequences import LEASES, Body, Expiry, Request, Step, Watch
+from tests.system.etcd.connection import Answer, Connection
+from tests.system.etcd.examples import EVERYTHING
+from tests.system.etcd.grpc_connection import GrpcConnection
+from tests.system.etcd.sequences import LEASES, Body, Expiry, Request, Step, Watch
 
 # Put after each sequence: when its event has arrived, all events of the sequence have. It is
 # deleted before the next sequence, which increases the revision. So a sequence may compact the

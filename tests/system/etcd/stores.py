@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Optional
 
 from consensual.testing.free_ports import free_url
-from tests.etcd.connection import Connection
-from tests.etcd.nodes import TIMEOUT, wait_for
+from tests.system.etcd.connection import Connection
+from tests.system.etcd.nodes import TIMEOUT, wait_for
 
 ETCD: Optional[str] = shutil.which('etcd')
 

@@ -6,11 +6,11 @@ from contextlib import closing
 import pytest
 from hypothesis import settings
 
-from tests.etcd.comparison import compare, find_difference
-from tests.etcd.examples import WATCHES
-from tests.etcd.sequences import Request, Step
-from tests.etcd.server import Answers, Server
-from tests.etcd.stores import ETCD, running_consensual, running_etcd
+from tests.system.etcd.comparison import compare, find_difference
+from tests.system.etcd.examples import WATCHES
+from tests.system.etcd.sequences import Request, Step
+from tests.system.etcd.server import Answers, Server
+from tests.system.etcd.stores import ETCD, running_consensual, running_etcd
 
 LEADER = {'name': b'e', 'key': b'e/1a', 'rev': 4, 'lease': 26}
 

@@ -13,7 +13,7 @@ from google.protobuf.json_format import ParseDict
 from consensual.grpc import messages
 from consensual.grpc.server import PATHS
 from consensual.http.etcd.errors import EtcdError
-from tests.etcd.nodes import ROOT
+from tests.system.etcd.nodes import ROOT
 
 
 def test_descriptors_are_those_of_the_proto_files(tmp_path: Path) -> None:

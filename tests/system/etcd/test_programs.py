@@ -15,8 +15,8 @@ import aetcd
 import pytest
 
 from consensual.testing.free_ports import free_url
-from tests.etcd.grpc_connection import GrpcConnection
-from tests.etcd.nodes import TIMEOUT, Nodes, wait_for
+from tests.system.etcd.grpc_connection import GrpcConnection
+from tests.system.etcd.nodes import TIMEOUT, Nodes, wait_for
 
 pytestmark = pytest.mark.more
 

@@ -2,10 +2,10 @@
 
 import pytest
 
-from tests.etcd.comparison import Difference, compare_answers
-from tests.etcd.examples import EXAMPLES, REFUSED
-from tests.etcd.recording import recorded_examples, recorded_sequences
-from tests.etcd.server import Server
+from tests.system.etcd.comparison import Difference, compare_answers
+from tests.system.etcd.examples import EXAMPLES, REFUSED
+from tests.system.etcd.recording import recorded_examples, recorded_sequences
+from tests.system.etcd.server import Server
 
 
 def test_consensual_answers_drawn_sequences_as_etcd_did(consensual: Server) -> None:

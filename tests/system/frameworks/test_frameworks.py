@@ -20,8 +20,8 @@ from aiohttp import ClientConnectionError, ClientSession, ClientTimeout, TCPConn
 from yarl import URL
 
 from consensual.http import Client
-from tests.processes.cluster import Process, free_urls, started_cluster, wait_until
-from tests.processes.program import Program, killed_at_the_end
+from tests.integration.processes.cluster import Process, free_urls, started_cluster, wait_until
+from tests.integration.processes.program import Program, killed_at_the_end
 from tests.support.pages import ROOT, environment
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.more]

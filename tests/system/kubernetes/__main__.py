@@ -1,4 +1,4 @@
-"""`python -m tests.kubernetes`: run a control plane on three nodes, and kill their leaders."""
+"""`python -m tests.system.kubernetes`: run a control plane on three nodes, and kill leaders."""
 
 import argparse
 import sys
@@ -7,13 +7,13 @@ from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
 
-from tests.kubernetes.control_plane import missing_programs
-from tests.kubernetes.experiment import run
+from tests.system.kubernetes.control_plane import missing_programs
+from tests.system.kubernetes.experiment import run
 
 
 def main(arguments: Sequence[str]) -> int:
     """Print the results; return 1 if one is wrong, 2 if a program is missing, and otherwise 0."""
-    parser = argparse.ArgumentParser(prog='python -m tests.kubernetes', description=__doc__)
+    parser = argparse.ArgumentParser(prog='python -m tests.system.kubernetes', description=__doc__)
     parser.add_argument(
         '--minutes',
         type=float,

@@ -19,7 +19,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import rsa
 
 from consensual.testing.free_ports import free_url
-from tests.etcd.nodes import wait_for
+from tests.system.etcd.nodes import wait_for
 
 PROGRAMS = 'kube-apiserver', 'kube-controller-manager', 'kube-scheduler', 'etcdctl'
 

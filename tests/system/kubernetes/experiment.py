@@ -12,10 +12,10 @@ from typing import Any
 
 import psutil
 
-from tests.etcd.nodes import Nodes, wait_for
-from tests.kubernetes.control_plane import ControlPlane
-from tests.kubernetes.judge import has_levelled_off, judge_events, judge_revisions, peaks_of
-from tests.kubernetes.load import WRITERS, StoreWatcher, Watcher, Writer
+from tests.system.etcd.nodes import Nodes, wait_for
+from tests.system.kubernetes.control_plane import ControlPlane
+from tests.system.kubernetes.judge import has_levelled_off, judge_events, judge_revisions, peaks_of
+from tests.system.kubernetes.load import WRITERS, StoreWatcher, Watcher, Writer
 
 DEPLOYMENTS = '/apis/apps/v1/namespaces/default/deployments'
 LEASES = '/apis/coordination.k8s.io/v1/namespaces/kube-system/leases'

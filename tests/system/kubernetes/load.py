@@ -11,8 +11,8 @@ from threading import Event as Signal
 from time import monotonic
 from typing import Any
 
-from tests.kubernetes.control_plane import ControlPlane
-from tests.kubernetes.judge import Event
+from tests.system.kubernetes.control_plane import ControlPlane
+from tests.system.kubernetes.judge import Event
 
 CONFIG_MAPS = '/api/v1/namespaces/default/configmaps'
 SELECTOR = 'labelSelector=load'

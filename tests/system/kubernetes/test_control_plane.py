@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.kubernetes.control_plane import missing_programs
-from tests.kubernetes.experiment import run
-from tests.kubernetes.judge import Event, has_levelled_off, judge_events, judge_revisions
+from tests.system.kubernetes.control_plane import missing_programs
+from tests.system.kubernetes.experiment import run
+from tests.system.kubernetes.judge import Event, has_levelled_off, judge_events, judge_revisions
 
 A, B = Event(2, 'a'), Event(3, 'b')
 

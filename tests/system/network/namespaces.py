@@ -14,7 +14,7 @@ from typing import Self
 
 from yarl import URL
 
-from tests.processes import rights
+from tests.integration.processes import rights
 
 PORT = 8000
 

@@ -15,16 +15,22 @@ import pytest_asyncio
 from consensual.cli.rest_client import RequestError, RestClient
 from consensual.http import Client
 from consensual.raft import ConsensualError
-from tests.processes import namespaces
-from tests.processes.cluster import Cluster, Process, free_urls, started_cluster, wait_until
-from tests.processes.load import running_load
-from tests.processes.program import Program, killed_at_the_end
-from tests.processes.relay import Relay, running_relays
+from tests.integration.processes.cluster import (
+    Cluster,
+    Process,
+    free_urls,
+    started_cluster,
+    wait_until,
+)
+from tests.integration.processes.load import running_load
+from tests.integration.processes.program import Program, killed_at_the_end
+from tests.integration.processes.relay import Relay, running_relays
+from tests.system.network import namespaces
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.more]
 on_hosts = pytest.mark.skipif(bool(namespaces.reason_to_skip()), reason=namespaces.reason_to_skip())
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 
 TIMEOUT = 60
 """Seconds that the cluster may take to start, for each node."""

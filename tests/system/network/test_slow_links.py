@@ -8,8 +8,8 @@ from time import monotonic
 import pytest
 import pytest_asyncio
 
-from tests.processes import namespaces
-from tests.processes.cluster import Cluster, Process, started_cluster, wait_until
+from tests.integration.processes.cluster import Cluster, Process, started_cluster, wait_until
+from tests.system.network import namespaces
 
 pytestmark = [
     pytest.mark.asyncio,

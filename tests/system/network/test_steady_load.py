@@ -2,10 +2,10 @@
 
 import pytest
 
-from tests.processes import namespaces
-from tests.processes.steady_load.__main__ import main
-from tests.processes.steady_load.findings import Event, Findings, Usage
-from tests.processes.steady_load.ledger import Account
+from tests.system.network import namespaces
+from tests.system.network.steady_load.__main__ import main
+from tests.system.network.steady_load.findings import Event, Findings, Usage
+from tests.system.network.steady_load.ledger import Account
 
 
 @pytest.mark.more

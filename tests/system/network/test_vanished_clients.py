@@ -11,8 +11,8 @@ from aiohttp import web
 
 from consensual.http import accepted_connections
 from consensual.http.accepted_connections import AcceptedConnections, HTTPProtocol
-from tests.processes import namespaces
-from tests.processes.program import Program, killed_at_the_end
+from tests.integration.processes.program import Program, killed_at_the_end
+from tests.system.network import namespaces
 
 CLIENT = """
 import socket, sys, time

@@ -1,4 +1,4 @@
-"""`python -m tests.postgresql`: lose PostgreSQL's primary, or the leader of Patroni's store.
+"""`python -m tests.system.postgresql`: lose PostgreSQL's primary, or the leader of Patroni's store.
 
 Three hosts run PostgreSQL with Patroni, and a store of three members: etcd, or consensual. A client
 inserts rows at the present primary. After all failures, each acknowledged row must be stored once,
@@ -22,16 +22,16 @@ from pathlib import Path
 from random import Random
 from secrets import token_hex
 
-from tests.postgresql.experiment import Experiment, Loss
-from tests.postgresql.hosts import Host, Passwords
-from tests.postgresql.processes import Service
-from tests.postgresql.stores import STORES
+from tests.system.postgresql.experiment import Experiment, Loss
+from tests.system.postgresql.hosts import Host, Passwords
+from tests.system.postgresql.processes import Service
+from tests.system.postgresql.stores import STORES
 
 
 def main(arguments: Sequence[str]) -> int:
     """Print a line for each failure, and a summary; return 0 if nothing is wrong, else 1."""
     parser = argparse.ArgumentParser(
-        prog='python -m tests.postgresql',
+        prog='python -m tests.system.postgresql',
         description=__doc__,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )

@@ -10,8 +10,8 @@ from typing import Optional
 
 import psycopg
 
-from tests.postgresql.hosts import Host
-from tests.postgresql.judge import Accepted
+from tests.system.postgresql.hosts import Host
+from tests.system.postgresql.judge import Accepted
 
 CREATE = 'CREATE TABLE IF NOT EXISTS inserts (number bigint NOT NULL)'
 INSERT = """

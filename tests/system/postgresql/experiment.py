@@ -9,10 +9,10 @@ from dataclasses import dataclass
 from itertools import count, pairwise
 from random import Random
 
-from tests.postgresql.clients import CREATE, Client, connect
-from tests.postgresql.hosts import LOOP_WAIT, Host, roles
-from tests.postgresql.judge import Accepted, errors_of
-from tests.postgresql.stores import Store
+from tests.system.postgresql.clients import CREATE, Client, connect
+from tests.system.postgresql.hosts import LOOP_WAIT, Host, roles
+from tests.system.postgresql.judge import Accepted, errors_of
+from tests.system.postgresql.stores import Store
 
 PATIENCE = 180.0
 """Seconds within which a cluster must be complete again, and inserts must be accepted."""

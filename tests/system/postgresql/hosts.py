@@ -11,8 +11,8 @@ from typing import Any, Optional
 from yarl import URL
 
 from consensual.testing.free_ports import free_url
-from tests.postgresql.processes import Service
-from tests.postgresql.stores import ask
+from tests.system.postgresql.processes import Service
+from tests.system.postgresql.stores import ask
 
 TTL, LOOP_WAIT, RETRY_TIMEOUT = 20, 5, 7
 """Patroni's timing in seconds, the same for each store. A TTL of 20 s is the shortest that Patroni

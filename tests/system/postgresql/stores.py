@@ -9,7 +9,7 @@ from aiohttp import ClientError, ClientSession, ClientTimeout
 from yarl import URL
 
 from consensual.testing.free_ports import free_url
-from tests.postgresql.processes import Service
+from tests.system.postgresql.processes import Service
 
 SIZE = 3
 TIMEOUT = ClientTimeout(1)

@@ -2,7 +2,7 @@
 
 from collections import Counter
 
-from tests.postgresql.judge import Accepted, errors_of
+from tests.system.postgresql.judge import Accepted, errors_of
 
 BEFORE = [Accepted(1, 'a', 1, 0.0, 0.1), Accepted(2, 'a', 1, 0.2, 0.3)]
 AFTER = [Accepted(3, 'b', 2, 5.0, 5.1), Accepted(4, 'b', 2, 5.2, 5.3)]

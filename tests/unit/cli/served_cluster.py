@@ -15,7 +15,7 @@ from consensual.http.client_server import ClientServer
 from consensual.http.rest import Rest
 from consensual.machines import KeyValueStore
 from consensual.raft import Node, communication
-from tests.http.serving import Open
+from tests.unit.http.serving import Open
 
 Output = pytest.CaptureFixture[str]
 

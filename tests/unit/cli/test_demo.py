@@ -18,9 +18,9 @@ from consensual.cli.demo.input_lines import DEFAULT_INPUT, read_lines
 from consensual.cli.demo.scenario import Demo
 from consensual.cli.demo.web.controls import CALL_LIMIT, HEARTBEAT, NODE_LIMIT
 from consensual.cli.demo.web.server import STREAM_LIMIT
-from tests.cli.served_cluster import Output
+from tests.unit.cli.served_cluster import Output
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 PAGE = ROOT / 'consensual' / 'cli' / 'demo' / 'web' / 'page'
 
 

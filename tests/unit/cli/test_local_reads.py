@@ -4,9 +4,9 @@ import pytest
 
 from consensual.machines import KeyValueStore
 from consensual.storage import MemoryStorage
-from tests.cli.served_cluster import Output, consensual
-from tests.http.serving import served
 from tests.support.cluster import Cluster
+from tests.unit.cli.served_cluster import Output, consensual
+from tests.unit.http.serving import served
 
 pytestmark = pytest.mark.asyncio
 COMMANDS = (

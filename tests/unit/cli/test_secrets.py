@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cli.served_cluster import Output, run
+from tests.unit.cli.served_cluster import Output, run
 
 SERVE = 'serve --url http://127.0.0.1:1 --data-dir data'
 

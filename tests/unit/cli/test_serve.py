@@ -17,11 +17,11 @@ from consensual.raft import Node, communication
 from consensual.raft.driver.regular_verification import verify_regularly
 from consensual.storage import MemoryStorage
 from consensual.testing.free_ports import free_url
-from tests.cli.served_cluster import nodes_served
-from tests.objects.stock import Stock
 from tests.support.cluster import Cluster, url_of
 from tests.support.ledger import Ledger
 from tests.support.waiting import until
+from tests.unit.cli.served_cluster import nodes_served
+from tests.unit.objects.stock import Stock
 
 pytestmark = pytest.mark.asyncio
 REMINDER = 10.0

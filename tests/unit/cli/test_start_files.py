@@ -69,7 +69,7 @@ async def test_node_asks_to_join_although_its_key_was_removed_after_the_start(
             *('--join', f'https://127.0.0.1:{member.sockets[0].getsockname()[1]}'),
             *('--tls-cert', 'cert.pem', '--tls-key', 'key.pem', '--tls-ca', 'ca.pem'),
             cwd=tmp_path,
-            env=os.environ | {'PYTHONPATH': str(Path(__file__).parents[2])},
+            env=os.environ | {'PYTHONPATH': str(Path(__file__).parents[3])},
         )
         try:
             await asyncio.wait_for(is_asked.wait(), 60)

@@ -21,9 +21,9 @@ from yarl import URL
 from consensual.cli import main
 from consensual.raft import Node, communication
 from consensual.storage import SQLiteStorage
-from tests.cli import served_cluster
-from tests.cli.served_cluster import Output
-from tests.storage.sqlite_files import (
+from tests.unit.cli import served_cluster
+from tests.unit.cli.served_cluster import Output
+from tests.unit.storage.sqlite_files import (
     HARD_STATE,
     RECORDS,
     append,
@@ -37,7 +37,7 @@ from tests.storage.sqlite_files import (
 )
 
 pytestmark = pytest.mark.asyncio
-DOCUMENT = Path(__file__).parents[2] / 'docs' / 'storage.md'
+DOCUMENT = Path(__file__).parents[3] / 'docs' / 'storage.md'
 ACTIONS = ['inspect'], ['verify'], ['export'], ['readdress', 'http://127.0.0.1:2']
 """Each with the arguments that follow the path."""
 

@@ -13,8 +13,10 @@ from msgspec.structs import replace
 from consensual.raft import NodeStatus, Write
 from consensual.raft.errors import StorageCorrupted, StorageMismatch
 from consensual.storage.sqlite_writer import Database
-from tests.cli.served_cluster import Output, run
-from tests.storage.sqlite_files import (
+from tests.support.cluster import ELECTION_TIMEOUT, Cluster, url_of, urls_of
+from tests.support.marks import in_virtual_time
+from tests.unit.cli.served_cluster import Output, run
+from tests.unit.storage.sqlite_files import (
     HARD_STATE,
     STORED,
     append,
@@ -25,8 +27,6 @@ from tests.storage.sqlite_files import (
     loaded,
     make,
 )
-from tests.support.cluster import ELECTION_TIMEOUT, Cluster, url_of, urls_of
-from tests.support.marks import in_virtual_time
 
 pytestmark = in_virtual_time
 

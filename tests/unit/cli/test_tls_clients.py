@@ -14,9 +14,9 @@ from yarl import URL
 from consensual.http.rest import Rest
 from consensual.machines import KeyValueStore
 from consensual.tls import TLS
-from tests.cli.served_cluster import Output, consensual
-from tests.http.serving import Open
 from tests.support.cluster import Cluster
+from tests.unit.cli.served_cluster import Output, consensual
+from tests.unit.http.serving import Open
 
 pytestmark = pytest.mark.asyncio
 FORBIDDEN, UNAVAILABLE = 5, 3

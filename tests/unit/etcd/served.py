@@ -13,9 +13,9 @@ from consensual.http.etcd import EtcdApi
 from consensual.http.unread_answers import UnreadAnswers
 from consensual.raft import Node
 from consensual.testing.free_ports import free_url
-from tests.etcd.grpc_connection import OPTIONS, GrpcClient
-from tests.http.serving import Open
-from tests.http.test_etcd_api import Stores
+from tests.system.etcd.grpc_connection import OPTIONS, GrpcClient
+from tests.unit.http.serving import Open
+from tests.unit.http.test_etcd_api import Stores
 
 
 class Served(NamedTuple):

@@ -20,11 +20,11 @@ from consensual.http.access import Access
 from consensual.http.unread_answers import UnreadAnswers
 from consensual.machines.parameters import REQUEST_LIMIT
 from consensual.tls import TLS
-from tests.etcd.grpc_connection import NAMES, OPTIONS, GrpcClient, outcome_of
-from tests.etcd.served import served, served_store
-from tests.http.serving import Guarded
-from tests.http.test_etcd_api import A, B, Stores
 from tests.support.waiting import until
+from tests.system.etcd.grpc_connection import NAMES, OPTIONS, GrpcClient, outcome_of
+from tests.unit.etcd.served import served, served_store
+from tests.unit.http.serving import Guarded
+from tests.unit.http.test_etcd_api import A, B, Stores
 
 pytestmark = pytest.mark.asyncio
 

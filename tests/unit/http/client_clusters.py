@@ -17,11 +17,11 @@ from consensual.http.client_server import ClientServer
 from consensual.raft import Node, communication
 from consensual.raft.errors import NoLeader, OutcomeUnknown
 from consensual.testing.free_ports import free_url
-from tests.http.serving import Open
 from tests.support.cluster import Network
 from tests.support.ledger import Ledger
 from tests.support.storages import FaultyStorage
 from tests.support.waiting import until
+from tests.unit.http.serving import Open
 
 HEARTBEAT = 0.05
 """In seconds."""

@@ -1,4 +1,4 @@
-"""Fuzzer for connections: `python -m tests.http.fuzz`.
+"""Fuzzer for connections: `python -m tests.unit.http.fuzz`.
 
 It sends messages of other nodes to a real node; with `--target clients`, those of clients; with
 `--target answers`, those of a node to a client. Each input is a valid message, a corrupted one, or
@@ -30,9 +30,17 @@ from consensual.http.handshake import HandshakeServer
 from consensual.http.peer_server import PeerServer
 from consensual.raft import MessageKind, Node, communication
 from consensual.raft.errors import ConsensualError
-from tests.http.fake_transports import FakeTransport
-from tests.http.raw_connections import CLOSE, FAILURE, HEAD, NODE_HEADERS, REPLY, UPGRADE, frames_of
-from tests.http.serving import Open
+from tests.unit.http.fake_transports import FakeTransport
+from tests.unit.http.raw_connections import (
+    CLOSE,
+    FAILURE,
+    HEAD,
+    NODE_HEADERS,
+    REPLY,
+    UPGRADE,
+    frames_of,
+)
+from tests.unit.http.serving import Open
 
 # The id of the cluster, then the id and the incarnation of the sender, then those of the receiver.
 ROUTE = ['cluster', 'a:1', 'incarnation', 'b:1', 'incarnation']
@@ -224,7 +232,7 @@ def raft_state_of(node: Node) -> tuple[Any, ...]:
 
 def main() -> int:
     """Run from the command line; return the exit code."""
-    parser = argparse.ArgumentParser(prog='python -m tests.http.fuzz', description=__doc__)
+    parser = argparse.ArgumentParser(prog='python -m tests.unit.http.fuzz', description=__doc__)
     parser.add_argument('--target', choices=['nodes', 'clients', 'answers'], default='nodes')
     parser.add_argument('--inputs', type=int, default=100_000)
     parser.add_argument('--seed', type=int, default=1)

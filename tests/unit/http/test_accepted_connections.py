@@ -14,11 +14,11 @@ from consensual.http import accepted_connections
 from consensual.http.accepted_connections import LOSS_TIMEOUT
 from consensual.http.etcd import EtcdApi
 from consensual.http.rest import Rest
-from tests.http.peers import listening
-from tests.http.raw_connections import tcp_connection_to
-from tests.http.serving import Open
-from tests.http.test_etcd_api import Stores
 from tests.support.waiting import until
+from tests.unit.http.peers import listening
+from tests.unit.http.raw_connections import tcp_connection_to
+from tests.unit.http.serving import Open
+from tests.unit.http.test_etcd_api import Stores
 
 pytestmark = pytest.mark.asyncio
 

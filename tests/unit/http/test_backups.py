@@ -18,13 +18,13 @@ from consensual.machines import KeyValueStore
 from consensual.raft import Node, Stored, communication
 from consensual.raft.driver.operations import Operations
 from consensual.storage.backup import read_backup
-from tests.cli.served_cluster import cluster_served, consensual
-from tests.http.serving import Guarded, Open, ask, served
-from tests.http.test_etcd_api import Stores
-from tests.storage.sqlite_files import STORED, files_beside
 from tests.support.cluster import Cluster
 from tests.support.ledger import LedgerWithoutSnapshots
 from tests.support.waiting import until
+from tests.unit.cli.served_cluster import cluster_served, consensual
+from tests.unit.http.serving import Guarded, Open, ask, served
+from tests.unit.http.test_etcd_api import Stores
+from tests.unit.storage.sqlite_files import STORED, files_beside
 
 pytestmark = pytest.mark.asyncio
 Output = pytest.CaptureFixture[str]

@@ -15,9 +15,9 @@ from consensual.http.sender import MESSAGE_LIMIT, UNSENT_LIMIT
 from consensual.raft import Node, ReceiverUnavailable
 from consensual.testing.conformance.transport_under_test import FakeNode, echo
 from consensual.testing.free_ports import free_url
-from tests.http.peers import listening, sending_to
-from tests.http.raw_connections import REPLY, RawConnection, fake_server
 from tests.support.host_names import resolve_names
+from tests.unit.http.peers import listening, sending_to
+from tests.unit.http.raw_connections import REPLY, RawConnection, fake_server
 
 pytestmark = pytest.mark.asyncio
 MIB = 1 << 20

@@ -18,7 +18,7 @@ from consensual import loop_thread
 from consensual.http.blocking import BlockingClient
 from consensual.http.client import ClientClosed
 from consensual.raft.errors import NoLeader, ProcessorFailed
-from tests.http.client_clusters import ServedCluster
+from tests.unit.http.client_clusters import ServedCluster
 
 
 @contextmanager

@@ -30,12 +30,12 @@ from consensual.raft.errors import (
     UnknownAction,
     UnknownQuery,
 )
-from tests.http.client_clusters import HEARTBEAT, Load, ServedCluster, error_of_calls
-from tests.http.serving import Guarded
 from tests.support.cluster import hang, swallow_reply
 from tests.support.heap import only_new_objects
 from tests.support.marks import seeds
 from tests.support.waiting import until
+from tests.unit.http.client_clusters import HEARTBEAT, Load, ServedCluster, error_of_calls
+from tests.unit.http.serving import Guarded
 
 pytestmark = pytest.mark.asyncio
 

@@ -11,9 +11,9 @@ import pytest
 
 from consensual.http.client import Client
 from consensual.raft.errors import NoLeader, OutcomeUnknown
-from tests.http.client_clusters import Load, ServedCluster
 from tests.support.cluster import hang
 from tests.support.waiting import until
+from tests.unit.http.client_clusters import Load, ServedCluster
 
 pytestmark = pytest.mark.asyncio
 

@@ -13,9 +13,9 @@ from consensual.http.client_protocol import (
     encode,
 )
 from consensual.http.upgrade import PROTOCOL, UPGRADE
-from tests.http.client_clusters import ServedCluster
-from tests.http.raw_connections import RawConnection, fake_server
-from tests.http.wires import query
+from tests.unit.http.client_clusters import ServedCluster
+from tests.unit.http.raw_connections import RawConnection, fake_server
+from tests.unit.http.wires import query
 
 pytestmark = pytest.mark.asyncio
 

@@ -1,6 +1,6 @@
 """`Client.lock`: one holder at a time, with each kind of state machine that has locks.
 
-`tests/objects/test_locks.py` has the tests of how a lock is held and lost.
+`tests/unit/objects/test_locks.py` has the tests of how a lock is held and lost.
 """
 
 import asyncio
@@ -21,9 +21,9 @@ from consensual.machines import KeyValueStore, Lock
 from consensual.objects.machine import ObjectMachine
 from consensual.raft.errors import InvalidParameters, LockLost, OutcomeUnknown, UnknownAction
 from consensual.testing.free_ports import free_url
-from tests.http.client_clusters import ServedCluster
-from tests.objects.stock import Stock
 from tests.support.waiting import until
+from tests.unit.http.client_clusters import ServedCluster
+from tests.unit.objects.stock import Stock
 
 pytestmark = pytest.mark.asyncio
 

@@ -27,12 +27,12 @@ from consensual.http.client_protocol import (
     decode_answers,
 )
 from consensual.http.query_turns import MAX_LOOP_TIME
-from tests.http.client_clusters import ServedCluster
-from tests.http.raw_connections import tcp_connection_to
-from tests.http.serving import Guarded
-from tests.http.wires import execute, open_session, query, wire_to
 from tests.support.cluster import hang
 from tests.support.waiting import until
+from tests.unit.http.client_clusters import ServedCluster
+from tests.unit.http.raw_connections import tcp_connection_to
+from tests.unit.http.serving import Guarded
+from tests.unit.http.wires import execute, open_session, query, wire_to
 
 pytestmark = pytest.mark.asyncio
 

@@ -7,7 +7,7 @@ from yarl import URL
 
 from consensual.http.blocking import BlockingClient
 from consensual.http.client import Client, ClientClosed
-from tests.cli.served_cluster import cluster_served
+from tests.unit.cli.served_cluster import cluster_served
 
 pytestmark = pytest.mark.asyncio
 

@@ -15,10 +15,15 @@ from consensual.http.upgrade import open_http, serve_connection
 from consensual.raft import ReceiverUnavailable
 from consensual.testing.conformance.transport_under_test import FakeNode
 from consensual.testing.free_ports import free_url
-from tests.http.fake_transports import FakeTransport
-from tests.http.peers import KIND, listening, sending_to
-from tests.http.raw_connections import RawConnection, connection_to, fake_server, tcp_connection_to
 from tests.support.heap import only_new_objects
+from tests.unit.http.fake_transports import FakeTransport
+from tests.unit.http.peers import KIND, listening, sending_to
+from tests.unit.http.raw_connections import (
+    RawConnection,
+    connection_to,
+    fake_server,
+    tcp_connection_to,
+)
 
 pytestmark = pytest.mark.asyncio
 LARGE_MESSAGE = {'text': 'x' * 1_000_000}

@@ -14,8 +14,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from consensual.http.connection import CLOSE_TIMEOUT, FRAME_SIZE, Connection, InvalidFrame
-from tests.http.fake_transports import FakeTransport
-from tests.http.raw_connections import CLOSE, HEAD, PART, PING, PONG, Message, frames_of
+from tests.unit.http.fake_transports import FakeTransport
+from tests.unit.http.raw_connections import CLOSE, HEAD, PART, PING, PONG, Message, frames_of
 
 pytestmark = [
     pytest.mark.asyncio(loop_factories=['asyncio']),  # uvloop has no virtual time

@@ -15,10 +15,10 @@ from yarl import URL
 from consensual.http import Client
 from consensual.http.connection_errors import explain
 from consensual.raft import ReceiverUnavailable
-from tests.http.client_clusters import error_of_calls
-from tests.http.peers import listening, reply_of, sending_to
-from tests.http.raw_connections import RawConnection, fake_server
 from tests.support.waiting import until
+from tests.unit.http.client_clusters import error_of_calls
+from tests.unit.http.peers import listening, reply_of, sending_to
+from tests.unit.http.raw_connections import RawConnection, fake_server
 
 pytestmark = pytest.mark.asyncio
 

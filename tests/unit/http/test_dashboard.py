@@ -12,9 +12,9 @@ from consensual.http.dashboard import sessions
 from consensual.http.dashboard.files import load_page
 from consensual.machines import KeyValueStore
 from consensual.raft import Node, communication
-from tests.http.serving import Client, Guarded, ask, served
-from tests.http.test_access import listening
 from tests.support.cluster import Cluster
+from tests.unit.http.serving import Client, Guarded, ask, served
+from tests.unit.http.test_access import listening
 
 pytestmark = pytest.mark.asyncio
 DATA = '/page/state', '/page/keys'

@@ -16,9 +16,9 @@ from aiohttp.test_utils import make_mocked_request
 from consensual.http import requests
 from consensual.http.responses import json_errors
 from consensual.machines import KeyValueStore
-from tests.http.fuzz import raft_state_of
-from tests.http.serving import ask, served
 from tests.support.cluster import Cluster, hang, swallow_reply
+from tests.unit.http.fuzz import raft_state_of
+from tests.unit.http.serving import ask, served
 
 pytestmark = pytest.mark.asyncio
 

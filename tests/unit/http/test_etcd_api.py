@@ -1,6 +1,6 @@
 """etcd's JSON API: tokens, members without a cluster, watches, and requests that are refused.
 
-`tests/etcd` compares the answers with those of etcd.
+`tests/system/etcd` compares the answers with those of etcd.
 """
 
 import asyncio
@@ -23,8 +23,8 @@ from consensual.http.etcd.responses import base64
 from consensual.machines import KeyValueStore
 from consensual.raft import Node
 from consensual.storage import MemoryStorage
-from tests.http.serving import Client, Guarded, Open
 from tests.support.cluster import Cluster
+from tests.unit.http.serving import Client, Guarded, Open
 
 pytestmark = pytest.mark.asyncio
 

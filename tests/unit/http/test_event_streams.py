@@ -12,8 +12,8 @@ from aiohttp.test_utils import TestServer
 from consensual.http import event_streams
 from consensual.http.event_streams import EventStreams
 from consensual.http.rest import Rest
-from tests.http.serving import Open, ask, served
 from tests.support.cluster import Cluster
+from tests.unit.http.serving import Open, ask, served
 
 pytestmark = pytest.mark.asyncio
 

@@ -8,8 +8,8 @@ from prometheus_client.parser import text_string_to_metric_families
 from consensual.http.prometheus import BOUNDS, Histogram
 from consensual.machines import KeyValueStore
 from consensual.storage import SQLiteStorage
-from tests.http.serving import Client, ask, served
 from tests.support.cluster import Cluster
+from tests.unit.http.serving import Client, ask, served
 
 pytestmark = pytest.mark.asyncio
 

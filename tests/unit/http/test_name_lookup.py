@@ -15,9 +15,9 @@ from consensual.http.name_lookup import find_addresses
 from consensual.raft import Node, communication
 from consensual.testing.conformance.killed_writes import run_in_fork
 from consensual.testing.free_ports import free_url
-from tests.http.serving import Open
 from tests.support.host_names import resolve_names
 from tests.support.waiting import until
+from tests.unit.http.serving import Open
 
 
 class SlowNameServer:

@@ -12,8 +12,8 @@ from consensual.http import Access, Receiver
 from consensual.http.responses import Handler
 from consensual.raft import Node, communication
 from consensual.testing.free_ports import free_url
-from tests.cli.served_cluster import Output, cluster_served, consensual
-from tests.http.serving import Guarded, answer_of, ask, served
+from tests.unit.cli.served_cluster import Output, cluster_served, consensual
+from tests.unit.http.serving import Guarded, answer_of, ask, served
 
 pytestmark = pytest.mark.asyncio
 

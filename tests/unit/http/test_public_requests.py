@@ -17,7 +17,7 @@ from consensual.http.etcd.api import LOGIN_LIMIT
 from consensual.machines import KeyValueStore
 from consensual.raft import Node, communication
 from consensual.testing.free_ports import free_url
-from tests.http.raw_connections import RawConnection, tcp_connection_to
+from tests.unit.http.raw_connections import RawConnection, tcp_connection_to
 
 pytestmark = pytest.mark.asyncio
 

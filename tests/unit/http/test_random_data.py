@@ -1,11 +1,11 @@
-"""Short runs of the fuzzer. `python -m tests.http.fuzz` tries more inputs."""
+"""Short runs of the fuzzer. `python -m tests.unit.http.fuzz` tries more inputs."""
 
 import tracemalloc
 
 import pytest
 
-from tests.http.fuzz import MEMORY_LIMIT, fuzz
-from tests.http.raw_connections import CLOSE, REPLY
+from tests.unit.http.fuzz import MEMORY_LIMIT, fuzz
+from tests.unit.http.raw_connections import CLOSE, REPLY
 
 
 @pytest.mark.asyncio

@@ -17,8 +17,8 @@ from consensual.http.client_protocol import OpenSession, Result, Status
 from consensual.http.receiver import RequestsInFlight
 from consensual.raft import Node
 from consensual.testing.free_ports import free_url
-from tests.http.serving import answer_of
-from tests.http.wires import execute, open_session, query, wire_to
+from tests.unit.http.serving import answer_of
+from tests.unit.http.wires import execute, open_session, query, wire_to
 
 pytestmark = pytest.mark.asyncio
 

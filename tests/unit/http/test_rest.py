@@ -16,13 +16,13 @@ from consensual.http.rest import Rest
 from consensual.machines import KeyValueStore
 from consensual.raft import MessageKind
 from consensual.storage import MemoryStorage
-from tests.http.serving import Open, answer_of, ask, served
-from tests.node.snapshotting_cluster import SnapshottingCluster
-from tests.node.test_restoring import make_restarted_node
 from tests.support.cluster import ELECTION_TIMEOUT, Cluster, Undescribed, join, lose_reply
 from tests.support.ledger import LedgerWithoutSnapshots
 from tests.support.storages import Gate
 from tests.support.waiting import until
+from tests.unit.http.serving import Open, answer_of, ask, served
+from tests.unit.raft.node.snapshotting_cluster import SnapshottingCluster
+from tests.unit.raft.node.test_restoring import make_restarted_node
 
 pytestmark = pytest.mark.asyncio
 

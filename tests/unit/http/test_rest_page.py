@@ -9,10 +9,10 @@ import pytest
 from consensual.http.responses import STATUSES, status_of
 from consensual.http.rest import Rest
 from consensual.raft import errors
-from tests.http.serving import Open, served
 from tests.support.cluster import Cluster
+from tests.unit.http.serving import Open, served
 
-PAGE = (Path(__file__).parents[2] / 'docs' / 'rest.md').read_text(encoding='utf-8')
+PAGE = (Path(__file__).parents[3] / 'docs' / 'rest.md').read_text(encoding='utf-8')
 
 
 def test_page_lists_the_status_of_each_error() -> None:

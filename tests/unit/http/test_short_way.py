@@ -22,7 +22,7 @@ from consensual.http.short_way import ShortWayProtocol
 from consensual.machines import KeyValueStore
 from consensual.raft import Node
 from consensual.testing.free_ports import free_url
-from tests.http.raw_connections import PATIENCE, RawConnection
+from tests.unit.http.raw_connections import PATIENCE, RawConnection
 
 pytestmark = pytest.mark.asyncio
 

@@ -7,12 +7,12 @@ import pytest
 from consensual.cli.status import table
 from consensual.http.dashboard.members import find_problems, make_members
 from consensual.raft.errors import SnapshotFailed, SnapshotUnsupported
-from tests.http.serving import ask, served
-from tests.http.test_metrics import samples_of
-from tests.node.snapshotting_cluster import SnapshottingCluster
 from tests.support.cluster import Cluster
 from tests.support.ledger import LedgerWithoutSnapshots
 from tests.support.marks import in_virtual_time
+from tests.unit.http.serving import ask, served
+from tests.unit.http.test_metrics import samples_of
+from tests.unit.raft.node.snapshotting_cluster import SnapshottingCluster
 
 
 def refuse() -> NoReturn:

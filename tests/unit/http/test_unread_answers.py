@@ -22,11 +22,11 @@ from consensual.http.rest import Rest
 from consensual.http.unread_answers import STALL_TIMEOUT, UnreadAnswers
 from consensual.machines import KeyValueStore
 from consensual.raft.errors import Overloaded
-from tests.http.raw_connections import tcp_connection_to
-from tests.http.serving import Open
-from tests.http.wires import query, wire_to
 from tests.support.cluster import Cluster
 from tests.support.waiting import until
+from tests.unit.http.raw_connections import tcp_connection_to
+from tests.unit.http.serving import Open
+from tests.unit.http.wires import query, wire_to
 
 MB = 1 << 20
 LIMIT = 16 * MB

@@ -9,7 +9,7 @@ import pytest
 
 from consensual.machines import Lock
 from consensual.machines.queues import WAITING_LIMIT
-from tests.machines.driven import DrivenMachine
+from tests.unit.machines.driven import DrivenMachine
 
 
 @pytest.fixture(name='locks')

@@ -30,9 +30,9 @@ from consensual.testing import (
     schedule_faults,
     settle,
 )
-from tests.machines.sequential_store import IndexedStore, LogOfCommands, Written
 from tests.support.disk_losses import keeps_disks
 from tests.support.marks import seeds
+from tests.unit.machines.sequential_store import IndexedStore, LogOfCommands, Written
 
 KEYS = 'a', 'b', 'c'
 LEASES = 1, 2, 3

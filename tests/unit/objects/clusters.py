@@ -14,7 +14,7 @@ from threading import Thread
 from typing import Any, Optional
 
 from consensual import BlockingCluster, Cluster
-from tests.objects.stock import Stock
+from tests.unit.objects.stock import Stock
 
 PEERS = ['memory://a', 'memory://b', 'memory://c']
 

@@ -12,7 +12,7 @@ import pytest
 
 from consensual import locks
 from consensual.raft.errors import InvalidParameters, NodeStopped
-from tests.objects.clusters import LIMIT, blocking_node, start_thread
+from tests.unit.objects.clusters import LIMIT, blocking_node, start_thread
 
 
 @pytest.fixture(autouse=True)

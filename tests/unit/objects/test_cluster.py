@@ -21,9 +21,9 @@ from consensual.raft.errors import (
     ProcessorFailed,
     WaitingInsideProcessor,
 )
-from tests.objects.clusters import PEERS, one_node, three_nodes
-from tests.objects.stock import Counter, Delivery, Size, Stock
 from tests.support.marks import in_virtual_time
+from tests.unit.objects.clusters import PEERS, one_node, three_nodes
+from tests.unit.objects.stock import Counter, Delivery, Size, Stock
 
 pytestmark = in_virtual_time
 

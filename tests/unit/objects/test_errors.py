@@ -4,9 +4,9 @@ import pytest
 
 from consensual import command, query
 from consensual.raft.errors import NodeStopped, ProcessorFailed
-from tests.objects.clusters import one_node, three_nodes
-from tests.objects.stock import Stock
 from tests.support.marks import in_virtual_time
+from tests.unit.objects.clusters import one_node, three_nodes
+from tests.unit.objects.stock import Stock
 
 pytestmark = in_virtual_time
 

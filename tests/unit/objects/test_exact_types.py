@@ -21,7 +21,7 @@ from consensual.objects.exact_types import ExactTypes
 from consensual.objects.machine import ObjectMachine
 from consensual.raft.core.program import Program
 from consensual.raft.driver.batches import is_deferred, join
-from tests.objects.snapshot_lines import write
+from tests.unit.objects.snapshot_lines import write
 
 T = TypeVar('T')
 

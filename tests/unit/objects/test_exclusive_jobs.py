@@ -13,9 +13,9 @@ from consensual.locks import FIRST_PAUSE, LONGEST_PAUSE
 from consensual.objects import Cluster
 from consensual.raft import communication
 from consensual.raft.errors import InvalidParameters, NodeStopped, NotMember
-from tests.objects.clusters import one_node, three_nodes
 from tests.support.cluster import Network
 from tests.support.marks import in_virtual_time
+from tests.unit.objects.clusters import one_node, three_nodes
 
 pytestmark = in_virtual_time
 

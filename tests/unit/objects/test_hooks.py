@@ -16,7 +16,7 @@ from consensual.raft.core.program import Program
 from consensual.raft.driver.processors import text_for_log
 from consensual.raft.errors import InvalidParameters
 from consensual.remote_object import MARK
-from tests.objects.test_machine import apply
+from tests.unit.objects.test_machine import apply
 
 
 class Clock:

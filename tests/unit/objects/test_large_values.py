@@ -16,7 +16,7 @@ from consensual.objects.columns import FEW
 from consensual.objects.copying import LEVELS, Comparison, Copier
 from consensual.raft.driver.batches import is_deferred, join
 from consensual.raft.driver.state_digest import compute_digest
-from tests.objects.snapshot_lines import count_steps, read, write
+from tests.unit.objects.snapshot_lines import count_steps, read, write
 
 MANY = 3 * FEW
 

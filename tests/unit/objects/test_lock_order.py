@@ -11,10 +11,10 @@ import pytest
 from consensual.leases import PREFIX, NodeLease, hold
 from consensual.machines import Lock
 from consensual.objects import Cluster
-from tests.machines.driven import DrivenMachine
-from tests.objects.clusters import three_nodes
-from tests.objects.test_locks import record_commands
 from tests.support.marks import in_virtual_time
+from tests.unit.machines.driven import DrivenMachine
+from tests.unit.objects.clusters import three_nodes
+from tests.unit.objects.test_locks import record_commands
 
 pytestmark = in_virtual_time
 

@@ -14,8 +14,8 @@ from consensual.locks import ACQUIRE
 from consensual.machines import Lock
 from consensual.objects import Cluster
 from consensual.raft.errors import InvalidParameters, LockLost, NodeStopped, NotMember
-from tests.objects.clusters import one_node, three_nodes
 from tests.support.marks import in_virtual_time
+from tests.unit.objects.clusters import one_node, three_nodes
 
 pytestmark = in_virtual_time
 

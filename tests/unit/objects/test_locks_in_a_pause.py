@@ -8,10 +8,10 @@ import pytest
 
 from consensual import Cluster, command
 from consensual.raft.errors import LockLost
-from tests.node.snapshotting_cluster import PausableExecutor
-from tests.node.test_capture_pause import on_blockable_loop
-from tests.objects.clusters import one_node
 from tests.support.blockable_loop import BlockableLoop
+from tests.unit.objects.clusters import one_node
+from tests.unit.raft.node.snapshotting_cluster import PausableExecutor
+from tests.unit.raft.node.test_capture_pause import on_blockable_loop
 
 TTL = 9.0
 

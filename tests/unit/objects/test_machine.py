@@ -25,7 +25,7 @@ from consensual.raft.driver.snapshot_codec import (
     without_steps,
 )
 from consensual.raft.errors import InvalidParameters
-from tests.objects.stock import Size, Stock
+from tests.unit.objects.stock import Size, Stock
 
 
 def apply(machine: ObjectMachine, action: str, parameters: Any) -> Any:

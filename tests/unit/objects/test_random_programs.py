@@ -20,8 +20,8 @@ from consensual.objects import command
 from consensual.objects.machine import SET_INITIAL_STATE, ObjectMachine
 from consensual.raft.core.program import Program
 from consensual.raft.core.shapes import begin_use, find_missing
-from tests.objects.test_used_shape import apply, log
 from tests.support.marks import seeds
+from tests.unit.objects.test_used_shape import apply, log
 
 
 class Pair(NamedTuple):

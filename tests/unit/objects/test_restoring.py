@@ -8,7 +8,7 @@ import pytest
 from msgspec import UNSET, Meta, Raw, Struct, UnsetType, json
 
 from consensual.objects.copying import Comparison, Copier
-from tests.objects.snapshot_lines import read, write
+from tests.unit.objects.snapshot_lines import read, write
 
 T = TypeVar('T')
 

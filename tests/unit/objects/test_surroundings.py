@@ -18,9 +18,9 @@ from consensual.raft import Node, communication
 from consensual.raft.core.program import Program
 from consensual.raft.core.shapes import begin_use
 from consensual.raft.errors import ProcessorFailed
-from tests.objects.clusters import PEERS, one_node
-from tests.objects.stored import stored_before
 from tests.support.marks import in_virtual_time
+from tests.unit.objects.clusters import PEERS, one_node
+from tests.unit.objects.stored import stored_before
 
 pytestmark = in_virtual_time
 

@@ -19,10 +19,10 @@ from consensual.raft import Endpoint, Node, communication
 from consensual.raft.core.program import Program
 from consensual.raft.core.shapes import begin_use
 from consensual.raft.errors import ClusterForming, ConsensualError, UnknownAction
-from tests.objects.clusters import PEERS, three_nodes
-from tests.objects.stock import Counter
-from tests.objects.stored import stored_before
 from tests.support.marks import in_virtual_time
+from tests.unit.objects.clusters import PEERS, three_nodes
+from tests.unit.objects.stock import Counter
+from tests.unit.objects.stored import stored_before
 
 pytestmark = in_virtual_time
 

@@ -21,7 +21,7 @@ from consensual.testing.simulation.disk import Disk
 from consensual.testing.simulation.network import Endpoint, Network, NetworkSender, url_of
 from consensual.testing.simulation.process import Process
 from consensual.testing.simulation.virtual_clock import VirtualClock
-from tests.simulation import shops
+from tests.unit.simulation import shops
 
 HEARTBEAT, SNAPSHOT_EVERY = 0.25, 20
 

@@ -36,7 +36,7 @@ from consensual.testing.faults import (
 )
 from consensual.testing.invariants.liveness import settle
 from consensual.testing.simulation.network import LinkConditions
-from tests.simulation.ledger import Ledgers
+from tests.unit.simulation.ledger import Ledgers
 
 MOST_NODES = 7
 

@@ -17,8 +17,8 @@ from consensual.testing.linearizability.operation import NotDone
 from consensual.testing.simulation.call import Call
 from consensual.testing.simulation.network import Network
 from consensual.testing.simulation.virtual_clock import VirtualClock
-from tests.simulation.installations import VERSIONS, Installation, Life, Version
-from tests.simulation.shops import PROGRAMS
+from tests.unit.simulation.installations import VERSIONS, Installation, Life, Version
+from tests.unit.simulation.shops import PROGRAMS
 
 NAMES = 'abcd'
 """The nodes."""

@@ -19,7 +19,7 @@ from consensual.testing.simulation.disk import Disk, MountedDisk
 from consensual.testing.simulation.process import Process
 from consensual.testing.simulation.simulation import Simulation
 from consensual.testing.soak import Store
-from tests.simulation.tears import HEADER, mixed, torn_log
+from tests.unit.simulation.tears import HEADER, mixed, torn_log
 
 FRAME = 24 + 4096
 """Bytes of a changed page in a write-ahead log of SQLite, including its header."""

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 import pytest
 
 from consensual.testing.invariants.liveness import settle
-from tests.simulation.ledger import ACTIONS, THREE, Ledgers
+from tests.unit.simulation.ledger import ACTIONS, THREE, Ledgers
 
 
 @pytest.fixture(name='simulation')

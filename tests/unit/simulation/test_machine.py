@@ -4,7 +4,7 @@ import pytest
 from hypothesis import HealthCheck, Phase, settings
 from hypothesis.stateful import run_state_machine_as_test
 
-from tests.simulation.machine import Clusters
+from tests.unit.simulation.machine import Clusters
 
 SLOW = [HealthCheck.too_slow, HealthCheck.data_too_large]
 """Health checks that fail because each example simulates a whole cluster, which is slow."""

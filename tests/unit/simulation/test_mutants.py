@@ -31,7 +31,7 @@ from consensual.raft.errors import InvariantViolated
 from consensual.testing.invariants import liveness
 from consensual.testing.invariants.liveness import settle
 from consensual.testing.simulation.network import LinkConditions
-from tests.simulation.ledger import FIVE, THREE, Ledgers, broken_invariants
+from tests.unit.simulation.ledger import FIVE, THREE, Ledgers, broken_invariants
 
 Patch = pytest.MonkeyPatch
 

@@ -24,7 +24,7 @@ from consensual.testing.faults import Crash, CrashAtWrite, FailWrite, Fault, Fil
 from consensual.testing.faults.schedules import ScheduledFault
 from consensual.testing.simulation.simulation import InvariantsBroken, Simulation
 from consensual.testing.soak import Plan, Report, draw_plan, run_plan
-from tests.simulation.sqlite_disks import Connection, File, FileSimulation
+from tests.unit.simulation.sqlite_disks import Connection, File, FileSimulation
 
 pytestmark = pytest.mark.skipif(
     sys.platform == 'win32', reason='Windows cannot limit the size of files'

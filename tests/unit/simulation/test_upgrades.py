@@ -6,10 +6,10 @@ import pytest
 
 from consensual.raft.core.program import has_all
 from consensual.raft.errors import NotInUse
-from tests.simulation.installations import VERSIONS, Version
-from tests.simulation.mixed_cluster import MixedCluster
-from tests.simulation.upgrade_histories import run
 from tests.support.marks import seeds
+from tests.unit.simulation.installations import VERSIONS, Version
+from tests.unit.simulation.mixed_cluster import MixedCluster
+from tests.unit.simulation.upgrade_histories import run
 
 
 @pytest.mark.parametrize('seed', seeds(quick=2, total=24))

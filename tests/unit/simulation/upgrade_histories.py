@@ -4,7 +4,7 @@ Nodes are started with other versions at random, also with earlier ones. They cr
 join, leave and lose disks. Clusters begin again by `solo()`, or with a backup. Operators request
 upgrades, and these requests can arrive late. Commands are sent all the time.
 
-    python -m tests.simulation.upgrade_histories --seeds 1000
+    python -m tests.unit.simulation.upgrade_histories --seeds 1000
 
 A history fails if
 
@@ -26,9 +26,9 @@ from consensual.raft.core.effects import Stored
 from consensual.raft.core.program import find_missing, has_all
 from consensual.testing.simulation.call import Call
 from consensual.testing.simulation.network import QUIET, LinkConditions, url_of
-from tests.simulation.installations import VERSIONS, Version
-from tests.simulation.mixed_cluster import NAMES, MixedCluster, RuleBroken
-from tests.simulation.shops import PROGRAMS
+from tests.unit.simulation.installations import VERSIONS, Version
+from tests.unit.simulation.mixed_cluster import NAMES, MixedCluster, RuleBroken
+from tests.unit.simulation.shops import PROGRAMS
 
 FOUNDERS = NAMES[:3]
 """The nodes that found the cluster."""
@@ -355,7 +355,7 @@ def run(seed: int, steps: int = STEPS) -> History:
 
 def main(arguments: Sequence[str]) -> int:
     """Run histories; return 1 if one fails."""
-    parser = argparse.ArgumentParser(prog='python -m tests.simulation.upgrade_histories')
+    parser = argparse.ArgumentParser(prog='python -m tests.unit.simulation.upgrade_histories')
     parser.add_argument('--seeds', type=int, default=1000, help='how many (default: 1000)')
     parser.add_argument('--first', type=int, default=0, help='the first seed (default: 0)')
     parser.add_argument('--steps', type=int, default=STEPS, help=f'of each (default: {STEPS})')

@@ -1,1 +1,1 @@
-"""Tests of one storage. Tests that all storages must pass are in `tests/conformance`."""
+"""Tests of one storage. What all storages must pass is in `tests/integration/conformance`."""

@@ -13,7 +13,7 @@ from consensual.raft.errors import StorageCorrupted, StorageError, StorageFailed
 from consensual.storage.backup import check_writable, read_backup, write_backup
 from consensual.storage.sqlite_paths import wal_of
 from consensual.storage.sqlite_writer import Database
-from tests.storage.sqlite_files import HARD_STATE, SNAPSHOT, STORED, make
+from tests.unit.storage.sqlite_files import HARD_STATE, SNAPSHOT, STORED, make
 
 DATA = Random(1).randbytes(600_000)  # three pieces
 BACKUP = replace(

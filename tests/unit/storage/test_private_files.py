@@ -12,7 +12,7 @@ import pytest
 
 from consensual.raft.errors import StorageFailed
 from consensual.storage import sqlite_reader
-from tests.storage.sqlite_files import files_beside, load, loaded, make
+from tests.unit.storage.sqlite_files import files_beside, load, loaded, make
 
 pytestmark = [
     pytest.mark.asyncio,

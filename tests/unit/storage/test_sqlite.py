@@ -20,7 +20,8 @@ from consensual.raft.core.log import Command
 from consensual.raft.errors import InvalidParameters, StorageFailed, StorageFull, StorageLocked
 from consensual.storage import SQLiteStorage
 from consensual.storage.sqlite_writer import Database
-from tests.storage.sqlite_files import (
+from tests.support.heap import only_new_objects
+from tests.unit.storage.sqlite_files import (
     HARD_STATE,
     STORED,
     append,
@@ -35,11 +36,10 @@ from tests.storage.sqlite_files import (
     make,
     wal_of,
 )
-from tests.support.heap import only_new_objects
 
 pytestmark = pytest.mark.asyncio
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 
 
 @contextmanager
@@ -52,7 +52,7 @@ def program(text: str, *arguments: object) -> 'Iterator[subprocess.Popen[str]]':
     text = (
         'import asyncio, os, sys\n'
         'from pathlib import Path\n'
-        'from tests.storage.sqlite_files import *\n'
+        'from tests.unit.storage.sqlite_files import *\n'
         f'{text}\n'
         'asyncio.run(main(Path(sys.argv[1])))\n'
     )

@@ -13,8 +13,8 @@ from consensual.raft.errors import StorageCorrupted, StorageError, StorageFailed
 from consensual.storage import sqlite_schema as records
 from consensual.storage import sqlite_writer
 from consensual.storage.sqlite_writer import Database
-from tests.storage.kill_points import recorded
-from tests.storage.sqlite_files import (
+from tests.unit.storage.kill_points import recorded
+from tests.unit.storage.sqlite_files import (
     FRAME,
     SNAPSHOT,
     STORED,

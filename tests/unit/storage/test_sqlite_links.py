@@ -18,8 +18,8 @@ from consensual.raft.errors import StorageCorrupted, StorageFailed
 from consensual.storage import SQLiteStorage, sqlite, sqlite_reader
 from consensual.storage.backup import check_writable
 from consensual.storage.sqlite_writer import Database
-from tests.storage.kill_points import load
-from tests.storage.sqlite_files import (
+from tests.unit.storage.kill_points import load
+from tests.unit.storage.sqlite_files import (
     FRAME,
     append,
     copy_of,
@@ -34,7 +34,7 @@ WRITE_AND_DIE = """
 import os, signal, sys
 from pathlib import Path
 from consensual.storage.sqlite_writer import Database
-from tests.storage.sqlite_files import append
+from tests.unit.storage.sqlite_files import append
 
 database = Database(Path(sys.argv[1]))
 database.load()
@@ -85,7 +85,7 @@ def damage(log: Path, frame: int) -> bytes:
 def test_damaged_log_of_a_killed_process_is_refused_and_kept(link: Path, log: Path) -> None:
     """SQLite alone would drop the acknowledged writes that follow the damaged frame."""
     process = subprocess.run(
-        [sys.executable, '-c', WRITE_AND_DIE, link], cwd=Path(__file__).parents[2], check=False
+        [sys.executable, '-c', WRITE_AND_DIE, link], cwd=Path(__file__).parents[3], check=False
     )
     assert process.returncode == -signal.SIGKILL
     intact, damaged = log.read_bytes(), damage(log, 6)

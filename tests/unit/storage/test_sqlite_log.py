@@ -14,8 +14,8 @@ from consensual.raft.core.log import Command
 from consensual.raft.errors import StorageCorrupted
 from consensual.storage import MemoryStorage, sqlite_schema
 from consensual.storage.sqlite_writer import Database
-from tests.storage.kill_points import load, recorded
-from tests.storage.sqlite_files import (
+from tests.unit.storage.kill_points import load, recorded
+from tests.unit.storage.sqlite_files import (
     ENTRIES,
     HARD_STATE,
     SNAPSHOT,

@@ -15,8 +15,8 @@ from msgspec.structs import replace
 from consensual.raft.errors import StorageCorrupted, StorageFailed
 from consensual.storage import sqlite_reader, sqlite_writer
 from consensual.storage.sqlite_writer import Database
-from tests.storage.kill_points import Files, Recorder, load, recorded
-from tests.storage.sqlite_files import (
+from tests.unit.storage.kill_points import Files, Recorder, load, recorded
+from tests.unit.storage.sqlite_files import (
     SNAPSHOT,
     append,
     copy_of,

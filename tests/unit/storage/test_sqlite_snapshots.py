@@ -17,7 +17,7 @@ from consensual.raft import Write
 from consensual.raft.core.effects import Snapshot
 from consensual.raft.errors import StorageFailed
 from consensual.storage import SQLiteStorage
-from tests.storage.sqlite_files import (
+from tests.unit.storage.sqlite_files import (
     HARD_STATE,
     SNAPSHOT,
     append,

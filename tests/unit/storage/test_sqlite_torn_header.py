@@ -11,8 +11,8 @@ from msgspec.structs import replace
 
 from consensual.storage import sqlite_writer
 from consensual.storage.sqlite_writer import Database
-from tests.storage.kill_points import Files, Recorder, recorded
-from tests.storage.sqlite_files import append, count_commands
+from tests.unit.storage.kill_points import Files, Recorder, recorded
+from tests.unit.storage.sqlite_files import append, count_commands
 
 pytestmark = pytest.mark.usefixtures('unsynced')
 

@@ -11,7 +11,7 @@ from consensual.raft.core.log import Command, Entry
 from consensual.raft.errors import StorageFailed
 from consensual.storage import sqlite
 from consensual.storage.sqlite_writer import Database
-from tests.storage.sqlite_files import loaded, make
+from tests.unit.storage.sqlite_files import loaded, make
 
 pytestmark = pytest.mark.asyncio
 

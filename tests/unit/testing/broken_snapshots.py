@@ -16,7 +16,7 @@ from consensual.raft.core.effects import HardState, Write
 from consensual.raft.core.log import Entry, NoOp
 from consensual.testing.invariants import raft_invariants, snapshot_invariants
 from consensual.testing.invariants.records import Turn
-from tests.simulation.turns import (
+from tests.unit.simulation.turns import (
     LESS,
     LOG,
     OTHER,

@@ -15,7 +15,7 @@ from itertools import count, cycle
 from typing import Any, ClassVar, Optional
 
 from consensual import command, query
-from tests.testing.careless_classes import CASES, Comment, found
+from tests.unit.testing.careless_classes import CASES, Comment, found
 
 __all__ = ['CASES']
 

@@ -6,7 +6,7 @@ from contextlib import closing
 import pytest
 
 from consensual.testing import Simulation
-from tests.testing.adder import Adder
+from tests.unit.testing.adder import Adder
 
 
 @pytest.fixture(name='simulation')

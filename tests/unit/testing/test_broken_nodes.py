@@ -18,7 +18,7 @@ from consensual.raft.driver.processors import Outcome
 from consensual.raft.errors import NoLeader, StorageCorrupted
 from consensual.testing import Simulation, settle
 from consensual.testing.simulation.disk import Disk
-from tests.simulation.ledger import broken_invariants
+from tests.unit.simulation.ledger import broken_invariants
 
 Patch = pytest.MonkeyPatch
 

@@ -18,8 +18,8 @@ from consensual.testing import CopiesDiffer, check_commands
 from consensual.testing.copies.definitions import dumps
 from consensual.testing.copies.hosts import Host
 from consensual.testing.copies.process import Call, Request
-from tests.testing.careless_state import CASES
-from tests.testing.programs import run_python
+from tests.unit.testing.careless_state import CASES
+from tests.unit.testing.programs import run_python
 
 QUICK = 'AgeOfMembers', 'TagsInOneText', 'InvoiceNumbers'
 """Classes that are checked in each run. Together, the others take longer."""

@@ -43,7 +43,7 @@ from consensual.testing.faults.schedules import ScheduledFault, schedule_faults
 from consensual.testing.invariants.liveness import settle
 from consensual.testing.simulation.network import LinkConditions
 from consensual.testing.simulation.simulation import Simulation
-from tests.simulation.ledger import Ledgers
+from tests.unit.simulation.ledger import Ledgers
 
 EXAMPLES: list[AnyFault] = [
     Partition((('n1', 'n2'), ('n2', 'n3')), seconds=1.0, is_refusing=True),

@@ -28,7 +28,7 @@ from consensual.testing.invariants.records import (
     Turn,
     WorldHistory,
 )
-from tests.simulation.turns import (
+from tests.unit.simulation.turns import (
     JOINT,
     LEARNING,
     LESS,
@@ -54,7 +54,7 @@ from tests.simulation.turns import (
     turn_of,
     votes,
 )
-from tests.testing.broken_snapshots import INVALID_SNAPSHOT_TURNS, VALID_SNAPSHOT_TURNS, Cases
+from tests.unit.testing.broken_snapshots import INVALID_SNAPSHOT_TURNS, VALID_SNAPSHOT_TURNS, Cases
 
 
 def removes_n4() -> Turn:

@@ -25,7 +25,7 @@ from consensual.testing import (
     Violation,
     check,
 )
-from tests.testing.histories import done, lost
+from tests.unit.testing.histories import done, lost
 
 LINEARIZABLE = {
     'there are no operations': (Register(), []),

@@ -14,8 +14,8 @@ from consensual.testing.invariants import liveness
 from consensual.testing.invariants.liveness import settle, state_of
 from consensual.testing.simulation.network import LinkConditions
 from consensual.testing.simulation.simulation import Simulation
-from tests.simulation.ledger import THREE, Ledgers, broken_invariants
 from tests.support.ledger import Ledger
+from tests.unit.simulation.ledger import THREE, Ledgers, broken_invariants
 
 Patch = pytest.MonkeyPatch
 

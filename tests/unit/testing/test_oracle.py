@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from consensual.testing import KeyValue, Operation, Returned, check
-from tests.testing.histories import (
+from tests.unit.testing.histories import (
     LOST,
     MODELS,
     draw_request,

@@ -1,7 +1,7 @@
 """Simulated nodes form a cluster by themselves from a list of peers (docs/design.md §4, founding).
 
 So faults can hit them before the cluster exists. For more histories of the founding see
-tests/core/founding_histories.py.
+tests/unit/raft/core/founding_histories.py.
 """
 
 import itertools
@@ -11,8 +11,8 @@ import pytest
 
 from consensual.testing import ClientRequest, Clients, draw_schedule, schedule_faults, settle
 from consensual.testing.simulation.simulation import Simulation
-from tests.simulation.ledger import EchoingLedger
 from tests.support.marks import seeds
+from tests.unit.simulation.ledger import EchoingLedger
 
 
 def voters(simulation: Simulation) -> list[set[str]]:

@@ -9,7 +9,7 @@ from xml.etree import ElementTree as ET
 import pytest
 
 from consensual.testing.traces.recorder import load, replay
-from tests.testing.programs import NO_PLUGINS, run_python
+from tests.unit.testing.programs import NO_PLUGINS, run_python
 
 pytestmark = pytest.mark.more
 
@@ -19,7 +19,7 @@ from dataclasses import dataclass
 import pytest
 from consensual import command
 from consensual.testing import Simulation, settle
-from tests.testing.adder import Adder
+from tests.unit.testing.adder import Adder
 
 
 class NotDeterministic(Adder):
@@ -403,7 +403,7 @@ def test_run_that_does_not_use_the_plugin_imports_no_part_of_the_kit(tmp_path: P
 COUNTS_PROCESSES = """
 import atexit, sys
 from consensual.testing import Simulation
-from tests.testing.correct_machines import Notes, RestoreTakesValueApart
+from tests.unit.testing.correct_machines import Notes, RestoreTakesValueApart
 
 events = []
 sys.addaudithook(lambda name, _: name in ('subprocess.Popen', 'os.fork') and events.append(name))

@@ -47,8 +47,8 @@ from consensual.testing.traces.recorder import (
     replay,
 )
 from tests.support.cluster import Cluster
-from tests.testing.programs import run_python
-from tests.testing.traces import (
+from tests.unit.testing.programs import run_python
+from tests.unit.testing.traces import (
     Run,
     begin_core,
     examples_of,
@@ -166,7 +166,7 @@ def test_replay_of_a_cluster_ends_in_the_same_states(recorded: tuple[Trace, Run]
 def test_same_seed_gives_the_same_trace(recorded: tuple[Trace, Run]) -> None:
     """The trace is the same in another process, in which strings have other hashes."""
     program = (
-        'from tests.testing.traces import Trace, run_in_virtual_time; '
+        'from tests.unit.testing.traces import Trace, run_in_virtual_time; '
         'trace = Trace(); run_in_virtual_time(trace); print(trace.text(), end="")'
     )
     again = Trace()

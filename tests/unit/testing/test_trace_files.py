@@ -6,7 +6,7 @@ import pytest
 
 from consensual import __version__
 from consensual.testing.traces.recorder import InvalidTrace, Trace, load, replay
-from tests.testing.traces import lone_leader
+from tests.unit.testing.traces import lone_leader
 
 HEADER = f'{{"format":"consensual-trace","version":2,"library":"{__version__}"}}'
 

@@ -23,7 +23,7 @@ from consensual.testing import (
     settle,
 )
 from consensual.testing.hash_order import find_difference
-from tests.testing import ticket_shop as shop
+from tests.unit.testing import ticket_shop as shop
 
 
 class Orders(Model[int]):

@@ -13,8 +13,8 @@ import pytest
 from consensual.raft.driver.parameters import SIZE_LIMIT
 from consensual.raft.errors import ClusterForming, TooLarge
 from consensual.testing import Simulation, settle
-from tests.simulation.ledger import broken_invariants
-from tests.testing.adder import Adder
+from tests.unit.simulation.ledger import broken_invariants
+from tests.unit.testing.adder import Adder
 
 
 def test_query_may_raise_any_error(simulation: Simulation) -> None:

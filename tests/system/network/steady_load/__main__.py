@@ -1,4 +1,4 @@
-"""`python -m tests.processes.steady_load --minutes 30`: run the load, and print what was found.
+"""`python -m tests.system.network.steady_load --minutes 30`: run the load, and print the findings.
 
 It needs root and iproute2. If the machine has other work, put `nice -n -20` before the command.
 """
@@ -14,16 +14,16 @@ from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
 
-from tests.processes import namespaces
-from tests.processes.steady_load.findings import WARM_UP, Findings
-from tests.processes.steady_load.running import run
+from tests.system.network import namespaces
+from tests.system.network.steady_load.findings import WARM_UP, Findings
+from tests.system.network.steady_load.running import run
 
 SHOWN_PAUSES = 5
 
 
 def main(arguments: Sequence[str]) -> int:
     """Print a line for each minute, then tables; return 0 if everything is as it must be."""
-    parser = argparse.ArgumentParser(prog='python -m tests.processes.steady_load')
+    parser = argparse.ArgumentParser(prog='python -m tests.system.network.steady_load')
     parser.add_argument('--minutes', type=float, default=30, help='how long the load lasts (30)')
     parser.add_argument('--logs', type=Path, help='a folder for what the programs have printed')
     options = parser.parse_args(arguments)

@@ -8,9 +8,9 @@ from itertools import cycle
 import aiohttp
 
 from consensual.http import Client
-from tests.processes.steady_load.ledger import Ledger
-from tests.processes.steady_load.member import TTL
-from tests.processes.steady_load.writing import (
+from tests.system.network.steady_load.ledger import Ledger
+from tests.system.network.steady_load.member import TTL
+from tests.system.network.steady_load.writing import (
     OBJECT_PORT,
     STORE_PORT,
     TOKEN,

@@ -4,7 +4,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 
-from tests.processes.steady_load.ledger import Account
+from tests.system.network.steady_load.ledger import Account
 
 PAUSE_LIMIT = 2.0
 """Seconds that a write may take, unless a leader was killed."""

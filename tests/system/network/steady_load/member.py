@@ -18,8 +18,8 @@ from consensual.machines import KeyValueStore
 from consensual.raft import Node
 from consensual.raft.errors import LockLost
 from consensual.storage import SQLiteStorage
-from tests.processes.steady_load.ledger import Ledger
-from tests.processes.steady_load.writing import (
+from tests.system.network.steady_load.ledger import Ledger
+from tests.system.network.steady_load.writing import (
     OBJECT_PORT,
     STORE_PORT,
     TOKEN,

@@ -16,13 +16,13 @@ import msgspec
 from yarl import URL
 
 from consensual.cli.rest_client import RequestError, RestClient
-from tests.processes import namespaces
-from tests.processes.cluster import wait_until
-from tests.processes.program import Program, killed_at_the_end
-from tests.processes.steady_load import clients, member
-from tests.processes.steady_load.findings import Event, Findings, Usage
-from tests.processes.steady_load.ledger import Account
-from tests.processes.steady_load.writing import OBJECT_PORT, STORE_PORT, TOKEN
+from tests.integration.processes.cluster import wait_until
+from tests.integration.processes.program import Program, killed_at_the_end
+from tests.system.network import namespaces
+from tests.system.network.steady_load import clients, member
+from tests.system.network.steady_load.findings import Event, Findings, Usage
+from tests.system.network.steady_load.ledger import Account
+from tests.system.network.steady_load.writing import OBJECT_PORT, STORE_PORT, TOKEN
 
 KINDS = {OBJECT_PORT: frozenset({'Client', 'Cluster'}), STORE_PORT: frozenset({'etcd'})}
 """The kinds of writes by the port of the nodes that get them."""

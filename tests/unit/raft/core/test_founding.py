@@ -3,7 +3,7 @@
 The cluster is founded when every voter has stored a configuration with all of them. It is open when
 every voter has stored that it is founded. Only then does it accept commands.
 
-See `founding_histories` for random histories, and tests/node/test_founding.py for whole nodes.
+See `founding_histories` for random histories, and `node/test_founding.py` for whole nodes.
 """
 
 from collections.abc import Callable
@@ -12,9 +12,9 @@ import pytest
 
 from consensual.raft.core.founding import find_obstacles
 from consensual.raft.core.messages import Reason, Refused
-from tests.core.founding_histories import History, run
 from tests.support.core_values import ELECTION_TIMEOUT
 from tests.support.marks import seeds
+from tests.unit.raft.core.founding_histories import History, run
 
 
 def founding(names: str = 'abc') -> History:

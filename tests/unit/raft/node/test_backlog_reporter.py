@@ -9,9 +9,9 @@ import pytest
 
 from consensual.raft import MessageKind
 from consensual.storage import MemoryStorage
-from tests.node.snapshotting_cluster import SnapshottingCluster
 from tests.support.cluster import Cluster, cut, delay, urls_of
 from tests.support.marks import in_virtual_time, needs_virtual_time
+from tests.unit.raft.node.snapshotting_cluster import SnapshottingCluster
 
 pytestmark = [*in_virtual_time, needs_virtual_time]
 

@@ -15,9 +15,9 @@ from consensual.raft.errors import (
     ProcessorFailed,
     SessionLost,
 )
-from tests.node.snapshotting_cluster import SnapshottingCluster
 from tests.support.cluster import Cluster, cut, delay_reply, lose_reply
 from tests.support.marks import in_virtual_time
+from tests.unit.raft.node.snapshotting_cluster import SnapshottingCluster
 
 pytestmark = in_virtual_time
 

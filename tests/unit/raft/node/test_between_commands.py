@@ -17,8 +17,8 @@ from consensual.raft.driver.applier import Applier
 from consensual.raft.driver.processors import Outcome
 from consensual.raft.driver.snapshot_codec import encode_copy, join_lines, session_lines
 from consensual.raft.errors import ConsensualError, InvariantViolated
-from tests.node.snapshotting_cluster import PausableExecutor
 from tests.support.waiting import until
+from tests.unit.raft.node.snapshotting_cluster import PausableExecutor
 
 pytestmark = pytest.mark.asyncio
 

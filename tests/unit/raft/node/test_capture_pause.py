@@ -9,10 +9,10 @@ import pytest
 
 from consensual.raft import Node
 from consensual.raft.errors import NoLeader, OutcomeUnknown
-from tests.node.snapshotting_cluster import PausableExecutor
-from tests.node.test_state_copies import Words
 from tests.support.blockable_loop import BlockableLoop
 from tests.support.cluster import Cluster, join
+from tests.unit.raft.node.snapshotting_cluster import PausableExecutor
+from tests.unit.raft.node.test_state_copies import Words
 
 LINES, PAUSE = 500, 10.0
 """A capture reads that many lines, in that many seconds."""

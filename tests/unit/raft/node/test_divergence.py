@@ -13,9 +13,9 @@ from consensual.http.rest import why_not_ready
 from consensual.raft import MessageKind, Node
 from consensual.raft.driver.divergence import PAUSE
 from consensual.raft.errors import InvariantViolated, OutcomeUnknown, Overloaded, ProcessorFailed
-from tests.node.snapshotting_cluster import PausableExecutor
 from tests.support.cluster import HEARTBEAT, Cluster, cut, delay_reply, join
 from tests.support.marks import in_virtual_time
+from tests.unit.raft.node.snapshotting_cluster import PausableExecutor
 
 pytestmark = in_virtual_time
 

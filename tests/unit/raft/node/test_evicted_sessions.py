@@ -7,9 +7,9 @@ import pytest
 
 from consensual.raft import MessageKind, Node
 from consensual.raft.errors import OutcomeUnknown
-from tests.node.snapshotting_cluster import SnapshottingCluster
 from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, Cluster, cut, delay, lose_reply
 from tests.support.marks import in_virtual_time
+from tests.unit.raft.node.snapshotting_cluster import SnapshottingCluster
 
 pytestmark = in_virtual_time
 

@@ -6,8 +6,8 @@ import sys
 
 import pytest
 
-from tests.node.test_divergence import NOTICED, Counters
 from tests.support.marks import in_virtual_time
+from tests.unit.raft.node.test_divergence import NOTICED, Counters
 
 pytestmark = in_virtual_time
 

@@ -6,7 +6,7 @@ import pytest
 
 from consensual.raft.core.configuration import Configuration
 from consensual.testing.invariants.liveness import settle, state_of
-from tests.simulation.ledger import THREE, Ledgers
+from tests.unit.simulation.ledger import THREE, Ledgers
 
 
 @pytest.fixture(name='simulation')

@@ -13,10 +13,10 @@ import pytest
 from consensual.raft import MessageKind, Node
 from consensual.raft.core.program import Program
 from consensual.raft.errors import OutcomeUnknown, SessionLost
-from tests.node.snapshotting_cluster import SnapshottingCluster
 from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, Cluster, Deliver, answer, cut
 from tests.support.limits import RESULT_LIMIT
 from tests.support.marks import in_virtual_time
+from tests.unit.raft.node.snapshotting_cluster import SnapshottingCluster
 
 pytestmark = in_virtual_time
 

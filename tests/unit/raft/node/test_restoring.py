@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 
 from consensual.raft.errors import InvariantViolated, NodeStopped, SnapshotUnsupported
-from tests.node.snapshotting_cluster import SNAPSHOT_EVERY, SnapshottingCluster
 from tests.support.cluster import ELECTION_TIMEOUT
 from tests.support.ledger import Ledger, LedgerWithoutSnapshots
 from tests.support.marks import in_virtual_time
+from tests.unit.raft.node.snapshotting_cluster import SNAPSHOT_EVERY, SnapshottingCluster
 
 pytestmark = in_virtual_time
 

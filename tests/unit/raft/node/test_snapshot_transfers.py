@@ -8,10 +8,10 @@ from typing import Any
 
 from consensual.raft import MessageKind
 from consensual.raft.errors import OutcomeUnknown, ProcessorFailed
-from tests.node.snapshotting_cluster import SNAPSHOT_EVERY, SnapshottingCluster
 from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, cut, delay, urls_of
 from tests.support.ledger import LedgerWithoutSnapshots
 from tests.support.marks import in_virtual_time, needs_virtual_time
+from tests.unit.raft.node.snapshotting_cluster import SNAPSHOT_EVERY, SnapshottingCluster
 
 pytestmark = in_virtual_time
 

@@ -20,11 +20,11 @@ from consensual.raft.errors import (
     StorageFull,
 )
 from consensual.storage import MemoryStorage
-from tests.node.snapshotting_cluster import SNAPSHOT_EVERY, SnapshottingCluster
 from tests.support.cluster import ELECTION_TIMEOUT, names_of
 from tests.support.ledger import LedgerWithoutSnapshots
 from tests.support.marks import in_virtual_time
 from tests.support.storages import FaultyStorage
+from tests.unit.raft.node.snapshotting_cluster import SNAPSHOT_EVERY, SnapshottingCluster
 
 pytestmark = in_virtual_time
 

@@ -1,0 +1,1 @@
+"""The first tier: fast tests in one process. Its folders mirror the package."""
