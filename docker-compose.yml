@@ -1,4 +1,4 @@
-# Three nodes on a network of their own, and the test suite. See docs/operations.md.
+# Three nodes on a network of their own, and the test suite. See docs/operations/deploy.md.
 x-node: &node
   build: {context: ., target: serve}
   entrypoint: >-

@@ -1,4 +1,4 @@
-# Three nodes that form a cluster by themselves. See docs/how-to/kubernetes.md.
+# Three nodes that form a cluster by themselves. See docs/operations/kubernetes.md.
 apiVersion: v1
 kind: Service
 metadata: {name: consensual}

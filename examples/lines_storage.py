@@ -1,6 +1,6 @@
 """A custom storage: appends each write to a file, as a line of JSON with a checksum.
 
-lines_node.py uses it, and docs/how-to/storage.md tests it with the suite for storages. Not for
+lines_node.py uses it, and docs/guides/storage.md tests it with the suite for storages. Not for
 production: the file only grows, and its directory is never synced. Use `SQLiteStorage` instead.
 """
 

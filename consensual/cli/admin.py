@@ -260,7 +260,7 @@ async def verify(client: RestClient, options: argparse.Namespace) -> int:
 async def upgrade(client: RestClient, options: argparse.Namespace) -> int:
     """Enable the release and the changes that all members support, and print them.
 
-    See "Upgrade, node by node" in docs/operations.md.
+    See docs/operations/upgrades.md.
     """
     result = await client.ask('POST', '/upgrade', timeout=options.timeout, operation='true')
     print(printable(f'in use: {result["in_use"]}'))

@@ -1,7 +1,7 @@
 """etcd's gRPC API, for `consensual serve --grpc`. Needs the extra `grpc`.
 
 `consensual.http.etcd` handles the requests. This package only converts between protobuf and the
-JSON form of the messages, and protects the port. See docs/etcd.md for what is supported.
+JSON form of the messages, and protects the port. See docs/operations/etcd.md for what is supported.
 """
 
 from consensual.grpc.server import GrpcServer

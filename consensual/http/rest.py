@@ -1,7 +1,7 @@
 """The REST routes of a node: commands, queries, administration, status, metrics and the web page.
 
-See `requests` for how requests are read, `responses` for the JSON format, and docs/rest.md for the
-reference.
+See `requests` for how requests are read, `responses` for the JSON format, and
+docs/reference/rest.md for the reference.
 """
 
 from asyncio import timeout as time_limit
@@ -62,7 +62,7 @@ class Rest:
     streams: the event streams of `GET /events`; None creates them with default settings.
     unread: counts the answers that clients have not read yet. Other routes of the node share it.
 
-    Use it as `Rest(node, access).install(app)`. See docs/rest.md for the routes.
+    Use it as `Rest(node, access).install(app)`. See docs/reference/rest.md for the routes.
     """
 
     def __init__(

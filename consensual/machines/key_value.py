@@ -136,7 +136,7 @@ _transaction_decoder = msgspec.json.Decoder(Transaction)
 
 
 class KeyValueStore:
-    """A `StateMachine` that stores values by key. See `docs/machines.md` for details.
+    """A `StateMachine` that stores values by key. See `docs/guides/key-value-and-locks.md`.
 
     Actions and their results:
         put {key, value, ttl?}: {version}.

@@ -52,7 +52,7 @@ class _Release(_Name):
 
 
 class Lock:
-    """A `StateMachine` of locks by name. See `docs/machines.md` for details.
+    """A `StateMachine` of locks by name. See `docs/guides/key-value-and-locks.md` for details.
 
     Actions and their results:
         acquire {name, owner, ttl}: {acquired, owner, token, remaining}. The last three describe

@@ -1,7 +1,7 @@
 """Replicated Python objects: the easiest way to use the library.
 
 `Cluster` keeps an ordinary object the same on several nodes. Its methods that change it are marked
-with `command`, and those that read it with `query`. See `docs/how-to/object.md`.
+with `command`, and those that read it with `query`. See `docs/tutorial/replicated-object.md`.
 """
 
 from typing import TYPE_CHECKING

@@ -134,14 +134,14 @@ class Node:
             `snapshot` and `restore`. The log keeps that many recent commands, for slow followers.
             Snapshots are more frequent if entries are large, and rarer if the state is large.
         peers: all nodes, with this one, that form a new cluster by themselves when they start. Pass
-            the same list on every node. Nodes with data ignore the list. See docs/concepts.md.
+            the same list on every node. Nodes with data ignore the list. See docs/concepts/raft.md.
         logger: default: `logging.getLogger('consensual')`.
         loop: the event loop to run on. Default: the running loop when the node is first used.
         random: source of randomness, for reproducible tests. Use another seed for each node and
             each restart: a node that lost its data needs a new random id, or it could vote twice.
         recorder: records the run, for replay. See `consensual.testing.TraceRecorder`.
         changes: names that you give to changes in what your commands do. Processors find a name in
-            `Context.changes` once all members have it. See docs/how-to/state-machine.md.
+            `Context.changes` once all members have it. See docs/guides/state-machine.md.
         hold: after an upgrade, keep new commands and changes off until `consensual upgrade` is run.
         may_fork: capture a large state in a forked process, on Linux. By default, calls on this
             node wait during a capture, which does not count towards their timeouts. Set it only

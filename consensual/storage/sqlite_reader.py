@@ -343,7 +343,7 @@ class Reader:
         return stored
 
     def meta(self) -> dict[str, str]:
-        """Return the values of the table `meta`, by name: see `docs/storage.md`."""
+        """Return the values of the table `meta`, by name: see `docs/reference/sqlite.md`."""
         rows = self._rows(records.SELECT_META, lambda: 'the table meta')
         values = {row[0]: row[1] for row in self._verified(rows, lambda row: f'meta {row[0]!r}')}
         if values.get('format') != str(self.format):

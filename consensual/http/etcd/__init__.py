@@ -1,6 +1,6 @@
 """etcd's JSON API (v3), so that programs that were written for etcd can use a cluster.
 
-See docs/etcd.md for what is supported.
+See docs/operations/etcd.md for what is supported.
 """
 
 from consensual.http.etcd.api import EtcdApi

@@ -58,7 +58,7 @@ class NodeStatus(Struct, frozen=True):
         Also why a node whose state was wrong does not answer yet.
     version: the version of this library on the node.
     in_use: the release and the named changes that all members have agreed to use, such as
-        'consensual 3'; see docs/operations.md.
+        'consensual 3'; see docs/operations/upgrades.md.
     differing: the members whose state differed from that of the majority, or from each other, in
         the latest comparison of states. Empty unless this node has started that comparison.
     last_count, commit_count, applied_count: the same as the indexes of these names.

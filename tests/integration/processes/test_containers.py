@@ -96,7 +96,7 @@ def containers() -> Iterator[Containers]:
 
 
 def test_three_containers_form_a_cluster(containers: Containers) -> None:
-    """As in docs/operations.md: the containers are healthy, and do not run as root."""
+    """As in docs/operations/deploy.md: the containers are healthy, and do not run as root."""
     containers.consensual('a', 'kv', 'put', 'key', '"one"')
     assert containers.consensual('c', 'kv', 'get', 'key') == '"one"'
     for node in NODES:

@@ -13,7 +13,7 @@ from tests.integration.processes.cluster import local_cluster, wait_until
 pytestmark = [pytest.mark.asyncio, pytest.mark.more]
 
 LIMIT = 5.0
-"""Seconds, as in docs/operations.md."""
+"""Seconds, as in docs/operations/upgrades.md."""
 
 
 @pytest.mark.parametrize('is_leader', [True, False])

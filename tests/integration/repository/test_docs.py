@@ -12,9 +12,9 @@ from consensual.testing.simulation.disk import Disk
 from tests.support.pages import ROOT, follow, processes_ended, run
 
 DOCS = ROOT / 'docs'
-TUTORIAL = DOCS / 'testing.md'
-SIMULATOR = DOCS / 'simulator.md'
-TESTED_ELSEWHERE = 'storage.md'
+TUTORIAL = DOCS / 'tutorial' / 'testing.md'
+SIMULATOR = DOCS / 'guides' / 'simulation.md'
+TESTED_ELSEWHERE = 'reference/sqlite.md'
 """Its commands need the file of a stopped node. See `tests/unit/cli/test_storage.py`."""
 
 PAGES = [path for path in sorted(DOCS.rglob('*.md')) if '```' in path.read_text('utf-8')]
@@ -35,7 +35,7 @@ def folder(tmp_path: Path) -> Iterator[Path]:
 @pytest.mark.parametrize(
     'page',
     [pytest.param(page, marks=() if page.stem in QUICK else pytest.mark.more) for page in FOLLOWED],
-    ids=lambda page: page.stem,
+    ids=lambda page: f'{page.parent.name}-{page.stem}',
 )
 def test_examples_and_commands_of_a_page_work_as_shown(page: Path, folder: Path) -> None:
     """The files of the page are created, and its commands are run, in the order of the page."""
@@ -79,10 +79,10 @@ def test_page_on_the_simulator_names_existing_faults() -> None:
 
 
 def test_alerts_use_documented_metrics() -> None:
-    """The metrics in deploy/alerts.yml are in the table in docs/rest.md."""
+    """The metrics in deploy/alerts.yml are in the table in docs/reference/rest.md."""
     rules = (ROOT / 'deploy' / 'alerts.yml').read_text(encoding='utf-8')
     used = set(re.findall(r'\bconsensual_[a-z_]+', rules))
-    page = (ROOT / 'docs' / 'rest.md').read_text(encoding='utf-8')
+    page = (ROOT / 'docs' / 'reference' / 'rest.md').read_text(encoding='utf-8')
     documented = set(re.findall(r'\bconsensual_[a-z_]+', page))
     assert {name.removesuffix('_bucket') for name in used} - documented == set()
     assert used

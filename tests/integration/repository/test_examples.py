@@ -51,7 +51,8 @@ def test_example_has_fewer_than_60_lines(program: Path) -> None:
 def test_how_to_guides_show_the_examples_as_they_are() -> None:
     """The guides contain copies, so that they can be read in the repository."""
     block = re.compile(r'^```python\n# ([\w.]+)\n(.*?)^```$', re.MULTILINE | re.DOTALL)
-    guides = (ROOT / 'docs' / 'how-to').glob('*.md')
+    folder = ROOT / 'docs' / 'guides'
+    guides = set(folder.glob('*.md')) - {folder / 'client.md'}  # it has another counter.py
     shown = dict(found for guide in guides for found in block.findall(guide.read_text('utf-8')))
     copies = [program for program in PROGRAMS if program.name in shown]
     assert len(copies) == 13

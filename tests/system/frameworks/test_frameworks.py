@@ -1,4 +1,4 @@
-"""The programs in docs/how-to/frameworks.md, with the real web frameworks and task queues.
+"""The programs in docs/guides/frameworks.md, with the real web frameworks and task queues.
 
 They start before the nodes. Then their workers are restarted, and nodes are killed.
 """

@@ -1,6 +1,7 @@
 """The API server, the controller manager and the scheduler, as processes on the loopback address.
 
-There is no kubelet, so no container runs. `docs/how-to/control-plane.md` has the same options.
+There is no kubelet, so no container runs. `docs/operations/kubernetes-datastore.md` has the
+same options.
 """
 
 import json

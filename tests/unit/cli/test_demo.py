@@ -162,8 +162,8 @@ def test_wheel_contains_the_files_of_the_page(tmp_path: Path) -> None:
 
 
 def test_docs_name_the_existing_flags_buttons_and_limits(capsys: Output) -> None:
-    """The page is docs/demo.md."""
-    text = (ROOT / 'docs' / 'demo.md').read_text(encoding='utf-8')
+    """The page is docs/tutorial/demo.md."""
+    text = (ROOT / 'docs' / 'tutorial' / 'demo.md').read_text(encoding='utf-8')
     with pytest.raises(SystemExit):
         main(['demo', '--help'])
     assert set(re.findall(r'--[a-z]+', text)) <= set(

@@ -37,7 +37,7 @@ from tests.unit.storage.sqlite_files import (
 )
 
 pytestmark = pytest.mark.asyncio
-DOCUMENT = Path(__file__).parents[3] / 'docs' / 'storage.md'
+DOCUMENT = Path(__file__).parents[3] / 'docs' / 'reference' / 'sqlite.md'
 ACTIONS = ['inspect'], ['verify'], ['export'], ['readdress', 'http://127.0.0.1:2']
 """Each with the arguments that follow the path."""
 
@@ -327,7 +327,7 @@ async def test_closed_output_pipe_causes_no_error_message(tmp_path: Path) -> Non
 async def test_commands_in_the_documentation_work(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: Output
 ) -> None:
-    """The page is docs/storage.md."""
+    """The page is docs/reference/sqlite.md."""
     await make(tmp_path / 'node.db')
     monkeypatch.chdir(tmp_path)
     lines = re.findall(

@@ -39,7 +39,7 @@ class Answer(NamedTuple):
 
 
 async def answer_of(response: ClientResponse) -> Answer:
-    """Return a response as an `Answer`. Fail if its format differs from docs/rest.md."""
+    """Return a response as an `Answer`. Fail if its format differs from docs/reference/rest.md."""
     assert response.content_type == 'application/json', await response.text()
     body = await response.json()
     assert set(body) == {'error', 'result'}

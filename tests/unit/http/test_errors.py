@@ -1,6 +1,6 @@
 """Each error has its HTTP status, and invalid requests change nothing.
 
-See docs/rest.md for the statuses.
+See docs/reference/rest.md for the statuses.
 """
 
 import asyncio

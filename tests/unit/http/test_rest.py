@@ -1,6 +1,6 @@
 """The REST routes of a node: membership, commands, queries, status and readiness.
 
-See docs/rest.md. `test_errors` checks the status of each error.
+See docs/reference/rest.md. `test_errors` checks the status of each error.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""docs/rest.md lists every metric, every route, and the status of every error."""
+"""docs/reference/rest.md lists every metric, every route, and the status of every error."""
 
 import inspect
 import re
@@ -12,7 +12,7 @@ from consensual.raft import errors
 from tests.support.cluster import Cluster
 from tests.unit.http.serving import Open, served
 
-PAGE = (Path(__file__).parents[3] / 'docs' / 'rest.md').read_text(encoding='utf-8')
+PAGE = (Path(__file__).parents[3] / 'docs' / 'reference' / 'rest.md').read_text(encoding='utf-8')
 
 
 def test_page_lists_the_status_of_each_error() -> None:

@@ -1,4 +1,4 @@
-"""The test of a FastAPI service in docs/testing.md passes."""
+"""The test of a FastAPI service in docs/tutorial/testing.md passes."""
 
 import re
 from importlib.util import find_spec
@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.pages import ROOT, blocks, run, write_file
 
-PAGE = (ROOT / 'docs' / 'testing.md').read_text(encoding='utf-8')
+PAGE = (ROOT / 'docs' / 'tutorial' / 'testing.md').read_text(encoding='utf-8')
 FILE = re.compile(r'^    # \w+\.py\n(?:(?:    .*)?\n)+', re.MULTILINE)
 """An indented file. The test of the whole page does not need it, nor `httpx2`."""
 

@@ -80,8 +80,8 @@ class Founding:
                 return match[1]
             if match := re.search(r'Keep the files of (\w)\. Stop (\w)', text):
                 return match[1]
-        # If the cluster was open, it is not being founded. Then docs/how-to/repair.md says that the
-        # node whose data are not out of date is sound.
+        # If the cluster was open, it is not being founded. Then docs/operations/recovery.md says
+        # that the node whose data are not out of date is sound.
         sound = [name for name, core in self.history.cores.items() if core.state.is_attached]
         return sound[0] if len(sound) == 1 and self.history.cores[sound[0]].state.is_open else None
 
