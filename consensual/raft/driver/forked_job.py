@@ -215,6 +215,9 @@ def _run(prepare: Callable[[], None], job: Job, lines: Iterator[bytes], parent: 
     try:
         prepare()
         gc.disable()  # it would change all objects, so that their memory would be copied
+        for number in signal.valid_signals():  # a signal to the group reaches this process, too
+            if callable(signal.getsignal(number)):
+                signal.signal(number, signal.SIG_IGN)
         for number in signal.SIGINT, signal.SIGTERM:
             signal.signal(number, signal.SIG_DFL)
         parent.settimeout(None)  # the program may have called `socket.setdefaulttimeout`

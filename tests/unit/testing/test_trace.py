@@ -31,6 +31,7 @@ from consensual.raft.core.events import (
 from consensual.raft.core.messages import REQUEST_TYPES, ReadIndex, Reply, Request, Route
 from consensual.raft.core.state import Settings, State
 from consensual.raft.driver.recording import InitialState, RecordedRaft
+from consensual.raft.driver.status import count_up_to
 from consensual.storage import MemoryStorage
 from consensual.testing.traces.codec import decode_record, digest_of, encode_record
 from consensual.testing.traces.recorder import (
@@ -157,6 +158,7 @@ def test_replay_of_a_cluster_ends_in_the_same_states(recorded: tuple[Trace, Run]
     for name, status in run.nodes.items():
         state = replayed.cores[name, lives[name]].state
         found = state.role.name, state.current_term, state.log.last_index, state.commit_index
+        found = *found[:2], *(count_up_to(index, state) for index in found[2:])
         assert found == (status.role, status.term, status.last_index, status.commit_index)
         assert state.cluster_id == status.cluster_id
     assert {status.role for status in run.nodes.values()} == {'leader', 'follower', 'detached'}
@@ -361,8 +363,8 @@ def test_trace_files_of_real_nodes_can_be_replayed(tmp_path: Path) -> None:
         assert len(replayed.cores) == (2 if name == 'c' else 1)
         state = [*replayed.cores.values()][-1].state
         assert status.last_count > 50
-        assert state.log.last_index >= status.last_index
-        assert state.log.entry_at(status.last_index).term <= status.term <= state.current_term
+        assert count_up_to(state.log.last_index, state) >= status.last_index
+        assert state.log.last_term <= status.term <= state.current_term
 
 
 def test_trace_file_can_be_replayed_while_its_node_runs(tmp_path: Path) -> None:

@@ -11,6 +11,7 @@ import signal
 import sys
 from collections.abc import AsyncIterator, Callable, Generator, Iterator
 from contextlib import asynccontextmanager
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -175,6 +176,20 @@ async def test_code_of_the_program_writes_nothing_in_the_forked_process(
         machine.on_line = write
         assert (await (await begin_backup(node, machine)))[1:] == ['one', 'two', 'three']
     assert capfd.readouterr() == ('', '')
+
+
+@needs_fork
+async def test_signal_handlers_of_the_host_do_not_run_in_the_forked_process(tmp_path: Path) -> None:
+    """A signal to the process group reaches both processes."""
+    before = signal.signal(signal.SIGUSR1, lambda *_: (tmp_path / 'handled').touch())
+    machine, host = Words(), os.getpid()
+    try:
+        async with open_node(machine, may_fork=True) as node:
+            machine.on_line = lambda: os.getpid() == host or signal.raise_signal(signal.SIGUSR1)
+            assert (await (await begin_backup(node, machine)))[1:] == ['one', 'two', 'three']
+    finally:
+        signal.signal(signal.SIGUSR1, before)
+    assert not (tmp_path / 'handled').exists()
 
 
 @needs_fork
