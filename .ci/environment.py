@@ -18,7 +18,7 @@ from tempfile import TemporaryDirectory
 ROOT = Path(__file__).resolve().parents[1]
 VENV = ROOT / '.venv'
 LOCK = ROOT / 'requirements-lock.txt'
-LOCKED = 'requirements-tests.txt', 'requirements-demo.txt'
+LOCKED = 'requirements-tests-more.txt', 'requirements-demo.txt'
 HEAD = """\
 # The versions that the tests were run with. Generated: python .ci/environment.py --renew
 """

@@ -9,7 +9,7 @@ permissions:
 jobs:
   tests:
     runs-on: ubuntu-latest
-    timeout-minutes: 30
+    timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
       - uses: actions/setup-python@v5
@@ -17,6 +17,9 @@ jobs:
           python-version: '3.x'
       - run: python .ci/environment.py --renew
       - run: ./run-tests.sh
+        env:
+          PYTHON: python
+      - run: ./run-tests.sh --more
         env:
           PYTHON: python
       - run: .venv/bin/python -m pytest -p tests.on_uvloop tests/unit/raft/node --numprocesses 8

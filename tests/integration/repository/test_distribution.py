@@ -187,6 +187,9 @@ def test_tests_can_be_run_from_the_sdist(built: Built, tmp_path: Path) -> None:
     """Two small test files are enough to check this."""
     shutil.unpack_archive(built.sdist, tmp_path, filter='data')
     (unpacked,) = tmp_path.iterdir()
-    tests = 'tests/integration/repository/test_version.py', 'tests/unit/raft/core/test_quorum.py'
+    tests = (
+        'tests/integration/repository/test_contributing.py',
+        'tests/unit/raft/core/test_quorum.py',
+    )
     output = run(sys.executable, '-m', 'pytest', '-p', 'no:cacheprovider', *tests, cwd=unpacked)
     assert '100%' in output

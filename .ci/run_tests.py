@@ -1,0 +1,117 @@
+"""Install what a run needs, and run the checks and the tests.
+
+`run-tests.sh` and `run-tests.ps1` pass their arguments to this program:
+
+    (no option)   linters, types and import rules, beside the first tier
+    --more        the other tiers, the tests marked `more`, and Hypothesis with more examples
+    --long        all checks and all tests, with other examples in every run
+
+Further arguments go to pytest. Works on every operating system, and needs only the standard
+library.
+"""
+
+# ruff: noqa: T201 - a program that prints
+from __future__ import annotations  # an old Python must get as far as the message of `install`
+
+import os
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+
+from environment import ROOT, VENV, install, python_of
+
+PROGRAMS = python_of(VENV).parent
+CHECKS = (
+    ('ruff', 'check', '.'),
+    ('ruff', 'format', '--check', '.'),
+    ('mypy',),
+    ('lint-imports',),
+)
+ALL_TIERS = '--override-ini', 'testpaths=tests'
+SELECTIONS = {
+    '': ('-m', 'not long and not more'),
+    '--more': (
+        *('-m', '(more or hypothesis or not unit) and not long'),
+        *('--hypothesis-profile', 'more', *ALL_TIERS),
+    ),
+    '--long': ('--hypothesis-profile', 'long', *ALL_TIERS),
+}
+CLUSTERS = (
+    'tests/integration/processes',
+    'tests/system/browser',
+    'tests/system/clients',
+    'tests/system/crashes',
+    'tests/system/frameworks',
+)
+"""These run clusters of processes in real time, so each test gets a CPU of its own."""
+
+ALONE = ('tests/system/network',)
+"""These change the network of the host and measure its throughput, so they run one by one."""
+
+VARIABLES = {
+    'PATH': f'{PROGRAMS}{os.pathsep}{os.environ.get("PATH", "")}',
+    # Keep bytecode, so that each process that a test starts does not compile the package again.
+    'PYTHONDONTWRITEBYTECODE': '',
+}
+
+
+def run_checks() -> tuple[int, str]:
+    """Run all checks; return the exit status of the first failed one or 0, and their output."""
+    status, output = 0, ''
+    for name, *arguments in CHECKS:
+        done = subprocess.run(
+            [PROGRAMS / name, *arguments],
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            encoding='utf-8',
+            errors='replace',
+            check=False,
+        )
+        status = status or done.returncode
+        output += f'== {" ".join([name, *arguments])}\n{done.stdout}'
+    return status, output
+
+
+def plan_runs(option: str) -> list[list[str]]:
+    """Return the arguments of each run of pytest, if the user has given none."""
+    cpus = len(os.sched_getaffinity(0)) if hasattr(os, 'sched_getaffinity') else os.cpu_count() or 1
+    if not option:
+        return [[f'--numprocesses={cpus}', '--dist=worksteal']]
+    others = [f'--ignore={folder}' for folder in (*CLUSTERS, *ALONE)]
+    return [
+        # Many of these tests wait for timers, so one more of them runs than there are CPUs.
+        [f'--numprocesses={cpus + 1}', '--dist=worksteal', *others],
+        [f'--numprocesses={cpus}', '--dist=loadfile', *CLUSTERS],
+        [*ALONE],
+    ]
+
+
+def main(arguments: list[str]) -> int:
+    """Run every step, also after a failed one; return the exit status of the first that failed."""
+    option = arguments.pop(0) if arguments[:1] in (['--more'], ['--long']) else ''
+    install('requirements-tests-more.txt' if option else 'requirements-tests.txt')
+    os.chdir(ROOT)
+    os.environ.update(VARIABLES)
+    pytest = [python_of(VENV), '-m', 'pytest', *SELECTIONS[option]]
+    status = 0
+    with ThreadPoolExecutor() as pool:
+        checks = None if option == '--more' else pool.submit(run_checks)
+        print('== tests', flush=True)
+        for run in [arguments] if arguments else plan_runs(option):
+            returned = subprocess.run([*pytest, *run], check=False).returncode
+            status = status or returned
+    if checks is not None:
+        returned, output = checks.result()
+        print(output, end='')
+        status = status or returned
+    print('== FAILED' if status else '== passed')
+    return status
+
+
+if __name__ == '__main__':
+    try:
+        sys.exit(main(sys.argv[1:]))
+    except subprocess.CalledProcessError as error:
+        sys.exit(error.returncode)  # the command has already printed the reason
+    except KeyboardInterrupt:
+        sys.exit(130)
