@@ -25,6 +25,9 @@ ROOT = Path(__file__).parents[3]
 TIMEOUT = 120.0
 """Seconds in which a cluster must recover."""
 
+EXTRA_ROUNDS = 60
+"""Only guards against a condition that never holds."""
+
 LINE_LIMIT = 1 << 26
 """The longest line that a process may print, in bytes."""
 
@@ -118,11 +121,14 @@ async def kill_repeatedly(
     *,
     storage: str = 'sqlite',
     report: Callable[[Kill], None] = lambda _: None,
+    until: Callable[[Summary], object] = lambda _: True,
 ) -> Summary:
     """Start and kill a process at each of these moments, always with the same files.
 
     storage: a name in `worker.STORAGES`.
     report: called after each kill.
+    until: further processes run under load until this holds, at most `EXTRA_ROUNDS`. A slow
+        machine gets little done before the given moments.
 
     In the end, a last process must recover. Raises `Broken`.
     """
@@ -133,18 +139,23 @@ async def kill_repeatedly(
         kill = process.record(moment)
         summary.kills.append(kill)
         report(kill)
-    await WorkerProcess(summary, directory, storage).run(Moment('ready', 0.0))
-    return summary
+    for _ in range(EXTRA_ROUNDS):
+        # Without load: no later process would check the commands that this one acknowledges.
+        await WorkerProcess(summary, directory, storage, '--idle').run(Moment('ready', 0.0))
+        if until(summary):
+            return summary
+        await WorkerProcess(summary, directory, storage).run(Moment('ready', 1.0))
+    raise TimeoutError(f'the condition does not hold after {EXTRA_ROUNDS} more kills: {summary}')
 
 
 class WorkerProcess:
     """Starts and kills one process, and passes the commands that it reports to the judge."""
 
-    def __init__(self, summary: Summary, directory: Path, storage: str) -> None:
+    def __init__(self, summary: Summary, directory: Path, storage: str, *flags: str) -> None:
         self._summary, self._judge = summary, summary.judge
         self._command = [
             *(sys.executable, '-m', 'tests.system.crashes.worker', os.fspath(directory)),
-            *('--first', str(self._judge.last + 1), '--storage', storage),
+            *('--first', str(self._judge.last + 1), '--storage', storage, *flags),
             # Until a cluster was complete once, each process must create it, or go on with that.
             *(() if summary.checks else ('--founding',)),
         ]

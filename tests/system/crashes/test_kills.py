@@ -8,7 +8,14 @@ from random import Random
 import pytest
 
 from tests.system.crashes.__main__ import main
-from tests.system.crashes.killing import MOMENTS, Broken, Moment, draw_moments, kill_repeatedly
+from tests.system.crashes.killing import (
+    MOMENTS,
+    Broken,
+    Moment,
+    Summary,
+    draw_moments,
+    kill_repeatedly,
+)
 
 pytestmark = pytest.mark.skipif(sys.platform == 'win32', reason='there is no SIGKILL')
 
@@ -19,13 +26,16 @@ pytestmark = pytest.mark.skipif(sys.platform == 'win32', reason='there is no SIG
 )
 def test_acknowledged_commands_survive_sigkill(tmp_path: Path, kills: int) -> None:
     """Each node applies them exactly once. The cluster uses the same files after each kill."""
+
+    def has_done_enough(summary: Summary) -> bool:
+        return summary.compacted > 0 and len(summary.judge.acknowledged) > 10 * kills
+
     moments = draw_moments(Random(1), kills)
-    summary = asyncio.run(kill_repeatedly(tmp_path, moments))
+    summary = asyncio.run(kill_repeatedly(tmp_path, moments, until=has_done_enough))
     assert len(summary.kills) == kills
     assert {kill.moment.since for kill in summary.kills} == {*MOMENTS}
-    assert len(summary.judge.acknowledged) > 10 * kills
     assert summary.judge.acknowledged <= summary.judge.seen
-    assert summary.compacted
+    assert has_done_enough(summary)
 
 
 @pytest.mark.more
@@ -33,7 +43,9 @@ def test_creation_of_a_cluster_can_be_resumed_after_a_kill(tmp_path: Path) -> No
     """A process is killed while it creates the cluster. The next process uses the same files."""
     random = Random(2)
     moments = [Moment('begun', random.uniform(0.0, 0.1)) for _ in range(6)]
-    summary = asyncio.run(kill_repeatedly(tmp_path, [*moments, Moment('ready', 0.2)]))
+    summary = asyncio.run(
+        kill_repeatedly(tmp_path, moments, until=lambda summary: summary.judge.acknowledged)
+    )
     assert summary.judge.acknowledged
 
 
@@ -45,7 +57,7 @@ def test_storage_that_reports_writes_too_early_is_found(tmp_path: Path) -> None:
     """
     moments = [Moment('ready', 0.5)] * 3
     with pytest.raises(Broken, match=r'were acknowledged, but are not applied|exited with status'):
-        asyncio.run(kill_repeatedly(tmp_path, moments, storage='premature'))
+        asyncio.run(kill_repeatedly(tmp_path, moments, storage='premature', until=lambda _: False))
 
 
 @pytest.mark.more

@@ -96,6 +96,8 @@ async def main(options: argparse.Namespace) -> None:
         report('state', node.url.host, json.dumps(ledger.snapshot()))
     report('snapshots', min(node.status.snapshot_index for node in nodes))
     report('ready')
+    if options.is_idle:
+        await asyncio.Event().wait()
     numbers, random = count(options.first), Random(options.first)
     async with TaskGroup() as tasks:
         for caller in range(CALLERS):
@@ -150,6 +152,7 @@ if __name__ == '__main__':
     parser.add_argument('directory', type=Path)
     parser.add_argument('--first', type=int, required=True, help='the first number to submit')
     parser.add_argument('--founding', dest='is_founding', action='store_true')
+    parser.add_argument('--idle', dest='is_idle', action='store_true', help='submit no commands')
     parser.add_argument('--storage', choices=STORAGES, default='sqlite')
     logging.basicConfig(level=logging.ERROR)
     asyncio.run(main(parser.parse_args()))
