@@ -1,6 +1,7 @@
 """Fixtures of all tests: no test leaves anything behind for the next one."""
 
 import asyncio
+import gc
 import logging
 from collections.abc import Iterator
 
@@ -13,6 +14,15 @@ def pytest_sessionstart() -> None:
     Otherwise the plugin of looptime creates one for a test without a loop, and does not close it.
     """
     asyncio.set_event_loop(None)
+
+
+def pytest_collection_finish() -> None:
+    """Hide the modules and the collected tests from the garbage collector.
+
+    Otherwise each full collection takes about a second, in the middle of whichever test is running.
+    """
+    gc.collect()
+    gc.freeze()
 
 
 @pytest.fixture(autouse=True)

@@ -9,10 +9,8 @@ from contextlib import contextmanager
 def only_new_objects() -> Iterator[None]:
     """Let `gc.collect` and `gc.get_objects` ignore the objects that exist before the block.
 
-    Those of pytest and of all other tests would take a second.
+    They stay frozen: `gc.unfreeze` would also undo what `tests/conftest.py` has frozen.
     """
+    gc.collect()
     gc.freeze()
-    try:
-        yield
-    finally:
-        gc.unfreeze()
+    yield

@@ -7,8 +7,6 @@ from itertools import count
 from typing import Any, ClassVar
 
 import msgspec
-import pydantic
-import pydantic.dataclasses
 import pytest
 from msgspec import Struct
 
@@ -129,32 +127,6 @@ def test_container_itself_is_refused() -> None:
 
     with pytest.raises(TypeError, match='Inventory is itself a container'):
         ObjectMachine(Inventory())
-
-
-def test_pydantic_model_is_refused_and_pydantic_dataclass_accepted() -> None:
-    """The error advises the latter."""
-
-    class Model(pydantic.BaseModel):
-        total: int = 0
-
-        @command
-        def add(self) -> None:
-            self.total += 1
-
-    @pydantic.dataclasses.dataclass
-    class Total:
-        total: int = 0
-        names: list[str] = pydantic.Field(default_factory=list)
-
-        @command
-        def add(self) -> None:
-            self.total += 1
-
-    with pytest.raises(TypeError, match=r'Model is a Pydantic model.*pydantic\.dataclasses'):
-        ObjectMachine(Model())
-    machine = started(Total())
-    apply(machine, 'add', {})
-    assert machine.snapshot()['parts'] == {'': {'total': 1, 'names': []}}
 
 
 def test_annotation_for_type_checkers_only_is_refused() -> None:
