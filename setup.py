@@ -6,15 +6,13 @@ from pathlib import Path
 from setuptools import find_packages, setup
 
 here = Path(__file__).parent
-home = 'https://github.com/lycantropos/consensual'
 version = re.search(r"__version__ = '([^']+)'", (here / 'consensual/__init__.py').read_text())
 
 
 def description() -> str:
-    """Return the README with absolute links, so that they work on PyPI."""
+    """Return the README without its relative links, which lead nowhere on a package index."""
     text = (here / 'README.md').read_text(encoding='utf-8')
-    text = re.sub(r'(!\[[^\]]*\]\()(?!https?:)', rf'\g<1>{home}/raw/HEAD/', text)
-    return re.sub(r'(\]\()(?!https?:|#)', rf'\g<1>{home}/blob/HEAD/', text)
+    return re.sub(r'!?\[([^\]]*)\]\((?!https?:|#)[^)]*\)', r'\1', text)
 
 
 setup(
@@ -23,12 +21,6 @@ setup(
     description='Raft for asyncio: a replicated state machine in a few lines.',
     long_description=description(),
     long_description_content_type='text/markdown',
-    url=home,
-    project_urls={
-        'Documentation': f'{home}/tree/HEAD/docs',
-        'Changelog': f'{home}/blob/HEAD/CHANGELOG.md',
-        'Issues': f'{home}/issues',
-    },
     author='consensual developers',
     license='MIT',
     keywords='raft consensus replication distributed asyncio',

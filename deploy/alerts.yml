@@ -1,4 +1,4 @@
-# Rules for Prometheus, to begin with: give `job` the name that your nodes are scraped under.
+# Rules for Prometheus, to start with: give `job` the name that your nodes are scraped under.
 groups:
   - name: consensual
     rules:
@@ -22,7 +22,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} does not answer, or not always, and one more lost node may stop the cluster. If it has failed, its log shows the reason. Is its disk full?"
-      # In other programs, a failed node still answers.
+      # In other applications, a failed node still responds.
       - alert: ConsensualNodeFailed
         expr: consensual_failed{job="consensual"} == 1
         labels: {severity: critical}

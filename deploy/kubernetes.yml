@@ -61,7 +61,7 @@ spec:
           envFrom: # CONSENSUAL_TOKEN and CONSENSUAL_PEER_TOKEN
             - secretRef: {name: consensual}
           ports: [{name: http, containerPort: 8000}]
-          startupProbe: # the node answers when it has read its data, for which it has 10 minutes
+          startupProbe: # the node responds when it has read its data, for which it has 10 minutes
             httpGet: {path: /health, port: http}
             periodSeconds: 5
             failureThreshold: 120

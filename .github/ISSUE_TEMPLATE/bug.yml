@@ -1,12 +1,12 @@
 name: Bug
-description: Something does not do what it says.
+description: Something does not do what it says. Report a vulnerability in private; see SECURITY.md.
 labels: [bug]
 body:
   - type: textarea
     id: seen
     attributes:
       label: What did you do, what did you expect, what happened?
-      description: The smallest program or the commands that show it, and the whole error.
+      description: The smallest example or the commands that show it, and the whole error.
     validations:
       required: true
   - type: textarea

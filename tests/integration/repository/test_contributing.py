@@ -95,5 +95,5 @@ def test_issue_form_is_valid(path: Path) -> None:
 
 def test_other_yaml_files_are_valid() -> None:
     """No other test reads these files."""
-    assert load_yaml(ROOT / '.github' / 'ISSUE_TEMPLATE' / 'config.yml')['contact_links']
+    assert load_yaml(ROOT / '.github' / 'ISSUE_TEMPLATE' / 'config.yml')['blank_issues_enabled']
     assert load_yaml(ROOT / 'deploy' / 'alerts.yml')['groups']

@@ -20,7 +20,11 @@ from tests.support.pages import ROOT
 
 DOCS = ROOT / 'docs'
 REFERENCE = DOCS / 'reference'
-SOURCES = 'https://github.com/lycantropos/consensual/blob/HEAD/'
+GENERATED = [
+    page
+    for page in sorted(REFERENCE.glob('*.md'))
+    if '\n::: ' in page.read_text('utf-8') and page.name != 'errors.md'  # it has a tree instead
+]
 PUBLIC = 'objects', 'raft', 'http', 'machines', 'storage', 'testing'
 MODULES = {'raft': {'communication', 'plain', 'errors'}}
 """Public names that are modules. Their contents are documented, not the modules."""
@@ -121,16 +125,20 @@ def test_reference_has_every_public_name(name: str) -> None:
     assert missing == set()
 
 
-@pytest.mark.parametrize('page', sorted(REFERENCE.glob('*.md')), ids=lambda page: page.stem)
+@pytest.mark.parametrize('page', GENERATED, ids=lambda page: page.stem)
 def test_reference_can_be_read_without_building_the_site(page: Path) -> None:
-    """Each name that the build documents is also in a table, with a link to its source file."""
+    """Each name that the build documents is also in a table."""
     text = page.read_text(encoding='utf-8')
     documented = re.findall(r'^::: [\w.]+\.(\w+)$', text, re.MULTILINE)
-    links = re.findall(rf'\[`(?:[\w.]+\.)?(\w+)`\]\({re.escape(SOURCES)}(.+?)\)', text)
-    assert [name for name, _ in links] == documented
-    for name, path in links:
-        source = (ROOT / path).read_text(encoding='utf-8')
-        assert re.search(rf'^(class |def )?{name}\b', source, re.MULTILINE) or name in path
+    tables = ''.join(re.findall(r'^\| name \| purpose \|\n(?:\|.*\n)+', text, re.MULTILINE))
+    assert re.findall(r'^\| `(?:[\w.]+\.)?(\w+)` \|', tables, re.MULTILINE) == documented
+
+
+def test_original_repository_is_named_only_in_the_credits() -> None:
+    """It is the origin of the design, and not the address of this project."""
+    files = *ROOT.glob('*.md'), *DOCS.rglob('*.md'), *ROOT.glob('.github/*/*'), ROOT / 'setup.py'
+    naming = {path.name for path in files if 'lycantropos' in path.read_text('utf-8')}
+    assert naming == {'README.md', 'migration.md'}
 
 
 def test_page_on_errors_has_their_tree() -> None:
