@@ -38,6 +38,7 @@ from consensual.raft.driver.outcome_checksums import (
 )
 from consensual.raft.driver.run_part import RunPart
 from consensual.raft.driver.runtime import RaftRuntime
+from consensual.raft.driver.snapshotter import Snapshotter
 from consensual.raft.driver.validation import VERIFICATION_TIMEOUT, id_of
 from consensual.raft.driver.verification import Verifier
 from consensual.raft.errors import ConsensualError, InvariantViolated, SnapshotUnsupported
@@ -72,12 +73,19 @@ class RightState(Struct, frozen=True, array_like=True):
 class Divergence(RunPart):
     """Writes and compares the checksums, in a task that ends when nothing is left to compare."""
 
-    def __init__(self, runtime: RaftRuntime, reports: MemberReports, verifier: Verifier) -> None:
+    def __init__(
+        self,
+        runtime: RaftRuntime,
+        reports: MemberReports,
+        verifier: Verifier,
+        snapshotter: Snapshotter,
+    ) -> None:
         self._runtime = runtime
         self._applier = runtime.applier
         self._logger = runtime.logger
         self._reports = reports
         self._verifier = verifier
+        self._snapshotter = snapshotter
         self._checksums = checksums = runtime.applier.checksums
         self._task: Optional[Task[None]] = None
         self._urgent: Optional[Future[None]] = None  # ends the pause of the task
@@ -109,9 +117,14 @@ class Divergence(RunPart):
         if not self._applier.is_suspect:
             return
         if state.is_attached and state.configuration.members == (state.me,):
-            self._applier.trust()  # an operator has chosen this copy, for example by `solo`
+            self._trust()  # an operator has chosen this copy, for example by `solo`
         else:
             self._begin()
+
+    def _trust(self) -> None:
+        if self._applier.is_suspect:
+            self._applier.trust()
+            self._snapshotter.request()  # then the next start does not read the entry that names it
 
     def command_rejected(self, command: Command, _reason: Rejection) -> None:
         """Handle the checksums, or the right state, that a node has written to the log."""
@@ -216,7 +229,7 @@ class Divergence(RunPart):
         else:
             agreeing = {id_of(url) for url in verification.agreeing}
             if self._runtime.state.id in agreeing and self._is_majority(agreeing):
-                self._applier.trust()
+                self._trust()
             if not verification.differing:
                 self._warn(suspects, 'The states are equal.')
             else:  # without a majority now, there can be one when other nodes are back

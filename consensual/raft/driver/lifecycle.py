@@ -56,7 +56,7 @@ class Run:
         # Parts that add or count commands come before `command_requests`, which sends them.
         runtime.parts = runtime.applier.parts = (
             self.verifier,
-            Divergence(runtime, reports, self.verifier),
+            Divergence(runtime, reports, self.verifier, self.snapshotter),
             ExpiryRequests(runtime, commands),
             self.retained_results,
             self.command_requests,

@@ -116,7 +116,7 @@ class RaftRuntime:
         self._last_request_id = 0
         self._until_durable: list[tuple[int, Future[None]]] = []  # (write number, its waiter)
         self._is_scheduled = False
-        self._timer = Timer(loop, partial(self.add_event, DeadlineReached()))
+        self._timer = Timer(loop, self._reach_deadline)
         self._writing: Optional[Future[None]] = None
         self._staging: Optional[Future[None]] = None
         self._published_status: object = None
@@ -279,8 +279,21 @@ class RaftRuntime:
     def schedule(self) -> None:
         """Run a turn in the next iteration of the event loop, if none is scheduled yet."""
         if not self._is_scheduled and self._stopped_by is None:
-            self._is_scheduled = True
             self.loop.call_soon(self._turn, context=self._context)
+            self._is_scheduled = True  # last, because a signal may interrupt `call_soon`
+
+    def _reach_deadline(self) -> None:
+        if self._is_scheduled:
+            self.loop.call_soon(self._replace_lost_turn, self._inbox, context=self._context)
+        self.add_event(DeadlineReached())
+
+    def _replace_lost_turn(self, inbox: list[Event]) -> None:
+        """Run the turn that was scheduled before this call, unless it has taken that inbox.
+
+        A signal can interrupt the event loop between taking a callback and running it.
+        """
+        if inbox is self._inbox:
+            self._turn()
 
     def add_event(self, event: Event) -> None:
         """Add an event, which the core processes in the next turn."""

@@ -40,6 +40,7 @@ class Snapshotter(RunPart):
         self._taking: Optional[Task[None]] = None  # the snapshot in progress
         self._retry_at_count = 0  # after a failure, wait for this `Applier.applied_count`
         self._generation = 0  # how often the state was erased or replaced
+        self._is_requested = False
         self._has_warned = False  # about a state machine without snapshots
 
     def before_step(self) -> None:
@@ -48,9 +49,12 @@ class Snapshotter(RunPart):
         if (
             self._taking is None
             and self._applier.applied_count >= self._retry_at_count
-            and snapshots.is_due(state, applied_index, self._applier.batched)
+            and (
+                self._is_requested or snapshots.is_due(state, applied_index, self._applier.batched)
+            )
             and not self._applier.copies.has_forked
         ):
+            self._is_requested = False
             if self._applier.machine.can_snapshot:
                 self._begin()
             elif not self._has_warned:
@@ -60,6 +64,11 @@ class Snapshotter(RunPart):
                     'snapshot() and restore()',
                     state.id,
                 )
+
+    def request(self) -> None:
+        """Take a snapshot soon, although the log has not grown enough."""
+        self._is_requested = True
+        self._runtime.schedule()
 
     async def take(self) -> None:
         """Take a snapshot now; return when it is durable.

@@ -347,6 +347,19 @@ async def test_calls_wait_until_a_node_that_had_stopped_is_found_right() -> None
         assert why_not_ready(node) is None
 
 
+async def test_node_that_was_found_right_is_not_suspect_at_its_next_start() -> None:
+    """It answers local queries without a majority, like any other node."""
+    async with Counters() as cluster:
+        node = await restart_after_a_wrong_state(cluster, 0)
+        cluster.network.heal()
+        assert await node.query('value', timeout=2 * PAUSE) == 1
+        await asyncio.sleep(NOTICED)
+        cluster.network.cut_off('d')
+        await cluster.recover('d').start()
+        await asyncio.sleep(1)
+        assert await cluster['d'].query('value', consistency='local') == 1
+
+
 async def test_node_that_had_stopped_answers_after_solo() -> None:
     """An operator has chosen this copy."""
     async with Counters() as cluster:

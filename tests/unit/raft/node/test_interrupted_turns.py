@@ -59,3 +59,25 @@ def test_leader_goes_on_or_fails_after_an_exception_at_any_call_of_a_turn(error)
             if interrupter.left >= 0:
                 break
     assert failures > 20
+
+
+@pytest.mark.parametrize('function', ['call_soon', '_turn'])
+def test_leader_goes_on_if_an_interruption_loses_a_turn_before_it_begins(function):
+    """A signal can arrive while the turn is scheduled, or before its first statement."""
+
+    def interrupt(frame, event, _):
+        is_ours = 'runtime.py' in frame.f_code.co_filename + frame.f_back.f_code.co_filename
+        if event == 'call' and frame.f_code.co_name == function and is_ours:
+            raise KeyboardInterrupt
+
+    node = Node.from_url('memory://a', sender=communication.Sender([], {}), processors={'go': str})
+    with closing(asyncio.new_event_loop()) as loop:
+        assert loop.run_until_complete(node.solo()) is None
+        assert loop.run_until_complete(node.execute('go', 0, timeout=60)) == '0'
+        call = loop.create_task(node.execute('go', 1, timeout=60))
+        sys.setprofile(interrupt)
+        with pytest.raises(KeyboardInterrupt):
+            loop.run_until_complete(call)
+        assert loop.run_until_complete(node.execute('go', 2, timeout=20)) == '2'
+        loop.run_until_complete(node.stop())
+        assert call.done()
