@@ -11,6 +11,7 @@ from typing import Any, ClassVar, Optional, get_origin
 import msgspec
 
 from consensual.objects.copying import Comparison, Copier, attributes_of
+from consensual.objects.decimal_context import FindContext, run_in
 from consensual.objects.defaults import default_of_attribute
 from consensual.objects.description import Attribute
 from consensual.objects.methods import type_hints
@@ -36,11 +37,14 @@ class Attributes:
 
     The value of a `cached_property` is not state, unless the class annotates its name.
 
+    context: returns the `decimal` context for the hooks of classes.
+
     Raises `TypeError` if the attributes cannot be replicated.
     """
 
-    def __init__(self, instance: object) -> None:
+    def __init__(self, instance: object, context: FindContext = lambda: None) -> None:
         self._instance = instance
+        self._context = context
         self._copiers: dict[str, Copier[Any]] = {}
         self._class = type(instance).__name__
         if isinstance(instance, SupportsSnapshot):
@@ -49,7 +53,7 @@ class Attributes:
         hints = type_hints(type(instance), self._class)
         for name, hint in hints.items():
             if ClassVar not in (hint, get_origin(hint)) and not isinstance(hint, NOT_ATTRIBUTES):
-                self._copiers[name] = Copier(hint, f'{self._class}.{name}')
+                self._copiers[name] = Copier(hint, f'{self._class}.{name}', context=context)
         for type_ in type(instance).__mro__:
             for name, value in vars(type_).items():
                 is_data = isinstance(value, CONTAINERS) or type(value) in SCALARS
@@ -151,11 +155,14 @@ class Attributes:
         for name, copier in self._copiers.items():
             value = state.get(name, msgspec.UNSET)
             if value is msgspec.UNSET:
-                text = _default_of(type(self._instance), name, copier)
+                text = run_in(self._context(), self._encode_default, name)
                 values[name] = copier.restore(text, protocol)
             else:
                 values[name] = yield from copier.restore_in_steps(value, protocol)
         return values
+
+    def _encode_default(self, name: str) -> bytes:
+        return _default_of(type(self._instance), name, self._copiers[name])
 
     def complete(self, state: Any) -> Any:
         """Return a state of JSON types with all defaults filled in; see `Copier.complete`."""
@@ -175,7 +182,8 @@ class Attributes:
         """
         copier, value = self._copiers[name], getattr(self._instance, name)
         if narrow is None:
-            return copier.decode(_default_of(type(self._instance), name, copier))
+            text = run_in(self._context(), self._encode_default, name)
+            return run_in(self._context(), copier.decode, text)
 
         def convert(part: Any) -> Any:
             state = msgspec.json.decode(copier.describe(part))
@@ -199,7 +207,7 @@ class Attributes:
     def write(self, values: Any) -> None:
         """Replace the state of the object."""
         if isinstance(self._instance, SupportsSnapshot):
-            self._instance.restore(values)
+            run_in(self._context(), self._instance.restore, values)
             return
         for name, value in values.items():
             self._set(name, value)

@@ -294,7 +294,8 @@ class Cluster(Locks, Generic[S]):
         if method.is_command:
             result = await self.node.execute(action, packed, timeout=self._timeout)
         else:
-            arguments = method.packer.decode(packed)
+            # Hooks are left to the state machine, which knows their `decimal` context.
+            arguments = packed if method.packer.has_hooks else method.packer.decode(packed)
             result = await self.node.query(action, arguments, timeout=self._timeout)
         return method.unpack_result(result)
 

@@ -21,6 +21,7 @@ from msgspec import inspect
 
 from consensual.objects.columns import is_small
 from consensual.objects.comparison import Comparison, has_exact_default, special_number_error
+from consensual.objects.decimal_context import FindContext, run_in
 from consensual.objects.exact_types import ExactTypes
 from consensual.objects.layout import Layout, divide, find_layout
 from consensual.objects.normal_form import (
@@ -65,6 +66,7 @@ class Copier(Generic[T]):
     type_, type: the annotation. Raises `TypeError` if JSON cannot represent its values exactly.
     name: what the values are, for error messages.
     level: the depth of nesting, if the values are parts of a large value; see `LEVELS`.
+    context: returns the `decimal` context in which hooks run when a value is restored.
 
     decode(text): returns a new value, which the hooks of its classes check; see `restoring`. Raises
         `ValueError` if the text does not fit to the type, or has a field that its class does not
@@ -76,10 +78,13 @@ class Copier(Generic[T]):
     defaults, and what hooks change in its value counts.
     """
 
-    def __init__(self, type_: Any, name: str, level: int = 0) -> None:
+    def __init__(
+        self, type_: Any, name: str, level: int = 0, context: FindContext = lambda: None
+    ) -> None:
         self.type = type_
         self.name = name
         self._level = level
+        self._context = context
         try:
             info = inspect.type_info(type_)
             types = [*walk(info, set())]
@@ -156,11 +161,17 @@ class Copier(Generic[T]):
         """
         if not self.has_hooks:
             return self.decode(text) if protocol == 1 else self._decode(text)
+        value: T = run_in(self._context(), partial(self._restore_with_hooks, text), protocol)
+        return value
+
+    def _restore_with_hooks(self, text: str | bytes, protocol: int) -> T:
         with suppress(Exception):  # of a hook; the builder reports the other errors again
             if protocol == 1:
                 return self.decode(text)
             value, data = self._decode(text), text.encode() if isinstance(text, str) else text
-            if _encode(value) == data or (not self.is_plain and self.describe(value) == data):
+            own = _encode(value)
+            # The order of a set must not decide this, because it differs between nodes.
+            if own == data or (not self.is_plain and _describes(value, own, data)):
                 return value
         built: T = find_builder(self.type, protocol)(text)
         if protocol == 1 and self._ignores_fields:
@@ -176,10 +187,10 @@ class Copier(Generic[T]):
         """
         is_large = not is_small(value)
         if type(value) in (dict, list, tuple) and (is_large or len(value) > SIZE):  # type: ignore[arg-type]
-            if self._layout.kind is type(value):
+            if self._layout.can_divide(value):
                 parts = self._view_parts(value, comparison, protocol)
                 return Batches(parts, is_dict=isinstance(value, dict))
-        elif is_large and isinstance(value, set | frozenset) and self._layout.kind is type(value):
+        elif is_large and isinstance(value, set | frozenset) and self._layout.can_divide(value):
             return SortedBatches(self._view_set(value, comparison, protocol), is_dict=False)
         elif (
             is_large
@@ -211,7 +222,10 @@ class Copier(Generic[T]):
         """The copiers for `Layout.types`; none if the parts cannot be copied on their own."""
         types = self._layout.types if self._level < LEVELS else {}
         try:
-            return {key: Copier(type_, self.name, self._level + 1) for key, type_ in types.items()}
+            return {
+                key: Copier(type_, self.name, self._level + 1, self._context)
+                for key, type_ in types.items()
+            }
         except TypeError:  # an annotation cannot be evaluated, or it has `Any`
             return {}
 
@@ -366,6 +380,15 @@ class Copier(Generic[T]):
                     f'{self.name}: the field {".".join(min(lost))} is stored, but missing in this '
                     'program: keep it in its class, also if it is not used any more'
                 )
+
+
+def _describes(value: Any, own: bytes, text: str | bytes) -> bool:
+    """Return whether a text has the normal form of `own`, the encoder's text for the value."""
+    try:
+        first, second = (describe_state(value, msgspec.json.decode(each)) for each in (own, text))
+    except (AttributeError, TypeError, ValueError):  # the text has another structure
+        return False
+    return _encode(first) == _encode(second)
 
 
 def _find_special_number(value: Any) -> Optional[float]:

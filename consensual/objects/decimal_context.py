@@ -6,7 +6,7 @@ on the protocol version of the log entry:
 1. That of the process.
 2. Python's default.
 3. The one in `Program.environment`: the default if the cluster has used protocol 2, otherwise that
-   of the node which proposed the first program.
+   of the node which proposed the first program. The hooks of classes (see `restoring`) use it, too.
 """
 
 import decimal
@@ -29,6 +29,9 @@ _VARIABLES = frozenset(_probe)
 
 Runner = Callable[[Callable[[Any], Any], Any], Any]
 """Calls a function with one argument."""
+
+FindContext = Callable[[], Optional[decimal.Context]]
+"""Returns the context for `run_in`, which can change when a protocol version is activated."""
 
 
 class Settings(Struct, frozen=True, omit_defaults=True):

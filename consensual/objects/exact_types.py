@@ -23,6 +23,7 @@ from msgspec import inspect
 
 from consensual.objects.columns import FEW, TEXT_PER_VALUE, are_exact_copies, select
 from consensual.objects.records import LIMITS, class_of, slots_of
+from consensual.objects.replicable_types import KEYS
 from consensual.objects.restoring import ARRAYS, SETS, hooks_of
 
 _LEAVES: dict[type, type] = {
@@ -115,7 +116,8 @@ class ExactTypes:
     def _find_container_checks(self, info: Any) -> Checks:
         kind = type(info)
         if kind is inspect.DictType:
-            keys, items = self._find_checks(info.key_type), self._find_checks(info.value_type)
+            keys = self._find_checks(info.key_type) if _is_plain_key(info.key_type) else {}
+            items = self._find_checks(info.value_type)
             return {dict: partial(_check_dicts, keys, items)}
         if kind in ARRAYS:
             # A set of records or tuples can lose items, depending on how these compare.
@@ -131,6 +133,16 @@ class ExactTypes:
             names = [field.name for field in info.fields]
             return {class_of(info): partial(_check_records, names, self._records[info.cls])}
         return {}
+
+
+def _is_plain_key(info: Any) -> bool:
+    """Return whether the copy of a key is that of the same value, although each key is a string.
+
+    With `Literal['404', 500]`, the decoder cannot tell '404' from a number.
+    """
+    if isinstance(info, inspect.LiteralType):
+        return {*map(type, info.values)} in ({str}, {int})
+    return isinstance(info, KEYS)
 
 
 def _is_plain(info: Any) -> bool:

@@ -5,7 +5,7 @@ into its fields. An item or a field that is large itself is divided in the same 
 """
 
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass, field, is_dataclass
+from dataclasses import dataclass, field, is_dataclass, replace
 from itertools import islice
 from types import GenericAlias, NoneType, UnionType
 from typing import Annotated, Any, Optional, TypeVar, Union, get_args, get_origin
@@ -33,12 +33,20 @@ class Layout:
         'item', the type of its items. A dict also has 'keys', which is `dict[KEY, None]`.
     names: the names of the fields of a record, by their keys in JSON.
     info: what `msgspec` knows about a record.
+    max_length: the limit that `msgspec.Meta` gives a collection.
     """
 
     kind: Any = None
     types: Mapping[str, Any] = field(default_factory=dict)
     names: Mapping[str, str] = field(default_factory=dict)
     info: Any = None
+    max_length: Optional[int] = None
+
+    def can_divide(self, value: Any) -> bool:
+        """Return whether a collection is valid if its parts are. They do not show its length."""
+        return type(value) is self.kind and (
+            self.max_length is None or len(value) <= self.max_length
+        )
 
     def read_fields(self, value: Any, *, is_complete: bool) -> dict[str, Any]:
         """Return a record's fields by their keys in JSON; {} if it does not match this layout.
@@ -100,11 +108,14 @@ def find_layout(type_: Any) -> Layout:
     described = info.type if isinstance(info, inspect.Metadata) else info  # it has a title
     if getattr(described, 'min_length', None):  # a part would be too short
         return Layout()
+    limit = getattr(described, 'max_length', None)
     if origin is Annotated:
-        return find_layout(arguments[0])
+        layout = find_layout(arguments[0])
+        return layout if limit is None else replace(layout, max_length=limit)
     if kind := _COLLECTIONS.get(type(info)):
         if not isinstance(origin, type) or origin.__module__ not in ('builtins', 'collections.abc'):
-            return Layout(kind)  # the arguments of a generic alias need not be those of the items
+            # The arguments of a generic alias need not be those of the items.
+            return Layout(kind, max_length=limit)
         if kind is dict:
             keys = GenericAlias(dict, (arguments[0], None))
             return Layout(kind, {'keys': keys, 'item': arguments[1]})

@@ -7,7 +7,7 @@ Marked methods have `@command` or `@query`, and a part is an object with such me
 """
 
 import logging
-from collections.abc import Awaitable, Generator, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Generator, Iterable, Mapping
 from decimal import Context
 from functools import cached_property, partial
 from typing import Any, Optional, Union
@@ -62,7 +62,9 @@ class MethodMachine:
         self._run_command = isolate(None)
         self.processors: dict[str, Processor] = {}
         self.queries: dict[str, Processor] = {}
-        self._attributes = {part.prefix: Attributes(part.instance) for part in self.parts}
+        self._attributes = {
+            part.prefix: Attributes(part.instance, self._context_of_hooks) for part in self.parts
+        }
         self._owners = {  # the name of each part by its id, for `Comparison`
             id(part.instance): f'{type(state).__name__}.{part.prefix}'.rstrip('.')
             for part in self.parts
@@ -205,26 +207,35 @@ class MethodMachine:
 
         return CommandHandler(
             apply,
-            decode=decode,
+            decode=self._with_hooks(method, decode),
             check=partial(self._check, name),
             empty='{}',
-            complete=complete,
+            complete=self._with_hooks(method, complete),
             narrow=narrow,
-            validate=method.validate,
+            validate=self._with_hooks(method, method.validate),
         )
+
+    def _context_of_hooks(self) -> Optional[Context]:
+        return self._decimal if self._protocol >= 3 else None
+
+    def _with_hooks(self, method: Method, read: Callable[[Any], Any]) -> Callable[[Any], Any]:
+        """Return a function that reads the arguments of a method in the context of their hooks."""
+        if not method.packer.has_hooks:
+            return read
+        return lambda text: run_in(self._context_of_hooks(), read, text)
 
     def _check(self, action: str) -> None:
         """Raise an error if a command must not enter the log."""
 
     def _query(self, instance: object, method: Method) -> Processor:
         """Return a function that runs a query with its arguments: a record, or a dict."""
-        run = method.bind(instance)
+        run, decode = method.bind(instance), self._with_hooks(method, method.packer.decode)
 
         def answer(arguments: Any) -> Any:
             if type(arguments) is not method.packer.type:  # from `Client`, REST or `Node.query`
                 text = msgspec.json.encode({} if arguments is None else arguments)
                 try:
-                    arguments = method.packer.decode(text)
+                    arguments = decode(text)
                 except ValueError as error:
                     raise InvalidParameters(
                         f'invalid arguments of {method.name}: {error}'

@@ -106,3 +106,28 @@ def slots_of(type_: Any) -> tuple[str, ...]:
 def set_field(record: Any, name: str, value: Any) -> None:
     """Set a field without the `__setattr__` of its class, also in a frozen record."""
     (force_setattr if isinstance(record, Struct) else object.__setattr__)(record, name, value)
+
+
+def copy_without_code(value: Any) -> Any:
+    """Return a deep copy of a decoded value, without a call of hooks or `__copy__`."""
+    kind: Any = type(value)
+    if kind is dict:
+        return {key: copy_without_code(item) for key, item in value.items()}
+    if kind in (list, tuple, set, frozenset):
+        return kind(map(copy_without_code, value))
+    if isinstance(value, tuple):  # a `NamedTuple`
+        return tuple.__new__(kind, map(copy_without_code, value))
+    if isinstance(value, Struct):
+        twin = Struct.__copy__(value)  # type: ignore[attr-defined]
+        for name in value.__struct_fields__:
+            force_setattr(twin, name, copy_without_code(getattr(value, name)))
+        if hasattr(value, '__dict__'):
+            vars(twin).update(vars(value))
+        return twin
+    of_attrs = [field.name for field in getattr(kind, '__attrs_attrs__', ())]
+    if fields := getattr(kind, '__dataclass_fields__', of_attrs):
+        twin = object.__new__(kind)
+        for name, item in attributes_of(value).items():  # other attributes may form a cycle
+            object.__setattr__(twin, name, copy_without_code(item) if name in fields else item)
+        return twin
+    return bytearray(value) if kind is bytearray else value

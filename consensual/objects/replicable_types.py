@@ -11,7 +11,7 @@ from msgspec import inspect
 
 from consensual.objects.records import class_of
 
-_KEYS = (
+KEYS = (
     inspect.StrType,
     inspect.IntType,
     inspect.EnumType,
@@ -20,6 +20,8 @@ _KEYS = (
     inspect.DateType,
     inspect.UUIDType,
 )
+"""The types that the keys of a dict can have."""
+
 _SUBSTITUTES: dict[type, str] = {
     deque: 'a list',
     defaultdict: 'a dict, and its method `setdefault`',
@@ -41,7 +43,7 @@ def find_problem(info: Any) -> str:
             f'use {next(substitutes, "a dataclass")}'
         )
     if isinstance(info, inspect.DictType) and not isinstance(
-        info.key_type, (*_KEYS, inspect.AnyType)
+        info.key_type, (*KEYS, inspect.AnyType)
     ):
         return 'the keys of a dict must have one type: str, int, an enum, a date or a UUID'
     return ''

@@ -18,7 +18,7 @@ tomorrow. One rule holds for each record: its hooks run, because they may set at
 not stored. Their errors are ignored, and a stored field that they change is put back.
 
 There are two exceptions. msgspec cannot make a `Struct` whose hook raises. And in data of earlier
-protocol versions, the changes of hooks count; see `_keeps_changes`.
+protocol versions, hooks have the effects that they had then; see `_RecordBuilder`.
 
 If no hook raises or changes a stored field, this is what msgspec's decoder does, many times faster.
 So `Copier.restore` tries that first.
@@ -29,13 +29,14 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import is_dataclass
 from enum import Enum
-from functools import cache, cached_property, partial
+from functools import cache, cached_property, partial, wraps
 from types import GenericAlias, UnionType
 from typing import (
     Annotated,
     Any,
     Final,
     NotRequired,
+    ParamSpec,
     Required,
     TypeVar,
     Union,
@@ -52,6 +53,7 @@ from consensual.objects.records import (
     annotation_of,
     attributes_of,
     class_of,
+    copy_without_code,
     set_field,
     substitute,
     walk,
@@ -67,6 +69,9 @@ ARRAYS: dict[type, type] = {
 
 SETS = inspect.SetType, inspect.FrozenSetType
 
+P = ParamSpec('P')
+R = TypeVar('R')
+
 Text = str | bytes | Raw
 Build = Callable[[Text], Any]
 
@@ -77,10 +82,28 @@ _decode = msgspec.json.Decoder().decode
 _split_array = msgspec.json.Decoder(list[Raw]).decode
 _split_object = msgspec.json.Decoder(dict[str, Raw]).decode
 _split = msgspec.json.Decoder(dict[str, Raw] | list[Raw] | str | int | float | bool | None).decode
-_info_of = cache(inspect.type_info)
 
 
-@cache
+def _cache_if_hashable(function: Callable[P, R]) -> Callable[P, R]:
+    """Like `cache`, but for annotations: `Annotated` can hold any object, such as a dict."""
+    cached: Any = cache(function)
+
+    @wraps(function)
+    def call(*args: P.args, **kwargs: P.kwargs) -> R:
+        try:
+            hash(args)
+        except TypeError:
+            return function(*args, **kwargs)
+        result: R = cached(*args, **kwargs)
+        return result
+
+    return call
+
+
+_info_of = _cache_if_hashable(inspect.type_info)
+
+
+@_cache_if_hashable
 def has_hooks(type_: Any) -> bool:
     """Return whether a type contains a class with hooks."""
     return any(hooks_of(class_of(info)) for info in walk(_info_of(type_), set()))
@@ -107,12 +130,7 @@ def _validate(field: Any, record: Any) -> None:
     field.validator(record, field, getattr(record, field.name))
 
 
-def _keeps_changes(cls: Any, protocol: int) -> bool:
-    """Return whether what hooks change in stored fields counts, as on the nodes of that version."""
-    return protocol < (3 if _is_attrs(cls) else 2)
-
-
-@cache
+@_cache_if_hashable
 def find_builder(type_: Any, protocol: int) -> Build:
     """Return a function that returns the value of a stored JSON text.
 
@@ -160,16 +178,16 @@ def _unwrap(type_: Any) -> Any:
 def _union_builder(type_: Any, protocol: int) -> Build:
     decode = msgspec.json.Decoder(type_).decode
     members = [
-        (_info_of(each), each)
+        (_info_of(each), find_builder(each, protocol))
         for each in get_args(type_)
         if each is not msgspec.UnsetType and has_hooks(each)
     ]
 
     def build(text: Text) -> Any:
         parts = _split(text)
-        for info, member in members:
+        for info, build_member in members:
             if _fits(info, parts):
-                return find_builder(member, protocol)(text)
+                return build_member(text)
         return decode(text)  # the value is of a member without hooks
 
     return build
@@ -197,7 +215,15 @@ def _is_array(info: Any) -> bool:
 
 
 class _RecordBuilder:
-    """Restores the records of one class: a dataclass, attrs class, `Struct` or typed collection."""
+    """Restores the records of one class: a dataclass, attrs class, `Struct` or typed collection.
+
+    What hooks change in stored fields depends on the protocol version:
+
+    1. It counts.
+    2. `__post_init__` gets copies, and all fields are put back. The hooks of an attrs class count,
+       but they do not run if the class contains one with `__post_init__`.
+    3. A field is put back if its JSON text has changed.
+    """
 
     def __init__(self, type_: Any, protocol: int) -> None:
         self._type = type_
@@ -209,8 +235,12 @@ class _RecordBuilder:
         self._names = {field.encode_name: field.name for field in self._info.fields}
         self._required = {field.name for field in self._info.fields if field.required}
         self._hooks = hooks_of(self._class)
-        self._puts_back = bool(self._hooks) and not _keeps_changes(self._class, protocol)
-        self._has_sets = any(isinstance(each, SETS) for each in walk(self._info, set()))
+        types = [*walk(self._info, set())]
+        has_post_init = any(hasattr(class_of(each), '__post_init__') for each in types)
+        if protocol == 2 and has_post_init and _is_attrs(self._class):
+            self._hooks = []
+        self._puts_back = bool(self._hooks) and protocol >= (3 if _is_attrs(self._class) else 2)
+        self._has_sets = any(isinstance(each, SETS) for each in types)
 
     @cached_property
     def _builders(self) -> dict[str, Build]:  # not in `__init__`: a class can contain itself
@@ -225,6 +255,11 @@ class _RecordBuilder:
         fields = self._read_fields(text)
         if not self._puts_back:
             return self._make(fields)
+        if self._protocol == 2:
+            record = self._make(copy_without_code(fields))
+            for name, value in fields.items():
+                set_field(record, name, value)
+            return record
         undo: dict[str, list[Callable[[], object]]] = {}
         before = {}
         for name, value in fields.items():
@@ -295,7 +330,7 @@ class _RecordBuilder:
                     f'{cls.__name__} a dataclass'
                 ) from error
         record, hooks = object.__new__(cls), self._hooks
-        if hasattr(cls, '__attrs_pre_init__') and _is_attrs(cls):
+        if hooks and hasattr(cls, '__attrs_pre_init__') and _is_attrs(cls):
             _run(hooks[0], record)
             hooks = hooks[1:]
         for name, value in fields.items():

@@ -232,3 +232,18 @@ def test_large_state_is_read_in_steps_during_an_upgrade() -> None:
         machine.use(Program(shape=old.shape), is_restoring=True)
     assert not is_deferred(new.view())
     assert new.snapshot() == old.snapshot()
+
+
+@pytest.mark.parametrize(
+    'type_',
+    [
+        *(Literal['404', 500], Literal[1, '1'], int | str, Optional[int]),
+        *(*KEYS, float, bool, bytes, Decimal, time, timedelta),
+    ],
+    ids=str,
+)
+def test_key_is_accepted_only_if_it_is_read_back_from_a_string(type_: Any) -> None:
+    """With a title, a dict can have keys of any type."""
+    keys = [each for each in VALUES if type(each) in (*KEYS, float, bool, bytes, Decimal, time)]
+    rows = [{key: 1} for key in (*keys, '404', 500, '1', -1, None)]
+    check_all(Annotated[dict[type_, int], Meta(title='counts')], rows)

@@ -3,7 +3,7 @@
 from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple, Optional
+from typing import Annotated, Any, NamedTuple, Optional
 
 import attrs
 import pytest
@@ -286,3 +286,54 @@ def test_validators_and_converters_of_the_object_itself_do_not_change_a_restore(
     Clock.day = 5
     machine.restore(snapshot)
     assert (booth.day, booth.cents) == (3, 200)
+
+
+@dataclass
+class Measured:
+    day: Annotated[int, {'unit': 'days'}]
+    others: list[Annotated[WithOwnError, ['old']]]
+
+    def __post_init__(self) -> None:
+        check(self.day)
+
+
+@for_each_protocol
+def test_annotations_need_not_be_hashable(protocol: int) -> None:
+    expected = Measured(3, [WithOwnError(3)])
+    Clock.day = 5
+    copier = Copier[Any](Annotated[Measured, {}], 'the value')
+    assert copier.restore('{"day":3,"others":[{"day":3}]}', protocol) == expected
+
+
+@dataclass
+class Basket:
+    items: list[int]
+    tags: set[int]
+
+    def __post_init__(self) -> None:
+        self.items.sort()
+        self.in_order = self.items
+        self.items = tuple(self.items)  # type: ignore[assignment]
+
+
+@pytest.mark.parametrize(
+    ('text', 'items'),
+    [
+        ('[{"items":[1,2],"tags":[2,1]},{"price":0}]', (1, 2)),
+        ('[{"items":[1,2],"tags":[2,1]},{"price":1}]', [1, 2]),
+        ('[{"items":[2,1],"tags":[2,1]},{"price":0}]', [2, 1]),
+    ],
+)
+def test_protocol_2_puts_back_all_fields_if_a_hook_has_changed_one(text: str, items: Any) -> None:
+    basket, _ = Copier[Any](tuple[Basket, Doubled], 'the value').restore(text, 2)
+    assert (basket.items, basket.in_order) == (items, [1, 2])
+
+
+@attrs.define
+class Bundle(DoubledByAttrs):
+    part: Doubled
+
+
+def test_protocol_2_puts_back_an_attrs_record_around_a_changed_dataclass() -> None:
+    bundle = Copier[Bundle](Bundle, 'the bundle').restore('{"price":1,"part":{"price":1}}', 2)
+    assert (bundle.price, bundle.part.price) == (1, 1)

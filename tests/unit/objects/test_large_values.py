@@ -280,3 +280,26 @@ def test_list_in_a_tuple_that_is_in_two_places_is_found(number: int) -> None:
 def test_many_values_that_cannot_be_changed_can_be_one_object() -> None:
     points = [Point(0.0)] * MANY
     write(list[Point], points)
+
+
+@pytest.mark.parametrize('is_wrapped', [False, True])
+@pytest.mark.parametrize(
+    ('type_', 'make'),
+    [
+        (list[int], list),
+        (tuple[int, ...], tuple),
+        (set[int], set),
+        (dict[int, None], dict.fromkeys),
+    ],
+)
+def test_maximum_length_holds_for_the_whole_of_a_divided_value(
+    type_: Any, make: Callable[[range], Any], is_wrapped: bool
+) -> None:
+    bounded: Any = Annotated[type_, Meta(max_length=FEW + 1)]
+    if is_wrapped:
+        bounded = Annotated[Optional[bounded], Meta(title='numbers')]
+    value = make(range(FEW + 1))
+    restored, steps = read(bounded, write(bounded, value))
+    assert (restored, steps > 1) == (value, True)
+    with pytest.raises(ValueError, match=f'length <= {FEW + 1}'):
+        write(bounded, make(range(FEW + 2)))

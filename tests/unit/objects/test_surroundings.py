@@ -2,7 +2,7 @@
 
 import decimal
 from contextlib import AsyncExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from decimal import Decimal
 from pathlib import Path
 from typing import Optional
@@ -21,6 +21,8 @@ from consensual.raft.errors import ProcessorFailed
 from tests.support.marks import in_virtual_time
 from tests.unit.objects.clusters import PEERS, one_node
 from tests.unit.objects.stored import stored_before
+from tests.unit.objects.test_hooks import start
+from tests.unit.objects.test_machine import apply
 
 pytestmark = in_virtual_time
 
@@ -103,3 +105,46 @@ async def test_upgrade_to_protocol_3_keeps_the_decimal_context(
             assert await node.operations.upgrade() == 'consensual 3'
             after = await node.execute('split', {'among': 3})
     assert (before.count('3'), after.count('3')) == digits
+
+
+@dataclass
+class Bill:
+    total: Decimal
+
+    def __post_init__(self) -> None:
+        self.third = self.total / 3
+
+
+@dataclass
+class Till:
+    bills: list[Bill] = field(default_factory=list)
+
+    @command
+    def add(self, bill: Bill) -> Decimal:
+        self.bills.append(bill)
+        return bill.third
+
+    @query
+    def quote(self, bill: Bill) -> Decimal:
+        return bill.third
+
+
+@pytest.mark.parametrize(('protocol', 'digits'), [(1, 4), (2, 4), (3, 28)])
+@pytest.mark.parametrize('count', [1, 300])
+async def test_hooks_use_the_decimal_context_of_the_cluster_from_protocol_3_on(
+    protocol: int, digits: int, count: int
+) -> None:
+    third = '0.' + '3' * digits
+    machine, other = start(Till(), protocol), start(till := Till(), protocol)
+    with decimal.localcontext(prec=4):
+        assert {apply(machine, 'add', {'bill': {'total': '1'}}) for _ in range(count)} == {third}
+        assert machine.queries['quote']({'bill': {'total': '1'}}) == third
+        other.restore(machine.snapshot())
+    assert [str(bill.third) for bill in till.bills] == [third] * count
+
+
+async def test_hooks_of_a_query_do_not_use_the_decimal_context_of_its_caller() -> None:
+    async with one_node(Till()) as cluster:
+        with decimal.localcontext(prec=4):
+            third = await cluster.state.quote(Bill(Decimal(1)))
+    assert third == Decimal(1) / 3
