@@ -16,6 +16,7 @@ COMMANDS = (
 )
 
 
+@pytest.mark.more
 async def test_data_that_a_node_has_not_applied_are_not_reported_as_missing(
     capsys: Output,
 ) -> None:

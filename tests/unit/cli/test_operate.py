@@ -41,6 +41,7 @@ async def test_status_prints_the_members_as_a_table_or_as_one_line_of_json(capsy
     assert [member['role'] for member in cluster['members']].count('leader') == 1
 
 
+@pytest.mark.more
 async def test_status_wait_ends_when_the_cluster_is_healthy_and_complete() -> None:
     """`--wait N` waits for a leader and N voters that all answer. After a timeout, it returns 3."""
     async with nodes_served(3) as nodes:
@@ -166,6 +167,7 @@ async def test_attach_prints_how_much_of_the_state_has_arrived(
         assert capsys.readouterr().out == f'attached {second.url}\n'
 
 
+@pytest.mark.more
 async def test_attach_sends_the_token_only_to_nodes_of_the_cluster(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -257,6 +259,7 @@ async def test_kv_prints_values_without_controlling_the_terminal(
         assert capsys.readouterr().out == '10\\xa0km\\x1b[2J\n\tend\n'
 
 
+@pytest.mark.more
 async def test_kv_reads_and_writes(capsys: Output, monkeypatch: pytest.MonkeyPatch) -> None:
     async def kv(*arguments: object) -> tuple[int, str]:
         status = await consensual('kv', *arguments)
@@ -381,6 +384,7 @@ async def test_status_watch_repeats_until_interrupted(monkeypatch: pytest.Monkey
     assert len({json.loads(text)['leader'] for text in printed}) == 1
 
 
+@pytest.mark.more
 async def test_bench_prints_rates_and_deletes_its_keys(capsys: Output) -> None:
     async with cluster_served(3) as nodes:
         flags = '--callers', 4, '--seconds', 0.1, '--size', 10

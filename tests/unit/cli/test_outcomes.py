@@ -97,6 +97,7 @@ async def test_proxy_response_means_unknown_outcome_except_for_4xx(
     assert 'is there a proxy in between?' in capsys.readouterr().err
 
 
+@pytest.mark.more
 async def test_timeout_is_reported_with_an_unknown_outcome(capsys: Output) -> None:
     is_over = asyncio.Event()
 
@@ -167,6 +168,7 @@ async def test_command_for_a_node_that_is_not_a_member_is_refused(
     assert reason in capsys.readouterr().err
 
 
+@pytest.mark.more
 async def test_attach_of_an_unreachable_node_is_refused(capsys: Output) -> None:
     """The node says that nothing was changed, so the outcome is known."""
     async with cluster_served(1, election_timeout=0.5) as (node,):

@@ -101,6 +101,7 @@ async def test_node_whose_url_has_another_scheme_than_before_is_told_to_use_the_
     assert f'knows it as {former}://127.0.0.1:8000/: start it again with that URL' in errors[0]
 
 
+@pytest.mark.more
 async def test_new_node_asks_another_member_if_one_is_cut_off(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -282,6 +282,7 @@ async def test_storage_in_use_is_refused(tmp_path: Path, capsys: Output) -> None
     assert stored.hard_state == HARD_STATE
 
 
+@pytest.mark.more
 async def test_file_that_is_not_a_storage_is_refused_and_not_changed(
     tmp_path: Path, capsys: Output
 ) -> None:
@@ -339,6 +340,7 @@ async def test_commands_in_the_documentation_work(
         assert capsys.readouterr().out
 
 
+@pytest.mark.more
 async def test_example_in_the_documentation_works(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: Output
 ) -> None:

@@ -82,6 +82,7 @@ async def test_client_that_stops_waiting_leaves_the_queue() -> None:
         assert not third.done()
 
 
+@pytest.mark.more
 async def test_request_that_ends_does_not_delete_the_key_of_a_later_one() -> None:
     """A client asks again at another member, which keeps its place. Then the first one stops."""
     async with Stores('ab') as cluster, served(cluster['a']) as a, served(cluster['b']) as b:
@@ -94,6 +95,7 @@ async def test_request_that_ends_does_not_delete_the_key_of_a_later_one() -> Non
         assert await outcome_of(later) == {'key': key_of(2)}
 
 
+@pytest.mark.more
 async def test_node_that_shuts_down_takes_its_clients_out_of_the_queue() -> None:
     async with Stores('ab') as cluster, served(cluster['a']) as a, served(cluster['b']) as b:
         watch = await watch_queue(a.client)

@@ -236,6 +236,7 @@ async def test_client_that_does_not_read_its_watch_is_disconnected(
             assert await watch.code() == grpc.StatusCode.UNAVAILABLE
 
 
+@pytest.mark.more
 async def test_unread_answers_are_limited_and_their_client_is_disconnected() -> None:
     """As long as it may still read, other large reads are refused."""
     ticks = count()
@@ -298,6 +299,7 @@ async def test_health_follows_the_leader_and_ends_watches_that_require_one(
         assert await client.ask('kv/put', {'key': A}) == {}
 
 
+@pytest.mark.more
 async def test_shutdown_ends_streams_with_an_error_that_lets_clients_change_the_member() -> None:
     async with served_store() as port:
         streams = [
@@ -313,6 +315,7 @@ async def test_shutdown_ends_streams_with_an_error_that_lets_clients_change_the_
         socket.create_server(('127.0.0.1', port.port)).close()
 
 
+@pytest.mark.more
 async def test_shutdown_finishes_the_calls_that_a_client_has_begun() -> None:
     """Most of them still wait in grpcio, which passes them on one by one."""
     async with served_store() as port:
@@ -333,6 +336,7 @@ async def test_client_is_sent_away_between_two_frames() -> None:
             assert frames.is_at_frame_boundary is (min(start + size, len(data)) in (9, 20))
 
 
+@pytest.mark.more
 async def test_silent_connection_does_not_delay_the_shutdown() -> None:
     async with served_store() as port:
         reader, writer = await asyncio.open_connection('127.0.0.1', port.port)

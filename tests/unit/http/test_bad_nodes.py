@@ -67,6 +67,7 @@ async def test_client_switches_to_another_node_after_invalid_data(number: int) -
             assert await query == []
 
 
+@pytest.mark.more
 async def test_answers_with_unknown_request_numbers_are_ignored() -> None:
     forged = encode(Answers('', 'cluster', [Result(n, '"forged"') for n in range(100, 200)]))
     async with (

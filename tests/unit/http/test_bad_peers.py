@@ -153,6 +153,7 @@ async def test_each_connection_resolves_the_host_name_again(
     assert resolved == ['node.example', 'node.example']
 
 
+@pytest.mark.more
 async def test_nodes_form_a_cluster_when_their_names_can_be_resolved(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

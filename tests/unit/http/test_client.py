@@ -139,6 +139,7 @@ async def test_client_can_be_used_only_inside_async_with() -> None:
         await client.__aenter__()
 
 
+@pytest.mark.more
 async def test_call_fails_with_no_leader_if_no_node_is_reachable() -> None:
     """`NoLeader` means that the command was not applied. The text names the nodes that failed."""
     async with ServedCluster(1) as cluster:
@@ -150,6 +151,7 @@ async def test_call_fails_with_no_leader_if_no_node_is_reachable() -> None:
         assert cluster.members[0].ledger.entries == []
 
 
+@pytest.mark.more
 async def test_command_fails_with_no_leader_if_the_reachable_nodes_know_none() -> None:
     """No node has proposed the command, so the outcome is known: it was not applied."""
     async with ServedCluster(3) as cluster, Client(cluster.seeds) as client:
@@ -175,6 +177,7 @@ async def test_outcome_is_unknown_if_the_leader_cannot_commit_the_command() -> N
         assert await client.execute('add', 3) in (2, 3)
 
 
+@pytest.mark.more
 async def test_client_switches_from_a_detached_node_to_a_member() -> None:
     """If all known nodes are detached, the call fails with `NotMember`."""
     async with ServedCluster(2) as cluster:
@@ -283,6 +286,7 @@ async def test_evicted_session_is_replaced_without_an_error() -> None:
         assert sorted(results) == list(range(2, 12))
 
 
+@pytest.mark.more
 async def test_client_switches_from_a_leader_with_a_full_disk_to_the_next_leader() -> None:
     """The error of the storage is not the outcome of a command: the client retries it."""
     async with ServedCluster(3) as cluster, Client(cluster.seeds) as client:
@@ -305,6 +309,7 @@ async def test_invalid_names_are_refused_before_they_are_sent(name: str) -> None
         assert await client.execute('add', 1) == 1
 
 
+@pytest.mark.more
 async def test_more_concurrent_calls_than_the_limit_all_succeed() -> None:
     """The calls above the limit of one connection wait in the client."""
     async with ServedCluster(3) as cluster, Client(cluster.seeds, timeout=60.0) as client:
@@ -323,6 +328,7 @@ async def test_linearizable_query_sees_commands_completed_at_other_nodes() -> No
             assert len(await clients[(n + 1) % 3].query('entries')) == n + 1
 
 
+@pytest.mark.more
 async def test_leadership_transfers_under_load_lose_and_duplicate_no_command() -> None:
     async with ServedCluster(3) as cluster, Client(cluster.seeds) as client:
         load = Load(client, 20)
@@ -335,6 +341,7 @@ async def test_leadership_transfers_under_load_lose_and_duplicate_no_command() -
             load.check_applied_once(member.ledger.entries)
 
 
+@pytest.mark.more
 async def test_client_switches_from_an_isolated_leader_to_the_new_one() -> None:
     """Check quorum makes the isolated leader step down. No command is lost or duplicated."""
     async with ServedCluster(3) as cluster, Client(cluster.seeds) as client:
@@ -351,6 +358,7 @@ async def test_client_switches_from_an_isolated_leader_to_the_new_one() -> None:
         load.check_applied_once(cluster.leader.ledger.entries)
 
 
+@pytest.mark.more
 @pytest.mark.parametrize('seed', seeds(quick=1, total=3))
 async def test_lost_connections_under_load_lose_and_duplicate_no_command(seed: int) -> None:
     """Ports of random nodes, mostly of the leader, are closed at random times and opened again."""

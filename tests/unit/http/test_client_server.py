@@ -90,6 +90,7 @@ async def test_node_reports_its_leader_to_a_new_client_and_after_each_change() -
         assert message.leader == f'{cluster.leader.url}/'
 
 
+@pytest.mark.more
 async def test_disconnecting_client_learns_which_commands_may_be_applied() -> None:
     """A command that waits for a leader is cancelled. One that is in a log may still be applied.
 
@@ -154,6 +155,7 @@ async def test_request_number_in_use_closes_the_connection() -> None:
         assert 'number 7 is in use' in await wire.connection.close_reason()
 
 
+@pytest.mark.more
 async def test_calls_above_the_limit_are_refused_immediately() -> None:
     """The other calls wait, because the leader cannot commit them."""
     async with ServedCluster(2) as cluster, wire_to(cluster.leader) as wire:
@@ -267,6 +269,7 @@ async def test_large_answer_does_not_delay_others() -> None:
         assert len(message.answers) == 1
 
 
+@pytest.mark.more
 @pytest.mark.parametrize('is_linearizable', [True, False])
 async def test_slow_queries_of_one_message_do_not_block_the_event_loop_together(
     is_linearizable: bool,

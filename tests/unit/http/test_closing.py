@@ -82,6 +82,7 @@ async def test_sender_closes_although_a_node_does_not_read() -> None:
         assert {type(error) for error in errors} == {ReceiverUnavailable}
 
 
+@pytest.mark.more
 @pytest.mark.parametrize('size', [10, pytest.param(50_000, marks=pytest.mark.more)])
 async def test_peer_can_be_lost_while_replies_are_sent_to_it(size: int) -> None:
     """Nothing else fails."""

@@ -88,6 +88,7 @@ async def test_page_that_is_opened_again_does_not_show_old_problems() -> None:
         assert page.read()['problems'] == []
 
 
+@pytest.mark.more
 async def test_page_that_is_opened_again_knows_that_a_member_is_still_dead() -> None:
     """A member has the role 'unknown' until it is asked again. The page adds no event for this."""
     async with viewed() as (cluster, page):
@@ -126,6 +127,7 @@ async def test_plots_show_the_commands_per_second() -> None:
         assert 0 <= latency < 0.1
 
 
+@pytest.mark.more
 @pytest.mark.needs_virtual_time
 async def test_plot_shows_no_latency_from_a_stale_report_of_the_leader() -> None:
     """It would be the mean of all commits since that report, shown as the present latency."""
@@ -145,6 +147,7 @@ async def test_plot_shows_no_latency_from_a_stale_report_of_the_leader() -> None
         assert await latencies_while_idle(4 * INTERVAL) == {None}
 
 
+@pytest.mark.more
 async def test_reports_are_collected_only_while_a_page_is_open() -> None:
     """Many open pages do not cause more collections than one."""
     async with viewed('ab') as (cluster, page):

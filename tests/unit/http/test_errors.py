@@ -150,6 +150,7 @@ async def test_result_that_is_not_json_is_500() -> None:
             assert 'the call succeeded, but its result cannot be sent as JSON' in str(answer.error)
 
 
+@pytest.mark.more
 async def test_conflicting_membership_changes_are_409() -> None:
     """Here a request attaches a member, a node while another change is in progress, or a leader."""
     async with Cluster('ab', idle='c') as cluster, served(cluster['a']) as client:
@@ -187,6 +188,7 @@ async def test_request_for_another_cluster_is_421() -> None:
         assert cluster.ledgers['a'].entries == [1]
 
 
+@pytest.mark.more
 async def test_request_without_a_leader_is_503_with_retry_after() -> None:
     """The request was not done, so the client can safely repeat it."""
     async with Cluster('abc') as cluster, served(cluster['b']) as client:
@@ -207,6 +209,7 @@ async def test_request_without_a_leader_is_503_with_retry_after() -> None:
         assert '0.1 s' in str(with_header.error)
 
 
+@pytest.mark.more
 async def test_unknown_outcome_is_504() -> None:
     """The leader may have received the command, but its reply was lost."""
     async with Cluster('ab') as cluster, served(cluster['b']) as client:

@@ -109,6 +109,7 @@ async def test_response_with_many_keys_or_large_values_is_made_in_a_thread(
         assert len(threads) == 1
 
 
+@pytest.mark.more
 async def test_large_responses_are_made_one_after_another(monkeypatch: pytest.MonkeyPatch) -> None:
     """Several threads would slow down the event loop, which must send heartbeats.
 
@@ -189,6 +190,7 @@ async def test_restarted_member_does_not_answer_from_its_empty_state() -> None:
             assert answer['count'] == '1'
 
 
+@pytest.mark.more
 async def test_member_that_was_reset_does_not_answer_from_its_empty_state() -> None:
     """It joined the same cluster again, but has not yet learned which entries are committed."""
     async with Stores('ab') as cluster, served(cluster['b']) as client:
@@ -357,6 +359,7 @@ async def test_invalid_request_changes_nothing(path: str, body: bytes, status: i
         assert await ask(client, 'kv/put', {'key': A, 'value': B}) == before
 
 
+@pytest.mark.more
 async def test_time_to_check_a_transaction_does_not_grow_with_the_square_of_its_length() -> None:
     """Otherwise one request could block the event loop of the leader for 10 s."""
 

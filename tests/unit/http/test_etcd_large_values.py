@@ -39,6 +39,7 @@ def put(value: str, **fields: Any) -> dict[str, Any]:
     return {'key': A, 'value': base64(value), **fields}
 
 
+@pytest.mark.more
 @pytest.mark.parametrize(
     'kind', ['zeros', *(pytest.param(it, marks=pytest.mark.more) for it in [*VALUES][1:])]
 )

@@ -88,6 +88,7 @@ async def test_writes_and_snapshots_are_measured(tmp_path: object) -> None:
         assert samples['consensual_snapshot_index', ''] == cluster['a'].status.snapshot_index
 
 
+@pytest.mark.more
 async def test_members_with_another_state_are_counted() -> None:
     """The count is 0 again after a later comparison, which another member may have made."""
     async with Cluster('abc') as cluster, served(cluster['a']) as client:

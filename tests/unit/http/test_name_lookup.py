@@ -107,6 +107,7 @@ async def test_list_of_the_grpc_addresses_does_not_look_up_names_by_the_event_lo
     assert (names_of_loop, name_server.names) == ([], ['localhost'])
 
 
+@pytest.mark.more
 def test_forked_process_does_not_wait_for_a_lookup_of_its_parent(
     name_server: SlowNameServer,
 ) -> None:

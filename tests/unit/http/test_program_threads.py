@@ -39,6 +39,7 @@ async def _full_thread_pool() -> AsyncIterator[None]:
     may_end.set()
 
 
+@pytest.mark.more
 async def test_cluster_with_host_names_works(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

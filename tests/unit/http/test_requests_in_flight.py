@@ -89,6 +89,7 @@ async def cluster_of_one(machine: SlowMachine) -> AsyncIterator[tuple[Receiver, 
             machine.may_end.set()  # the stop of a node waits for its processors
 
 
+@pytest.mark.more
 async def test_draining_disconnects_a_client_after_its_last_call() -> None:
     """Idle clients are disconnected immediately.
 
@@ -122,6 +123,7 @@ async def test_draining_disconnects_a_client_after_its_last_call() -> None:
         await draining
 
 
+@pytest.mark.more
 async def test_draining_of_client_connections_ends_after_its_timeout() -> None:
     machine = SlowMachine()
     async with cluster_of_one(machine) as (receiver, node), wire_to(node) as wire:
@@ -133,6 +135,7 @@ async def test_draining_of_client_connections_ends_after_its_timeout() -> None:
         assert await wire.answers(1) == [Result(2, '"done"')], 'the connection was closed'
 
 
+@pytest.mark.more
 async def test_drained_receiver_can_be_started_again() -> None:
     machine = SlowMachine()
     machine.may_end.set()

@@ -159,6 +159,7 @@ async def test_node_is_not_ready_before_it_is_a_voter_with_a_leader() -> None:
         assert (await ask(client, 'GET', '/ready')).result == 'ready'
 
 
+@pytest.mark.more
 async def test_node_without_messages_from_its_leader_is_not_ready() -> None:
     """The state of this node may be old."""
     async with Cluster('abc') as cluster, served(cluster['b']) as client:
@@ -170,6 +171,7 @@ async def test_node_without_messages_from_its_leader_is_not_ready() -> None:
         assert (await ask(client, 'GET', '/health')).result == 'up'
 
 
+@pytest.mark.more
 async def test_uncommitted_entries_of_a_new_leader_count_as_lag() -> None:
     """Until it has committed an entry of its own term, it cannot know which ones are committed.
 
@@ -222,6 +224,7 @@ async def test_node_with_many_committed_entries_to_apply_is_not_ready() -> None:
         assert (await ask(client, 'GET', '/ready')).status == 200
 
 
+@pytest.mark.more
 async def test_node_that_restores_a_snapshot_is_not_ready_and_shows_why() -> None:
     """`GET /ready`, `consensual status` and the web page say the same."""
     async with SnapshottingCluster('') as cluster:
@@ -260,6 +263,7 @@ async def test_failed_node_is_neither_healthy_nor_ready() -> None:
         attaching.cancel()
 
 
+@pytest.mark.more
 async def test_command_during_which_the_leader_fails_is_504() -> None:
     """The leader sends an entry to its followers while it writes it (thesis §10.2.1).
 
@@ -319,6 +323,7 @@ async def test_routes_can_be_installed_under_a_path_of_an_application() -> None:
                 assert (response.status, response.content_type) == (404, 'text/plain')
 
 
+@pytest.mark.more
 async def test_command_is_cancelled_when_its_client_disconnects() -> None:
     """Aiohttp does this only with the option `handler_cancellation`, which `Receiver` also sets."""
     async with Cluster('ab') as cluster, served(cluster['b']) as client:

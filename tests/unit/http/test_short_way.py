@@ -376,6 +376,7 @@ async def test_slow_body_times_out(serve: Serve, monkeypatch: pytest.MonkeyPatch
         assert await server.keys() == 'a'
 
 
+@pytest.mark.more
 async def test_idle_connection_is_closed(serve: Serve, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(short_way, 'WAIT_TIME', 0.01)
     monkeypatch.setattr(receiver, 'IDLE_TIMEOUT', 2.0)
@@ -413,6 +414,7 @@ async def test_disconnect_before_the_end_of_the_body_changes_nothing(serve: Serv
         assert await server.keys() == 'a'
 
 
+@pytest.mark.more
 async def test_draining_finishes_a_request_and_refuses_the_next_one(serve: Serve) -> None:
     async with serve() as server, server.connect(DO_NOT_WAIT) as busy, server.connect(A) as idle:
         await server.send(busy, WAIT)

@@ -183,6 +183,7 @@ def test_keys_expire_equally_on_all_nodes(seed: int) -> None:
             assert [item['key'] for item in page['items']] == ['kept', 'last']
 
 
+@pytest.mark.more
 def test_new_and_restarted_nodes_restore_the_store_from_a_snapshot() -> None:
     """The snapshot contains values, versions and expiry times. The log entries were compacted."""
     with Simulation(KeyValueStore, seed=1, snapshot_every=5) as simulation:

@@ -117,6 +117,7 @@ def test_leader_ends_leases_and_keys_though_no_program_writes() -> None:
         assert local_keys(nodes) == [[]] * 3
 
 
+@pytest.mark.more
 def test_leader_sends_commands_until_everything_is_deleted(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -143,6 +144,7 @@ def test_key_that_is_deleted_before_its_lease_is_kept_has_none(store: DrivenMach
     assert store.machine.snapshot() == others.machine.snapshot()
 
 
+@pytest.mark.more
 @pytest.mark.parametrize('seed', seeds(quick=1, total=5))
 def test_new_leader_does_not_shorten_a_lease_and_extends_it_by_an_election(seed: int) -> None:
     """Also if nothing was written for a long time, so that the latest entry is old."""

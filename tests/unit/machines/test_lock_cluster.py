@@ -112,6 +112,7 @@ def test_lock_is_linearizable_under_faults(seed: int) -> None:
     assert len({token for token, _ in owners}) == len(owners)
 
 
+@pytest.mark.more
 @pytest.mark.parametrize('action', [pytest.param('acquire', marks=pytest.mark.more), 'join_queue'])
 @pytest.mark.parametrize('seed', seeds(quick=1, total=8))
 def test_lock_is_not_granted_again_before_its_lease_ends(seed: int, action: str) -> None:

@@ -159,6 +159,7 @@ def test_restarted_node_deletes_the_same_keys(
                 restarted = restarted.copy(KeyValueStore())
 
 
+@pytest.mark.more
 def test_cost_of_a_command_does_not_grow_with_the_number_of_expired_keys() -> None:
     """Also if their expiry times have been changed, so that the old ones have to be skipped."""
 

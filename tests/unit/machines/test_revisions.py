@@ -106,6 +106,7 @@ def test_present_revision_can_be_read_after_a_change_that_is_too_large_for_the_h
     assert records(store, revision=102) == 'mvcc: required revision has been compacted'
 
 
+@pytest.mark.more
 def test_history_has_a_limited_length_and_size(store: DrivenMachine) -> None:
     """Otherwise a store would need more and more memory. The present data are not affected."""
     for number in range(11_001):

@@ -23,6 +23,7 @@ async def collect(query: Any, prefix: str, count: int, **options: Any) -> list[K
     return changes
 
 
+@pytest.mark.more
 def test_watcher_gets_the_changes_of_its_keys_as_they_happen() -> None:
     """On any node. Values are those of the key-value store; a deleted key has none."""
     with Simulation(KeyValueStore, seed=1) as simulation:
@@ -42,6 +43,7 @@ def test_watcher_gets_the_changes_of_its_keys_as_they_happen() -> None:
         ]
 
 
+@pytest.mark.more
 @pytest.mark.parametrize('seed', seeds(quick=1, total=10))
 def test_watcher_goes_on_at_another_node_without_a_gap(seed: int) -> None:
     """It passes the version of the last change that it has seen, while the nodes crash in turn."""
@@ -66,6 +68,7 @@ def test_watcher_goes_on_at_another_node_without_a_gap(seed: int) -> None:
         assert seen == written
 
 
+@pytest.mark.more
 def test_watcher_is_told_that_changes_are_not_available_any_more() -> None:
     with Simulation(KeyValueStore, seed=1) as simulation:
         (node,) = simulation.start_cluster(1)

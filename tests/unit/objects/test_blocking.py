@@ -46,6 +46,7 @@ def test_lock_is_held_by_one_thread_at_a_time() -> None:
     assert events[::2] == events[1::2]
 
 
+@pytest.mark.more
 def test_lost_lock_is_reported_at_the_end_of_the_body() -> None:
     with blocking_node() as cluster:
         steps = []
@@ -171,6 +172,7 @@ def test_cluster_can_be_used_only_inside_with() -> None:
     assert active_count() == threads
 
 
+@pytest.mark.more
 def test_cluster_can_be_started_again_after_a_failure_and_after_a_stop() -> None:
     """Here another node has the address at first."""
     url = free_url()
@@ -189,6 +191,7 @@ def test_cluster_can_be_started_again_after_a_failure_and_after_a_stop() -> None
     assert active_count() == threads
 
 
+@pytest.mark.more
 def test_start_and_stop_can_be_repeated() -> None:
     """Frameworks may call them more than once, and in several threads."""
     cluster = blocking_node()

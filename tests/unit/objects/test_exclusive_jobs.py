@@ -77,6 +77,7 @@ async def end(calls: Collection['asyncio.Task[Any]']) -> None:
     await asyncio.wait(calls)
 
 
+@pytest.mark.more
 @pytest.mark.parametrize('cut_off', ['b', pytest.param('abc', marks=pytest.mark.more)])
 @pytest.mark.parametrize('every', [None, pytest.param(0.5, marks=pytest.mark.more)])
 async def test_job_survives_a_network_failure_while_it_calls_the_cluster(
@@ -107,6 +108,7 @@ async def test_job_survives_a_network_failure_while_it_calls_the_cluster(
         await end(calls)
 
 
+@pytest.mark.more
 async def test_another_node_continues_when_the_holder_is_cut_off_or_stops(network: Network) -> None:
     journal = Journal()
 
@@ -135,6 +137,7 @@ async def test_another_node_continues_when_the_holder_is_cut_off_or_stops(networ
         await end([call for call in calls if call is not ended])
 
 
+@pytest.mark.more
 async def test_call_returns_the_result_of_the_job_and_the_next_node_runs_it() -> None:
     running = 0
 

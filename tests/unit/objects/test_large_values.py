@@ -186,6 +186,7 @@ def test_large_record_with_post_init_is_restored_as_it_was() -> None:
     assert read(Counted, write(Counted, value))[0] == value
 
 
+@pytest.mark.more
 def test_large_tree_can_be_deeper_than_the_levels_that_are_taken_apart() -> None:
     tree = Tree([Tree([]) for _ in range(MANY)])
     for _ in range(3 * LEVELS):

@@ -39,6 +39,7 @@ async def test_nodes_that_ask_again_at_once_take_turns() -> None:
     assert counts[-1] - counts[0] <= 1
 
 
+@pytest.mark.more
 async def test_turn_costs_the_same_number_of_entries_however_many_wait() -> None:
     """One to join the queue, one to acquire the lock, and one to release it."""
 

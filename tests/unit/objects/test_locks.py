@@ -81,6 +81,7 @@ async def test_tokens_do_not_go_back_after_solo_on_a_node_that_was_behind() -> N
         assert c.node.status.last_index < last
 
 
+@pytest.mark.more
 async def test_lock_is_renewed_and_waiting_writes_nothing_to_the_log() -> None:
     async with three_nodes() as (a, b, c):
         commands = record_commands(a, b, c)
@@ -301,6 +302,7 @@ async def test_caller_waits_while_there_is_no_leader() -> None:
         assert await waiting > 30
 
 
+@pytest.mark.more
 async def test_lock_that_expired_long_ago_is_free_at_once() -> None:
     """Even if no command has advanced the clock of the cluster since then."""
     async with three_nodes() as (a, b, _):

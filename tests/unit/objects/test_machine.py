@@ -444,6 +444,7 @@ def test_many_locks_queues_and_programs_are_restored_from_their_lines() -> None:
     assert other.snapshot() == machine.snapshot()
 
 
+@pytest.mark.more
 def test_many_attributes_are_restored_from_the_lines_of_an_earlier_release() -> None:
     """It wrote them as a plain dict, with many attributes in one line."""
     fields = [(f'a{number}', int, 0) for number in range(300)]

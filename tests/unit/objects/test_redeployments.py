@@ -39,6 +39,7 @@ class Shop:
         return self.share
 
 
+@pytest.mark.more
 async def test_release_with_a_new_command_can_be_rolled_back_until_that_is_called(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -54,6 +55,7 @@ async def test_release_with_a_new_command_can_be_rolled_back_until_that_is_calle
             pass
 
 
+@pytest.mark.more
 async def test_release_after_a_rollback_can_add_other_things(tmp_path: Path) -> None:
     """The log keeps the command that was rolled back."""
 

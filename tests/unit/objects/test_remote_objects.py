@@ -109,6 +109,7 @@ async def test_blocking_client_returns_the_results() -> None:
         await asyncio.to_thread(use, urls)
 
 
+@pytest.mark.more
 async def test_new_command_stops_no_node_during_an_upgrade() -> None:
     """A client and REST use the node that has it."""
     async with cluster_of(Counter(), NewCounter()) as urls:

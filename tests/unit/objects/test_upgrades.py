@@ -162,6 +162,7 @@ async def test_node_that_is_down_counts_by_what_it_said_last() -> None:
         await asyncio.gather(a.stop(), b.stop())
 
 
+@pytest.mark.more
 async def test_node_that_only_starts_announces_its_commands() -> None:
     """It is upgraded, but its program does not call `ready` or a command."""
     async with three_nodes(Counter) as clusters:

@@ -134,6 +134,7 @@ async def main(path):
 """
 
 
+@pytest.mark.more
 async def test_lock_is_released_when_its_process_is_killed(tmp_path: Path) -> None:
     """No lock file remains that an operator would have to remove."""
     path = tmp_path / 'node.db'
@@ -172,6 +173,7 @@ async def test_files_that_a_reader_left_are_removed(tmp_path: Path) -> None:
 # close
 
 
+@pytest.mark.more
 async def test_close_waits_for_pending_writes(tmp_path: Path) -> None:
     """Afterwards the thread has ended, and a single file contains all entries."""
     path = tmp_path / 'node.db'
@@ -187,6 +189,7 @@ async def test_close_waits_for_pending_writes(tmp_path: Path) -> None:
     assert storage.close() is None
 
 
+@pytest.mark.more
 async def test_second_close_waits_for_the_first(tmp_path: Path) -> None:
     path = tmp_path / 'node.db'
     storage = SQLiteStorage(path)
@@ -199,6 +202,7 @@ async def test_second_close_waits_for_the_first(tmp_path: Path) -> None:
     await asyncio.gather(first, *writes)
 
 
+@pytest.mark.more
 async def test_load_waits_for_an_unfinished_close(tmp_path: Path) -> None:
     """So a node can be started again after a `stop` that was cancelled."""
     storage = SQLiteStorage(tmp_path / 'node.db')
@@ -269,12 +273,14 @@ async def main(path):
 """
 
 
+@pytest.mark.more
 async def test_writes_complete_after_their_event_loop_was_closed(tmp_path: Path) -> None:
     """Their results cannot be reported any more, and no error is printed."""
     with program(CLOSE_THE_LOOP, tmp_path / 'node.db') as other:
         assert other.communicate(timeout=60) == ('100\n', '')
 
 
+@pytest.mark.more
 async def test_interpreter_exits_although_a_storage_is_open(tmp_path: Path) -> None:
     """The thread of the storage does not block the exit. Completed writes are in the file."""
     path = tmp_path / 'node.db'
@@ -372,6 +378,7 @@ async def main(path):
 """
 
 
+@pytest.mark.more
 @pytest.mark.skipif(sys.platform == 'win32', reason='there is no limit of size')
 @pytest.mark.parametrize(
     'limit', [50_000, *(pytest.param(it, marks=pytest.mark.more) for it in (100_000, 1_000_000))]

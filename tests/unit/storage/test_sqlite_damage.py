@@ -171,6 +171,7 @@ async def write_and_kill(path: Path, number: int) -> Path:
         return copy_of(path, 'killed.db')
 
 
+@pytest.mark.more
 async def test_damaged_frame_in_the_write_ahead_log_is_found(tmp_path: Path) -> None:
     """SQLite would ignore the damaged frame and all later ones, which contain acknowledged entries.
 
@@ -194,6 +195,7 @@ async def test_damaged_frame_in_the_write_ahead_log_is_found(tmp_path: Path) -> 
     assert await commands_in(killed) == 9, 'only the last entry is lost'
 
 
+@pytest.mark.more
 async def test_damaged_header_of_the_write_ahead_log_is_restored_from_the_first_frame(
     tmp_path: Path,
 ) -> None:
@@ -215,6 +217,7 @@ async def test_damaged_header_of_the_write_ahead_log_is_restored_from_the_first_
         assert log.read_bytes() == before
 
 
+@pytest.mark.more
 async def test_damaged_frame_in_a_preallocated_write_ahead_log_is_found(tmp_path: Path) -> None:
     """The log is preallocated with zeros. They count as its end, not as damaged frames."""
     killed = await write_and_kill(tmp_path / 'node.db', 200)
@@ -230,6 +233,7 @@ async def test_damaged_frame_in_a_preallocated_write_ahead_log_is_found(tmp_path
     assert await commands_in(killed) == 199, 'only the last entry is lost'
 
 
+@pytest.mark.more
 async def test_torn_last_write_is_discarded(tmp_path: Path) -> None:
     """A write that is incomplete after a power cut was never acknowledged."""
     path, killed = tmp_path / 'node.db', tmp_path / 'killed.db'
@@ -276,6 +280,7 @@ async def test_frames_of_an_earlier_torn_write_are_not_reported_as_damage(
     assert await commands_in(second) == 1
 
 
+@pytest.mark.more
 async def test_second_torn_write_at_the_same_place_is_not_reported_as_damage(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

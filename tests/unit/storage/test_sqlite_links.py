@@ -82,6 +82,7 @@ def damage(log: Path, frame: int) -> bytes:
     return bytes(content)
 
 
+@pytest.mark.more
 def test_damaged_log_of_a_killed_process_is_refused_and_kept(link: Path, log: Path) -> None:
     """SQLite alone would drop the acknowledged writes that follow the damaged frame."""
     process = subprocess.run(

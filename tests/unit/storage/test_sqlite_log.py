@@ -92,6 +92,7 @@ def test_entries_from_any_index_on_can_be_replaced(
         assert load(write_all(path, writes[-1:])) == model_of(writes)
 
 
+@pytest.mark.more
 def test_kill_at_any_moment_leaves_the_log_before_or_after_a_write(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -163,6 +164,7 @@ def test_stored_text_of_entries_does_not_change() -> None:
 # format 1
 
 
+@pytest.mark.more
 def test_file_of_format_1_is_converted_at_its_first_start(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

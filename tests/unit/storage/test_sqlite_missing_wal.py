@@ -136,6 +136,7 @@ def provide_kill_points(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list
     return [*recorder.kill_points()]
 
 
+@pytest.mark.more
 @pytest.mark.parametrize('step', [7, pytest.param(1, marks=pytest.mark.more)])
 def test_kill_at_any_moment_loses_no_acknowledged_entry(
     tmp_path: Path, kill_points: list[Files], step: int

@@ -101,6 +101,7 @@ async def test_write_of_a_staged_snapshot_is_small(tmp_path: Path) -> None:
     assert sizes[1] < 10 * 4096
 
 
+@pytest.mark.more
 async def test_staged_data_replace_the_snapshot_only_with_the_next_write(tmp_path: Path) -> None:
     """After a crash before this write, the earlier snapshot is loaded."""
     path = tmp_path / 'node.db'
@@ -119,6 +120,7 @@ async def test_staged_data_replace_the_snapshot_only_with_the_next_write(tmp_pat
         assert await snapshot_in(file) == snapshot_of(DATA)
 
 
+@pytest.mark.more
 async def test_later_snapshots_delete_the_data_of_earlier_ones(tmp_path: Path) -> None:
     """Each staged piece deletes at most two old ones, so that no write takes long.
 
@@ -138,6 +140,7 @@ async def test_later_snapshots_delete_the_data_of_earlier_ones(tmp_path: Path) -
     assert pieces_in(path) == 1
 
 
+@pytest.mark.more
 async def test_snapshot_may_differ_from_the_staged_data(tmp_path: Path) -> None:
     """For example, the leader's snapshot may arrive while the node stages its own.
 

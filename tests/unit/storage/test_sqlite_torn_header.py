@@ -69,6 +69,7 @@ def provide_states(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[File
     return states
 
 
+@pytest.mark.more
 def test_node_starts_after_a_power_cut_has_torn_the_header_of_its_log(
     tmp_path: Path, states: list[Files]
 ) -> None:

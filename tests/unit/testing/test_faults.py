@@ -134,6 +134,7 @@ def test_fault_breaks_no_invariant(simulation: Ledgers, fault: AnyFault) -> None
 # the network
 
 
+@pytest.mark.more
 def test_partition_separates_its_groups_until_it_ends(simulation: Ledgers) -> None:
     """n2 is in both groups, and still reaches them."""
     Partition((('n1', 'n2'), ('n2', 'n3')), seconds=8.0).inject(simulation)
@@ -161,6 +162,7 @@ def test_isolated_leader_is_replaced_and_later_follows(simulation: Ledgers, ways
     assert simulation.now <= before + 2.0
 
 
+@pytest.mark.more
 def test_cut_in_one_direction_ends(simulation: Ledgers) -> None:
     CutOneWay('n1', 'n2', seconds=2.0).inject(simulation)
     assert not reaches(simulation, 'n1', 'n2')
@@ -465,6 +467,7 @@ def test_lost_entries_that_come_back_unnoticed_are_reported() -> None:
 # membership
 
 
+@pytest.mark.more
 def test_new_and_removed_nodes_can_be_attached(simulation: Ledgers) -> None:
     voters = {node.name for node in simulation}
     for fault in (

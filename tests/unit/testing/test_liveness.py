@@ -121,6 +121,7 @@ def test_majority_without_a_leader_is_reported(simulation: Ledgers, monkeypatch:
     assert broken_invariants(simulation) == {'a_majority_makes_progress'}
 
 
+@pytest.mark.more
 def test_member_that_does_not_catch_up_is_reported(simulation: Ledgers) -> None:
     """Messages to it are lost for ever."""
     simulation.finish(simulation.submit('n1'))

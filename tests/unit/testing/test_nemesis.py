@@ -21,6 +21,7 @@ def schedule_of(seed: int, seconds: float = 20.0) -> list[ScheduledFault]:
     return draw_schedule(Random(seed), NAMES, seconds, spare_nodes=SPARE_NODES)
 
 
+@pytest.mark.more
 def test_same_seed_draws_the_same_schedule() -> None:
     assert all(schedule_of(seed) == schedule_of.__wrapped__(seed) for seed in SEEDS)
 

@@ -169,6 +169,7 @@ def test_all_nodes_use_the_decimal_context_in_which_the_cluster_was_started() ->
             assert node.execute('round', {'price': {'amount': '0.125'}}).result() == '0.13'
 
 
+@pytest.mark.more
 def test_lock_of_a_simulated_cluster_is_part_of_snapshots() -> None:
     """A node that lost its data gets the lock by a snapshot, and refuses it to others."""
 

@@ -191,6 +191,7 @@ def test_result_raises_the_error_of_its_call(simulation: Simulation) -> None:
         assert type(call.error) is error
 
 
+@pytest.mark.more
 def test_result_raises_timeout_error_at_its_limit(simulation: Simulation) -> None:
     call = simulation['n1'].execute('nap', 3.0)
     with pytest.raises(TimeoutError, match='execute nap was not done after 1 s'):
@@ -390,6 +391,7 @@ def test_with_block_that_fails_saves_a_trace_and_keeps_its_error(
     assert not simulation['n1'].is_up
 
 
+@pytest.mark.more
 def test_closing_a_simulation_causes_no_warnings(recwarn: pytest.WarningsRecorder) -> None:
     for seconds in 0.0, 0.001, 0.01, 0.1, 1.0:
         simulation = Simulation(Tally, write_time=0.005)

@@ -56,6 +56,7 @@ def test_command_prints_a_report_and_exits_with_0() -> None:
     assert end == 'violations: 0'
 
 
+@pytest.mark.more
 def test_soak_runs_commands_faults_and_membership_changes(capsys: Output) -> None:
     """If the clusters did nothing, the soak would not find violations."""
     assert main(['soak', '--from-seed', '1', '--seeds', '3', '--seconds', '5']) == 0

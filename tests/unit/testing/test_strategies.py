@@ -84,6 +84,7 @@ def test_faults_name_only_the_given_nodes(fault: AnyFault) -> None:
     assert {name for group in getattr(fault, 'groups', ()) for name in group} <= known
 
 
+@pytest.mark.more
 def test_every_kind_of_fault_is_drawn() -> None:
     kinds = set()
 
@@ -96,6 +97,7 @@ def test_every_kind_of_fault_is_drawn() -> None:
     assert kinds == {*get_args(AnyFault)}
 
 
+@pytest.mark.more
 def test_fault_of_the_leader_affects_the_present_leader() -> None:
     """`LEADER` is the node that leads when the fault begins, not when the schedule is drawn."""
     crash = find(any_faults(), lambda _: True, settings=many)  # the simplest fault

@@ -102,6 +102,7 @@ def test_late_request_to_the_leader_arrives_when_the_same_node_leads_again() -> 
         assert n1.machine.entries == ['first', 'late']
 
 
+@pytest.mark.more
 def test_remote_clients_notice_a_command_that_is_applied_although_reported_as_not_done(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -112,6 +113,7 @@ def test_remote_clients_notice_a_command_that_is_applied_although_reported_as_no
     assert find_broken(*stalls) == {'refused_is_never_applied'}
 
 
+@pytest.mark.more
 def test_watcher_notices_a_change_that_it_gets_twice(monkeypatch: pytest.MonkeyPatch) -> None:
     original = Store.changes_after
     monkeypatch.setattr(Store, 'changes_after', lambda *arguments: 2 * original(*arguments))

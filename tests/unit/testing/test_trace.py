@@ -121,6 +121,7 @@ def test_every_other_record_can_be_encoded_and_decoded(
         assert decode_record(encode_record(record)) == record
 
 
+@pytest.mark.more
 @given(examples_of(Effects), examples_of(Effects))
 def test_digests_are_equal_only_for_equal_effects(effects: Effects, others: Effects) -> None:
     assert (digest_of(effects) == digest_of(others)) == (effects == others)

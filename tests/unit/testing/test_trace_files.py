@@ -11,6 +11,7 @@ from tests.unit.testing.traces import lone_leader
 HEADER = f'{{"format":"consensual-trace","version":2,"library":"{__version__}"}}'
 
 
+@pytest.mark.more
 def test_incomplete_last_line_is_ignored_with_a_remark(tmp_path: Path) -> None:
     """The recorded process may have crashed at any byte. The earlier lines can be replayed."""
     trace = lone_leader()

@@ -96,6 +96,7 @@ LOSSES = [
 is elected."""
 
 
+@pytest.mark.more
 @pytest.mark.parametrize(('damaged', 'lost'), LOSSES)
 def test_way_out_keeps_each_command_and_lets_the_cluster_open(damaged: str, lost: int) -> None:
     """Also if the cluster was open already on one or both of the nodes."""

@@ -106,6 +106,7 @@ def test_reply_waits_until_the_need_for_readmission_is_durable():
     assert core.answers[call].reason == Reason.INCARNATION
 
 
+@pytest.mark.more
 @given(st.randoms(use_true_random=True))
 def test_late_and_repeated_messages_cause_no_readmission(random):
     """A message names only an entry that was acknowledged before the message was sent."""

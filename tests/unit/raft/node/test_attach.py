@@ -141,6 +141,7 @@ def hang_once_filled(cluster: Cluster) -> Fault:
     return fault
 
 
+@pytest.mark.more
 async def test_error_names_the_nodes_that_were_attached_although_another_one_failed() -> None:
     """Otherwise the caller would think that nothing was done (design §2, Outcomes)."""
     async with Cluster('a', idle='de') as cluster:
@@ -151,6 +152,7 @@ async def test_error_names_the_nodes_that_were_attached_although_another_one_fai
         assert names_of(cluster['a'].status.voters) == 'ad'
 
 
+@pytest.mark.more
 async def test_learner_that_stops_replying_is_dropped_and_resets_itself() -> None:
     """A learner that does not reply for 30 s is dropped (docs/design.md §4, Learners).
 
@@ -211,6 +213,7 @@ async def test_concurrent_attaches_succeed_or_return_an_error() -> None:
         assert await cluster['a'].execute('add', 1) == 1
 
 
+@pytest.mark.more
 async def test_node_attached_by_two_clusters_joins_only_one() -> None:
     """The other cluster gets an error, and the two clusters do not mix (design §4, Identity)."""
     async with Cluster('ab', idle='xn', heartbeat=0.5) as cluster:
@@ -230,6 +233,7 @@ async def test_node_attached_by_two_clusters_joins_only_one() -> None:
         assert loser not in cluster.ledgers['n'].entries
 
 
+@pytest.mark.more
 async def test_membership_changes_time_out_after_30_seconds_by_default() -> None:
     async with Cluster('abc', idle='d') as cluster:
         cluster.network.cut_off(*'abc')

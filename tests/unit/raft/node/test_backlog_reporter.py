@@ -97,6 +97,7 @@ async def test_node_reports_that_it_is_restoring_a_snapshot(
         ]
 
 
+@pytest.mark.more
 async def test_new_member_reports_how_much_of_a_snapshot_it_has_received(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
@@ -108,6 +109,7 @@ async def test_new_member_reports_how_much_of_a_snapshot_it_has_received(
         assert last == 'b has caught up'
 
 
+@pytest.mark.more
 async def test_member_is_not_said_to_have_caught_up_before_the_snapshot_is_restored(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
@@ -124,6 +126,7 @@ async def test_member_is_not_said_to_have_caught_up_before_the_snapshot_is_resto
         assert last not in others
 
 
+@pytest.mark.more
 async def test_member_that_has_lost_its_leader_reports_no_progress(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
@@ -138,6 +141,7 @@ async def test_member_that_has_lost_its_leader_reports_no_progress(
         assert len(reports(caplog)) <= 2
 
 
+@pytest.mark.more
 async def test_snapshot_of_a_former_leader_is_not_reported_as_arriving(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
@@ -190,6 +194,7 @@ async def test_busy_node_that_applies_its_commands_in_time_reports_nothing(
         assert reports(caplog) == []
 
 
+@pytest.mark.more
 async def test_node_without_a_leader_names_the_nodes_that_do_not_reply(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
@@ -217,6 +222,7 @@ def waits_for(names: str, reason: str = 'the node at memory://{} is stopped') ->
     return f'a waits for the other nodes: {"; ".join(obstacles)}'
 
 
+@pytest.mark.more
 async def test_short_time_without_a_leader_is_not_reported(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
@@ -231,6 +237,7 @@ async def test_short_time_without_a_leader_is_not_reported(
         assert reports(caplog) == []
 
 
+@pytest.mark.more
 async def test_each_outage_is_reported(caplog: pytest.LogCaptureFixture) -> None:
     async with Cluster('abc', heartbeat=0.5) as cluster:
         for _ in range(2):

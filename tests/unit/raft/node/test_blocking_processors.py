@@ -3,11 +3,14 @@
 import asyncio
 from typing import Any
 
+import pytest
+
 from tests.support.blockable_loop import BlockableLoop
 from tests.support.blockable_loop import loop as loop  # noqa: PLC0414 - a fixture
 from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, Cluster, Ledger, make_nodes, urls_of
 
 
+@pytest.mark.more
 def test_backlog_of_blocking_processors_does_not_delay_heartbeats(loop: BlockableLoop) -> None:
     """The processors block the loop for 60 s in total, and yet no follower times out.
 

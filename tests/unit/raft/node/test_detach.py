@@ -234,6 +234,7 @@ async def test_concurrent_detaches_succeed_or_return_an_error() -> None:
             assert await cluster[stayed[0]].execute('add', 1) == 1
 
 
+@pytest.mark.more
 async def test_detach_without_a_majority_returns_an_error() -> None:
     """The removal may still be completed later."""
     async with Cluster('abc') as cluster:

@@ -15,6 +15,7 @@ def warnings_in(log: pytest.LogCaptureFixture) -> list[str]:
     return [it.getMessage() for it in log.records if 'too late' in it.getMessage()]
 
 
+@pytest.mark.more
 @pytest.mark.parametrize(
     'seconds', [pytest.param(each, marks=pytest.mark.more) for each in (0.6, 0.8)] + [1.5]
 )
@@ -47,6 +48,7 @@ async def test_cluster_forms_with_the_heartbeat_that_the_log_advises(
     assert warnings_in(caplog) == []
 
 
+@pytest.mark.more
 async def test_reply_that_has_waited_for_a_connection_is_no_reason_for_a_warning(
     caplog: pytest.LogCaptureFixture,
 ) -> None:

@@ -108,6 +108,7 @@ async def test_node_with_another_state_than_the_majority_stops(name: str, others
             await cluster[name].start()
 
 
+@pytest.mark.more
 async def test_difference_is_noticed_although_async_commands_never_pause() -> None:
     """With 20 callers, the next command is always committed before the present one returns."""
 
@@ -316,6 +317,7 @@ async def restart_after_a_wrong_state(cluster: Counters, value: int) -> Node:
     return node
 
 
+@pytest.mark.more
 async def test_node_that_had_stopped_answers_nothing_from_its_state() -> None:
     async with Counters() as cluster:
         node = await restart_after_a_wrong_state(cluster, 7)

@@ -42,6 +42,7 @@ def test_node_removed_by_an_uncommitted_configuration_can_still_be_elected(
     assert simulation.leader_of(['n3']) == 'n3'
 
 
+@pytest.mark.more
 @pytest.mark.parametrize('is_idle', [pytest.param(False, marks=pytest.mark.more), True])
 def test_new_node_resets_itself_if_its_attachment_was_overwritten(
     simulation: Ledgers, is_idle: bool

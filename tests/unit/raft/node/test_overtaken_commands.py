@@ -80,6 +80,7 @@ async def test_overtaken_command_and_a_later_one_are_applied_once(padding: int) 
         assert await entries_of(cluster) == [['first', 'lost', text]] * 3
 
 
+@pytest.mark.more
 async def test_overtaken_command_is_not_sent_again_if_a_snapshot_may_contain_it() -> None:
     """The snapshot shows only that it is finished. The later command keeps its number."""
     async with SnapshottingCluster('abc', processors=PROCESSORS) as cluster:
@@ -122,6 +123,7 @@ async def test_only_the_overtaken_command_of_a_client_is_rejected() -> None:
         assert await entries_of(cluster) == [['first', 'next']] * 3
 
 
+@pytest.mark.more
 async def test_no_command_is_overtaken_while_protocol_2_is_active(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

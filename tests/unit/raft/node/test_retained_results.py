@@ -47,6 +47,7 @@ async def snapshot_sizes(cluster: Cluster) -> list[int]:
     return [node.metrics().snapshot_size for node in cluster.nodes.values()]
 
 
+@pytest.mark.more
 async def test_results_of_clients_that_have_left_are_limited_in_total() -> None:
     """Those of the clients that were active last are kept."""
     async with Cluster('abc', processors=PROCESSORS) as cluster:

@@ -97,6 +97,7 @@ async def test_write_that_fails_during_stop_shuts_the_node_down_only_once() -> N
         assert storage.closes == 2
 
 
+@pytest.mark.more
 async def test_stop_does_not_wait_for_a_sender_that_ignores_cancellation() -> None:
     """The number of calls that such a sender has in progress is limited, too."""
     may_return = asyncio.Event()

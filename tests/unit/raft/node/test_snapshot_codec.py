@@ -90,6 +90,7 @@ class IncomparableData:
     __hash__ = None
 
 
+@pytest.mark.more
 @given(values)
 @example(-0.0)
 @example('\u2028\x00\U0001f600')

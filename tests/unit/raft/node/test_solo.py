@@ -5,6 +5,8 @@ The command `add` appends a value to the list `entries`, and returns the number 
 
 import asyncio
 
+import pytest
+
 from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, Cluster, delay, names_of, urls_of
 from tests.support.marks import in_virtual_time, needs_virtual_time
 
@@ -108,6 +110,7 @@ async def test_node_leads_one_cluster_after_concurrent_calls_of_solo() -> None:
         assert await cluster['a'].execute('add', 1) == 1
 
 
+@pytest.mark.more
 async def test_solo_works_on_a_learner() -> None:
     """The call that attached the learner fails."""
     async with Cluster('ab', idle='c') as cluster:

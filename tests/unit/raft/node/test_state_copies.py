@@ -117,6 +117,7 @@ async def begin_backup(node: Node, machine: Words) -> 'asyncio.Task[Any]':
     return task
 
 
+@pytest.mark.more
 @needs_fork
 async def test_large_state_is_copied_by_a_forked_process() -> None:
     """Later commands do not change the copy."""
@@ -131,6 +132,7 @@ async def test_large_state_is_copied_by_a_forked_process() -> None:
         assert (await node.verify()).agreeing == (node.url,)
 
 
+@pytest.mark.more
 @needs_fork
 async def test_error_in_the_forked_process_is_raised_to_the_caller() -> None:
     def fail() -> None:
@@ -143,6 +145,7 @@ async def test_error_in_the_forked_process_is_raised_to_the_caller() -> None:
             await node.operations.back_up()
 
 
+@pytest.mark.more
 @needs_fork
 async def test_after_a_forked_process_was_ended_the_next_copy_needs_none() -> None:
     """For example, the system ends it when memory runs out."""
@@ -161,6 +164,7 @@ async def test_after_a_forked_process_was_ended_the_next_copy_needs_none() -> No
             assert await (await begin_backup(node, machine)) == [parent, 'one', 'two', 'three']
 
 
+@pytest.mark.more
 @needs_fork
 async def test_code_of_the_program_writes_nothing_in_the_forked_process(
     capfd: pytest.CaptureFixture[str],
@@ -192,6 +196,7 @@ async def test_signal_handlers_of_the_host_do_not_run_in_the_forked_process(tmp_
     assert not (tmp_path / 'handled').exists()
 
 
+@pytest.mark.more
 @needs_fork
 async def test_program_may_ignore_the_end_of_its_children() -> None:
     before = signal.signal(signal.SIGCHLD, signal.SIG_IGN)
@@ -203,6 +208,7 @@ async def test_program_may_ignore_the_end_of_its_children() -> None:
         signal.signal(signal.SIGCHLD, before)
 
 
+@pytest.mark.more
 @needs_fork
 async def test_forked_process_ends_with_its_node() -> None:
     parent = os.getpid()
@@ -230,6 +236,7 @@ async def test_commands_wait_while_the_state_is_read_in_slices() -> None:
         assert machine.words[-1] == 'later'
 
 
+@pytest.mark.more
 async def test_copy_in_slices_ends_when_the_node_stops() -> None:
     machine = Words()
     async with open_node(machine) as node:
@@ -242,6 +249,7 @@ async def test_copy_in_slices_ends_when_the_node_stops() -> None:
         assert machine.words == ['one', 'two', 'three', 'later']
 
 
+@pytest.mark.more
 async def test_node_starts_again_after_its_loop_was_closed_during_a_copy() -> None:
     machine = Words()
     sender = communication.Sender(['memory://a'], {})
@@ -309,6 +317,7 @@ async def test_large_state_can_be_left_out_of_a_comparison() -> None:
         assert 'its state is large' in str(result)
 
 
+@pytest.mark.more
 @pytest.mark.parametrize('may_fork', [pytest.param(True, marks=needs_fork), False])
 async def test_large_state_is_compared_every_day_if_commands_do_not_wait(
     may_fork: bool, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
@@ -340,6 +349,7 @@ class LendingStore(CountingStore):
         return super().lend_state()
 
 
+@pytest.mark.more
 @pytest.mark.parametrize(
     ('cls', 'may_fork', 'copies'),
     [

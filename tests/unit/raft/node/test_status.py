@@ -179,6 +179,7 @@ async def test_watchers_do_not_affect_each_other() -> None:
         await second.aclose()  # type: ignore[attr-defined]
 
 
+@pytest.mark.more
 async def test_slow_watcher_misses_old_changes_but_gets_the_latest() -> None:
     """At most 1,024 statuses are kept for a watcher."""
     async with Cluster('a') as cluster:

@@ -25,6 +25,7 @@ from tests.support.storages import FaultyStorage, Gate
 pytestmark = in_virtual_time
 
 
+@pytest.mark.more
 async def test_commands_are_committed_under_load_although_each_write_takes_300_ms() -> None:
     """20 commands per second arrive, so each write of a follower is followed by another one.
 

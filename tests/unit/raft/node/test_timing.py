@@ -35,6 +35,7 @@ async def test_dead_leader_is_replaced_after_the_election_timeout(
         assert cluster.name_of(cluster.leader) in rest
 
 
+@pytest.mark.more
 async def test_idle_cluster_sends_only_heartbeats() -> None:
     """§5.2: the leader sends one per interval to each follower. Its term and log do not change."""
     async with Cluster('abc', idle='d') as cluster:
@@ -92,6 +93,7 @@ async def test_runs_with_the_same_seeds_are_identical() -> None:
     assert await run() == await run()
 
 
+@pytest.mark.more
 async def test_detaching_the_leader_fails_no_command_on_other_nodes() -> None:
     """§6: a removed leader leads until the new configuration is committed, and then hands over."""
     async with Cluster('abcd') as cluster:

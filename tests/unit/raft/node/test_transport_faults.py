@@ -138,6 +138,7 @@ async def test_slow_follower_does_not_delay_commands() -> None:
         assert loop.time() - began < HEARTBEAT
 
 
+@pytest.mark.more
 async def test_number_of_messages_to_an_unresponsive_peer_is_limited() -> None:
     """Each message in flight has a task, so the test counts tasks."""
     async with Cluster('abc') as cluster:
@@ -223,6 +224,7 @@ async def test_uncommitted_commands_in_the_log_are_limited() -> None:
         assert all(isinstance(text, str) for text in texts)
 
 
+@pytest.mark.more
 async def test_commands_above_the_limit_are_applied_after_a_partition() -> None:
     """A node keeps up to 4,096 commands pending. Further ones wait until some have ended."""
     async with Cluster('abc') as cluster:
@@ -237,6 +239,7 @@ async def test_commands_above_the_limit_are_applied_after_a_partition() -> None:
         assert sorted(await asyncio.gather(*calls)) == [*range(1, 6001)]
 
 
+@pytest.mark.more
 @pytest.mark.parametrize('ending', ['cancelled', 'timed out'])
 async def test_abandoned_commands_do_not_count_towards_the_limit(ending: str) -> None:
     """A node keeps up to 4,096 commands pending. Without this rule, it would accept no more."""

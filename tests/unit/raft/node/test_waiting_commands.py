@@ -61,6 +61,7 @@ async def test_each_call_times_out_at_its_own_deadline() -> None:
         assert 0 <= min(delays) <= max(delays) <= 0.05
 
 
+@pytest.mark.more
 @pytest.mark.parametrize(
     'end', ['timeout', 'cancellation', pytest.param('success', marks=pytest.mark.more)]
 )
