@@ -20,6 +20,8 @@ STEPS = {
         'tests/unit/raft/node/test_parameters.py',
     ),
     'setup.py': (
+        'tests/integration/http',
+        'tests/unit/etcd/json_api',
         'tests/unit/http',
         'tests/unit/etcd/test_grpc_port.py',
         'tests/unit/cli/test_demo_live.py',

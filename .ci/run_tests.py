@@ -29,9 +29,10 @@ CHECKS = (
 )
 ALL_TIERS = '--override-ini', 'testpaths=tests'
 SELECTIONS = {
-    '': ('-m', 'not long and not more'),
+    # That check needs other processes, so `--more` runs the simulations again, with it.
+    '': ('-m', 'not long and not more', '--override-ini', 'consensual_check_commands=false'),
     '--more': (
-        *('-m', '(more or hypothesis or not unit) and not long'),
+        *('-m', '(more or hypothesis or simulated or not unit) and not long'),
         *('--hypothesis-profile', 'more', *ALL_TIERS),
     ),
     '--long': ('--hypothesis-profile', 'long', *ALL_TIERS),

@@ -1,7 +1,9 @@
-"""Marks the tests of the first tier, so that `run-tests.sh --more` can leave them out."""
+"""Sets the marks by which `run-tests.sh --more` selects from the first tier."""
 
 import pytest
 
 
-def pytest_itemcollected(item: pytest.Item) -> None:
+def pytest_itemcollected(item: pytest.Function) -> None:
     item.add_marker(pytest.mark.unit)
+    if item.path.parent.name in ('simulation', 'testing') or hasattr(item.module, 'Simulation'):
+        item.add_marker(pytest.mark.simulated)

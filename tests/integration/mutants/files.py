@@ -71,7 +71,7 @@ FILES = (
         'a forked process leaves the file of its parent alone',
         0,
         killed_by=(
-            'tests/unit/storage/test_sqlite_fork.py',
+            'tests/integration/storage/test_sqlite_fork.py',
             'test_forked_child_loses_no_write_of_its_parent',
         ),
     ),

@@ -45,7 +45,7 @@ LIMITS = (
         'a command does not go to a node that left the cluster of its client',
         0,
         killed_by=(
-            'tests/unit/http/test_client_clusters.py',
+            'tests/integration/http/test_client_clusters.py',
             'test_detached_seed_is_not_used_when_the_leader_is_lost',
         ),
     ),

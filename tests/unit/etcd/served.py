@@ -14,8 +14,8 @@ from consensual.http.unread_answers import UnreadAnswers
 from consensual.raft import Node
 from consensual.testing.free_ports import free_url
 from tests.system.etcd.grpc_connection import OPTIONS, GrpcClient
+from tests.unit.etcd.json_api.test_etcd_api import Stores
 from tests.unit.http.serving import Open
-from tests.unit.http.test_etcd_api import Stores
 
 
 class Served(NamedTuple):

@@ -11,9 +11,9 @@ import pytest
 
 from consensual.http.etcd.responses import base64
 from tests.system.etcd.grpc_connection import GrpcClient, outcome_of
+from tests.unit.etcd.json_api import test_etcd_api as by_json
+from tests.unit.etcd.json_api.test_etcd_api import A, B, Stores
 from tests.unit.etcd.served import served, served_store
-from tests.unit.http import test_etcd_api as by_json
-from tests.unit.http.test_etcd_api import A, B, Stores
 
 pytestmark = pytest.mark.asyncio
 

@@ -22,9 +22,9 @@ from consensual.machines.parameters import REQUEST_LIMIT
 from consensual.tls import TLS
 from tests.support.waiting import until
 from tests.system.etcd.grpc_connection import NAMES, OPTIONS, GrpcClient, outcome_of
+from tests.unit.etcd.json_api.test_etcd_api import A, B, Stores
 from tests.unit.etcd.served import served, served_store
 from tests.unit.http.serving import Guarded
-from tests.unit.http.test_etcd_api import A, B, Stores
 
 pytestmark = pytest.mark.asyncio
 

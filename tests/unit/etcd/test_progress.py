@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 
 from consensual.raft import Node
+from tests.unit.etcd.json_api.test_etcd_api import A, B
 from tests.unit.etcd.served import served_store
-from tests.unit.http.test_etcd_api import A, B
 
 pytestmark = pytest.mark.asyncio
 

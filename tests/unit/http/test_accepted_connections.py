@@ -15,10 +15,10 @@ from consensual.http.accepted_connections import LOSS_TIMEOUT
 from consensual.http.etcd import EtcdApi
 from consensual.http.rest import Rest
 from tests.support.waiting import until
+from tests.unit.etcd.json_api.test_etcd_api import Stores
 from tests.unit.http.peers import listening
 from tests.unit.http.raw_connections import tcp_connection_to
 from tests.unit.http.serving import Open
-from tests.unit.http.test_etcd_api import Stores
 
 pytestmark = pytest.mark.asyncio
 

@@ -22,8 +22,8 @@ from tests.support.cluster import Cluster
 from tests.support.ledger import LedgerWithoutSnapshots
 from tests.support.waiting import until
 from tests.unit.cli.served_cluster import cluster_served, consensual
+from tests.unit.etcd.json_api.test_etcd_api import Stores
 from tests.unit.http.serving import Guarded, Open, ask, served
-from tests.unit.http.test_etcd_api import Stores
 from tests.unit.storage.sqlite_files import STORED, files_beside
 
 pytestmark = pytest.mark.asyncio
