@@ -19,6 +19,7 @@ from msgspec import Raw, Struct, json
 from consensual.machines import KeyValueStore
 from consensual.raft import Context, Node
 from consensual.raft.errors import SessionLost
+from consensual.testing.faults import LEADER, Isolate, TakeSnapshot
 from consensual.testing.faults.late_messages import LateMessages
 from consensual.testing.invariants.fingerprint import fingerprint
 from consensual.testing.invariants.records import CommandKey
@@ -79,6 +80,7 @@ class Stress(Struct, frozen=True):
     remote_clients: how many clients have sessions of their own.
     lateness: the probability that a message is late; see `LateMessages`.
     replacements: the times of `LateMessages.replace_leader_by_itself`.
+    outages: the times at which a follower misses the outcomes of its commands for a while.
     """
 
     limits: Mapping[str, int]
@@ -86,6 +88,7 @@ class Stress(Struct, frozen=True):
     remote_clients: int
     lateness: float
     replacements: tuple[float, ...]
+    outages: tuple[float, ...] = ()
 
     def schedule(self, simulation: Simulation, seconds: float) -> None:
         """Run the additional clients and faults for the next `seconds`."""
@@ -98,6 +101,8 @@ class Stress(Struct, frozen=True):
         late = LateMessages(simulation, simulation.world.random('late messages'), self.lateness)
         for at in self.replacements:
             timeline.call_later(at, late.replace_leader_by_itself, load.submit)
+        for at in self.outages:
+            timeline.call_later(at, load.submit_and_fall_behind)
         timeline.call_later(seconds, late.stop)
 
 
@@ -123,6 +128,7 @@ def draw_stress(seed: int, seconds: float, *, has_large_values: bool) -> Stress:
         remote_clients=random.choice((0, 1, 3)),
         lateness=random.choice((0.0, 0.01, 0.05)),
         replacements=tuple(sorted(times)),
+        outages=tuple(seconds * random.random() ** 2 for _ in range(random.randint(0, 2))),
     )
 
 
@@ -159,6 +165,27 @@ class _Load:
         """Call `submit` with a random node."""
         if (node := self.draw_node()) is not None:
             self.submit(node)
+
+    def submit_and_fall_behind(self) -> None:
+        """Submit commands on a follower that then receives nothing, and may need a snapshot.
+
+        Meanwhile, clients open sessions. So the snapshot may lack the follower's session.
+        """
+        simulation, node = self.simulation, self.draw_node()
+        if node is None or node is simulation.leader or simulation.now + 2.5 > self.end:
+            return
+        Isolate(node.name, 2.5, 'in').inject(simulation)
+        self.submit(node)
+        simulation.timeline.call_later(0.5, self._open_sessions, self.random.choice((0, 4, 16)))
+        simulation.timeline.call_later(2.0, TakeSnapshot(LEADER).inject, simulation)
+
+    def _open_sessions(self, number: int) -> None:
+        async def open_session(node: Node) -> None:
+            await node.client_sessions.open_session(1.0).future
+
+        if (leader := self.simulation.leader) is not None:
+            for _ in range(number):
+                leader.call(open_session(leader.node)).on_end(self.checker.check_error_type)
 
     def submit(self, node: SimulatedNode) -> None:
         """Submit a few commands at once in the session of a node, if it is running."""

@@ -54,20 +54,6 @@ OUTCOMES = (
         ),
     ),
     Mutant(
-        'command_that_may_be_applied_is_sent_in_another_session',
-        Edit(
-            COMMAND_REQUESTS,
-            '                if is_all_seen or not call.is_proposed:',
-            '                if True:',
-        ),
-        'a command is applied once, also when its session is evicted (thesis §6.3)',
-        0,
-        killed_by=(
-            SESSIONS_TEST,
-            'test_outcome_is_unknown_if_a_snapshot_may_contain_the_command',
-        ),
-    ),
-    Mutant(
         'commands_of_an_evicted_session_have_unknown_outcomes',
         Edit(
             COMMAND_REQUESTS,

@@ -120,6 +120,21 @@ SERVICES = (
         has_stress=True,
     ),
     Mutant(
+        'command_that_may_be_applied_is_sent_in_another_session',
+        Edit(
+            COMMAND_REQUESTS,
+            '                if is_all_seen or not call.is_proposed:',
+            '                if True:',
+        ),
+        'a command is applied once, also when its session is evicted (thesis §6.3)',
+        200,
+        killed_by=(
+            'tests/unit/raft/node/test_evicted_sessions.py',
+            'test_outcome_is_unknown_if_a_snapshot_may_contain_the_command',
+        ),
+        has_stress=True,
+    ),
+    Mutant(
         'sessions_open_out_of_order',
         Edit(
             APPLIER,
