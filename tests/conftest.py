@@ -3,6 +3,7 @@
 import asyncio
 import gc
 import logging
+import signal
 from collections.abc import Iterator
 
 import pytest
@@ -14,6 +15,9 @@ def pytest_sessionstart() -> None:
     Otherwise the plugin of looptime creates one for a test without a loop, and does not close it.
     """
     asyncio.set_event_loop(None)
+    # A shell starts background jobs with SIGINT ignored, but some tests send it as Ctrl-C.
+    if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:
+        signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
 def pytest_collection_finish() -> None:

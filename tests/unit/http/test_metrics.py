@@ -9,6 +9,7 @@ from consensual.http.prometheus import BOUNDS, Histogram
 from consensual.machines import KeyValueStore
 from consensual.storage import SQLiteStorage
 from tests.support.cluster import Cluster
+from tests.support.waiting import until
 from tests.unit.http.serving import Client, ask, served
 
 pytestmark = pytest.mark.asyncio
@@ -52,7 +53,12 @@ async def test_metrics_of_a_leader() -> None:
         assert samples['consensual_fsync_seconds_count', ''] >= 10
         for peer in 'bc':
             assert samples['consensual_peer_lag_entries', peer] == 0
-            assert samples['consensual_peer_in_flight_messages', peer] == 0
+
+        async def has_no_message_in_flight() -> bool:
+            samples = await samples_of(client)
+            return all(samples['consensual_peer_in_flight_messages', peer] == 0 for peer in 'bc')
+
+        await until(has_no_message_in_flight)  # a heartbeat may be on its way
 
 
 async def test_lag_of_a_peer_is_the_number_of_entries_that_it_lacks() -> None:

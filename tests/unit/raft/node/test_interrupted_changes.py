@@ -8,6 +8,8 @@ from consensual.raft.core.configuration import Configuration
 from consensual.testing.invariants.liveness import settle, state_of
 from tests.unit.simulation.ledger import THREE, Ledgers
 
+pytestmark = pytest.mark.simulated
+
 
 @pytest.fixture(name='simulation')
 def make_simulation() -> Iterator[Ledgers]:

@@ -90,7 +90,6 @@ class IncomparableData:
     __hash__ = None
 
 
-@pytest.mark.more
 @given(values)
 @example(-0.0)
 @example('\u2028\x00\U0001f600')

@@ -182,6 +182,7 @@ async def test_code_of_the_program_writes_nothing_in_the_forked_process(
     assert capfd.readouterr() == ('', '')
 
 
+@pytest.mark.more
 @needs_fork
 async def test_signal_handlers_of_the_host_do_not_run_in_the_forked_process(tmp_path: Path) -> None:
     """A signal to the process group reaches both processes."""
