@@ -13,7 +13,7 @@ import sys
 from environment import LOCK, ROOT, create, install_packages, python_of
 
 FOLDER = ROOT / 'build' / 'oldest'
-TOOLS = 'hypothesis', 'looptime', 'psutil', 'pytest', 'pytest-asyncio', 'trustme'
+TOOLS = 'hypothesis', 'looptime', 'psutil', 'pytest', 'pytest-asyncio', 'pytest-xdist', 'trustme'
 STEPS = {
     'requirements.txt': (
         'tests/unit/raft/node/test_construction.py',
@@ -42,7 +42,7 @@ def main() -> int:
         oldest = [f'{name}=={version}' for name, version in re.findall(r'([\w-]+)>=([\d.]+)', text)]
         install_packages(FOLDER, *tools, *oldest)
         print('== tests with', *oldest, flush=True)
-        pytest = [str(python_of(FOLDER)), '-m', 'pytest', '-m', 'not long', *tests]
+        pytest = [str(python_of(FOLDER)), '-m', 'pytest', '-m', 'not long', '-n', 'auto', *tests]
         variables = os.environ | {'PYTHONDONTWRITEBYTECODE': ''}
         status |= subprocess.run(pytest, cwd=ROOT, env=variables, check=False).returncode != 0
     return status
