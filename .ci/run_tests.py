@@ -57,7 +57,7 @@ VARIABLES = {
 
 
 def run_checks() -> tuple[int, str]:
-    """Run all checks; return the exit status of the first failed one or 0, and their output."""
+    """Run all checks; return the exit status of the first failed one or 0, and a report."""
     status, output = 0, ''
     for name, *arguments in CHECKS:
         done = subprocess.run(
@@ -69,7 +69,8 @@ def run_checks() -> tuple[int, str]:
             check=False,
         )
         status = status or done.returncode
-        output += f'== {" ".join([name, *arguments])}\n{done.stdout}'
+        result = f'failed\n{done.stdout}' if done.returncode else 'passed'
+        output += f'== {" ".join([name, *arguments])}: {result}\n'
     return status, output
 
 
