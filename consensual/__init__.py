@@ -5,8 +5,8 @@
 
 from typing import TYPE_CHECKING
 
-import consensual.log_text  # noqa: F401 - makes log records safe
-from consensual.lazy_names import load_lazily
+import consensual._host.logs  # noqa: F401 - makes log records safe
+from consensual._compat import load_lazily
 
 if TYPE_CHECKING:
     from consensual.objects import BlockingCluster, Cluster, command, context, query

@@ -22,7 +22,7 @@ from contextlib import asynccontextmanager, suppress
 from typing import TYPE_CHECKING, Any, Optional
 from uuid import uuid4
 
-from consensual.raft.driver.processors import describe_error
+from consensual._host.logs import describe_error
 from consensual.raft.errors import (
     ClusterError,
     ConsensualError,

@@ -5,20 +5,19 @@ held.
 """
 
 import logging
-import signal
 import time
 from asyncio import CancelledError, get_running_loop, sleep
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from functools import partial
 from inspect import isawaitable, iscoroutinefunction, signature
-from traceback import walk_tb
 from typing import TYPE_CHECKING, Any, Optional, TypeVar
 
 from msgspec import Struct
 
+from consensual._host.portal import LoopThread
+from consensual._host.signals import is_from_signal_handler
 from consensual.leases import ACQUIRE, Lease, NodeLease, hold, reason_of
-from consensual.loop_thread import LoopThread
 from consensual.machines.parameters import Seconds, check_key, decode
 from consensual.raft.driver.ports import is_being_cancelled
 from consensual.raft.errors import InvalidParameters, LockLost
@@ -245,17 +244,9 @@ def _run_in_thread(
         try:
             result = job(token)
         except Exception as error:
-            if _is_interruption(error):
+            if is_from_signal_handler(error):
                 raise
             raise _JobFailed(name, error) from error
         if every is None:
             return result
         lock.pause(started_at + every - time.monotonic())
-
-
-def _is_interruption(error: Exception) -> bool:
-    """Return whether a signal handler has raised the exception, as for a time limit of Celery."""
-    handlers = {
-        getattr(signal.getsignal(number), '__code__', None) for number in signal.valid_signals()
-    }
-    return any(frame.f_code in handlers for frame, _ in walk_tb(error.__traceback__))

@@ -17,7 +17,7 @@ from queue import Empty, SimpleQueue
 from typing import Any, Optional, Self, Union
 from weakref import ref
 
-from consensual.loop_thread import LoopThread
+from consensual._host.portal import LoopThread
 from consensual.raft.errors import ConsensualError
 
 OpenLock = Callable[[], AbstractAsyncContextManager[int]]

@@ -20,6 +20,7 @@ from typing import Any, Generic, Optional, TypeVar, Union
 
 from yarl import URL
 
+from consensual._host.logs import escape
 from consensual.cli.text_input import (
     BACKSLASH_ADVICE,
     advice_on,
@@ -30,7 +31,6 @@ from consensual.cli.text_input import (
     read_text,
     typed,
 )
-from consensual.log_text import escape
 from consensual.raft.driver.validation import hide_credentials
 from consensual.tls import TLS
 

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from time import gmtime, monotonic, strftime
 from typing import Any, TextIO
 
-from consensual.log_text import FOLDER, make_safe
+from consensual._host.logs import FOLDER, make_safe
 
 BURST, PERIOD = 5, 30.0
 """A message is logged at most `BURST` times in `PERIOD` seconds; further ones are only counted."""

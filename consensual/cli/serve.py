@@ -19,6 +19,7 @@ from typing import Any
 
 from yarl import URL
 
+from consensual._host import forked_job
 from consensual.cli.config import (
     Config,
     ConfigError,
@@ -40,7 +41,6 @@ from consensual.cli.state_machine import load_state_machine
 from consensual.cli.text_input import path_argument
 from consensual.objects.cluster import file_name
 from consensual.raft import Node, Sender
-from consensual.raft.driver import forked_job
 from consensual.raft.driver.regular_verification import verify_regularly
 from consensual.raft.errors import ConsensualError, StorageError
 

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from threading import Event, Thread
 
-from consensual.log_text import escape
+from consensual._host.logs import escape
 
 INTERVAL = 0.5
 """Seconds between two updates of the progress."""

@@ -17,12 +17,13 @@ from asyncio import BaseTransport, Protocol, Task, TimerHandle, Transport, get_r
 from contextlib import suppress
 from typing import Optional, cast
 
+from consensual._host.fork import close_in_children
+from consensual._host.resources import count_descriptors
 from consensual.grpc.frames import GOAWAY, Frames
 from consensual.http.accepted_connections import detect_loss
 from consensual.http.connection import limit_reads
 from consensual.http.etcd.errors import UNAVAILABLE, EtcdError
-from consensual.http.fork import close_in_children
-from consensual.http.port import UNAUTHORISED_LIMIT, LimitedConnections, Port, count_descriptors
+from consensual.http.port import UNAUTHORISED_LIMIT, LimitedConnections, Port
 
 LOOPBACK = '127.0.0.1'
 

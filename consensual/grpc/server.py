@@ -21,6 +21,8 @@ import grpc
 from grpc import aio
 
 from consensual import raft
+from consensual._host.logs import filtering
+from consensual._host.resources import count_descriptors
 from consensual.grpc.calls import Call, Context
 from consensual.grpc.health import Health
 from consensual.grpc.members import Members
@@ -37,9 +39,7 @@ from consensual.http.etcd.errors import (
     error_of,
 )
 from consensual.http.etcd.streams import MESSAGE_LIMIT, Stream
-from consensual.http.port import count_descriptors
 from consensual.http.receiver import CLOSE_DELAY
-from consensual.log_text import filtering
 from consensual.machines.parameters import REQUEST_LIMIT
 from consensual.raft.errors import ConsensualError, Overloaded
 

@@ -14,9 +14,9 @@ from typing import Any, Optional
 
 from aiohttp import web
 
+from consensual._compat import with_old_names
 from consensual.http.responses import access_denied
 from consensual.http.tokens import check_token
-from consensual.old_names import with_old_names
 from consensual.raft.errors import InvalidParameters
 
 # HOST or [IPV6], each with or without a port, or a bare IPv6 address. One group matches the host.

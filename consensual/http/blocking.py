@@ -6,9 +6,9 @@ from typing import Any, Optional, Self, Union
 
 from yarl import URL
 
+from consensual._host.portal import LoopThread
 from consensual.http.client import Client, ClientClosed, Consistency
 from consensual.locks import BlockingLocks
-from consensual.loop_thread import LoopThread
 from consensual.machines import KeyChange
 from consensual.raft.driver.status import NodeStatus
 from consensual.remote_object import RemoteObject, send

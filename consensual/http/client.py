@@ -16,6 +16,8 @@ from typing import Any, Literal, Optional, Self, TypeVar, Union, cast
 import msgspec
 from yarl import URL
 
+from consensual._host.owning_loop import HomeLoop
+from consensual._host.scheduling import OpenCalls
 from consensual.http.client_connection import ClientConnection
 from consensual.http.client_leases import ClientLease
 from consensual.http.client_protocol import (
@@ -39,8 +41,6 @@ from consensual.http.tokens import check_token
 from consensual.locks import Locks
 from consensual.machines import KeyChange, watch
 from consensual.raft.driver import parameters as codec
-from consensual.raft.driver.deadlines import OpenCalls
-from consensual.raft.driver.home_loop import HomeLoop
 from consensual.raft.driver.status import NodeStatus
 from consensual.raft.driver.validation import check_timeout, hide_credentials
 from consensual.raft.errors import (

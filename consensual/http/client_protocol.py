@@ -15,10 +15,10 @@ from typing import Any, TypeVar, Union
 import msgspec
 from msgspec import Struct
 
+from consensual._host.logs import describe_error
 from consensual.http.connection import InvalidFrame
 from consensual.raft import errors
 from consensual.raft.driver.parameters import SIZE_LIMIT as COMMAND_SIZE_LIMIT
-from consensual.raft.driver.processors import describe_error
 from consensual.raft.errors import ConsensualError
 
 Message = TypeVar('Message')

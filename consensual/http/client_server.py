@@ -16,6 +16,7 @@ import msgspec
 from aiohttp import web
 
 from consensual import raft
+from consensual._host.logs import describe_error
 from consensual.http.access import Access
 from consensual.http.client_protocol import (
     CALL_LIMIT,
@@ -45,7 +46,6 @@ from consensual.http.unread_answers import PIECE, UnreadAnswers
 from consensual.http.upgrade import check_upgrade, serve_connection
 from consensual.raft.driver.command_requests import PendingCommand
 from consensual.raft.driver.parameters import decode
-from consensual.raft.driver.processors import describe_error
 from consensual.raft.errors import (
     ConsensualError,
     InvalidParameters,

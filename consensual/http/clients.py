@@ -1,5 +1,5 @@
-"""Earlier name of `client_server`; see `consensual.old_names`."""
+"""Earlier name of `client_server`; see `consensual._compat`."""
 
-from consensual.lazy_names import load_lazily
+from consensual._compat import load_lazily
 
 __getattr__, __dir__ = load_lazily(__name__, {})

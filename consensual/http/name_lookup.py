@@ -14,7 +14,7 @@ from typing import Any, Optional
 
 from aiohttp.abc import AbstractResolver, ResolveResult
 
-from consensual.raft.driver.threads import own_threads
+from consensual._host.threads import own_threads
 
 AddressInfo = tuple[socket.AddressFamily, socket.SocketKind, int, str, tuple[Any, ...]]
 """What `socket.getaddrinfo` returns for each address."""

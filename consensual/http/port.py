@@ -25,14 +25,15 @@ from weakref import WeakValueDictionary
 from aiohttp import web
 from yarl import URL
 
+from consensual._host.fork import close_in_children
+from consensual._host.resources import count_descriptors
+from consensual._host.takeover import take_over
 from consensual.http.connection_errors import explain
-from consensual.http.fork import close_in_children
 from consensual.http.name_lookup import find_addresses
 from consensual.http.public_requests import is_public
 from consensual.http.rate_limited_warnings import RateLimitedWarnings
 from consensual.http.responses import Handler, error_response
 from consensual.http.sender import PEER_PATH
-from consensual.raft.driver.takeover import take_over
 
 UNAUTHORISED_SHARE, CLIENT_SHARE = 1 / 8, 1 / 2
 """Largest shares of the file descriptors for unauthorised connections, and for those of clients.
@@ -41,8 +42,6 @@ The rest is for other nodes and files."""
 UNAUTHORISED_LIMIT = 1024
 """Largest number of unauthorised connections, even if there are descriptors left."""
 
-DESCRIPTOR_LIMIT = 1 << 16
-"""Number of file descriptors that is assumed if the system allows more, or does not tell."""
 
 BACKLOG = 4096
 """Connections that may wait to be accepted, unless the system allows fewer. Linux drops further
@@ -308,13 +307,3 @@ async def _cancel(tasks: Iterable[Task[None]]) -> None:
     for task in running:
         task.cancel()
     await gather(*running, return_exceptions=True)
-
-
-def count_descriptors() -> int:
-    """Return how many files and sockets this process may open."""
-    try:
-        import resource  # noqa: PLC0415 - missing on Windows
-    except ImportError:
-        return DESCRIPTOR_LIMIT
-    limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    return DESCRIPTOR_LIMIT if limit == resource.RLIM_INFINITY else min(limit, DESCRIPTOR_LIMIT)

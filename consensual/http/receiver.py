@@ -13,6 +13,7 @@ from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
 
 from consensual import raft
+from consensual._host.logs import filtering
 from consensual.http.accepted_connections import AcceptedConnections
 from consensual.http.access import Access, InsecureAddress, is_loopback, needs_certificate
 from consensual.http.client_server import ClientServer
@@ -24,7 +25,6 @@ from consensual.http.rest import Rest
 from consensual.http.sender import Sender
 from consensual.http.short_way import ShortWayProtocol, answer_repeated_requests
 from consensual.http.unread_answers import UnreadAnswers
-from consensual.log_text import filtering
 from consensual.raft import Receiver as _Receiver
 from consensual.raft.driver.ports import Endpoint
 from consensual.raft.errors import InvalidParameters, NodeStopped

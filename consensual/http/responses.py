@@ -8,8 +8,8 @@ import msgspec
 from aiohttp import web
 from yarl import URL
 
+from consensual._host.logs import sendable
 from consensual.raft import errors
-from consensual.raft.driver.processors import sendable
 from consensual.raft.errors import ConsensualError
 
 if TYPE_CHECKING:

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Optional
 from aiohttp import web
 
 from consensual import raft
+from consensual._host.logs import describe_error
 from consensual.http.access import DASHBOARD_CHECK, Access, OwnAccess, refuse_foreign_page
 from consensual.http.backups import Backups
 from consensual.http.event_streams import EventStreams
@@ -34,7 +35,6 @@ from consensual.http.responses import (
     status_of,
 )
 from consensual.http.unread_answers import UnreadAnswers
-from consensual.raft.driver.processors import describe_error
 from consensual.raft.driver.validation import VERIFICATION_TIMEOUT
 from consensual.raft.errors import (
     ConsensualError,

@@ -13,6 +13,7 @@ from typing import Any, Optional, Self, Union
 import msgspec
 from yarl import URL
 
+from consensual._host.owning_loop import HomeLoop
 from consensual.http.connection import REPLY, Connection
 from consensual.http.connection_errors import explain
 from consensual.http.handshake import HandshakeClient
@@ -20,7 +21,6 @@ from consensual.http.rate_limited_warnings import RateLimitedWarnings
 from consensual.http.upgrade import open_http
 from consensual.raft import MessageKind, ReceiverUnavailable
 from consensual.raft import Sender as _Sender
-from consensual.raft.driver.home_loop import HomeLoop
 from consensual.raft.driver.ports import OnReply
 from consensual.raft.errors import ConsensualError
 

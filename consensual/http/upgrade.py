@@ -25,9 +25,9 @@ from aiohappyeyeballs import start_connection  # aiohttp depends on it
 from aiohttp import web
 from yarl import URL
 
+from consensual._host.fork import close_in_children
 from consensual.http.connection import Connection
 from consensual.http.connection_errors import InvalidResponse, NoResponse
-from consensual.http.fork import close_in_children
 from consensual.http.name_lookup import find_addresses
 from consensual.http.responses import access_denied
 

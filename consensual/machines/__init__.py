@@ -5,7 +5,7 @@ Each has queries, and supports snapshots.
 
 from typing import TYPE_CHECKING
 
-from consensual.lazy_names import load_lazily
+from consensual._compat import load_lazily
 
 if TYPE_CHECKING:
     from consensual.machines.key_value import KeyValueStore

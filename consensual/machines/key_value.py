@@ -14,6 +14,7 @@ from typing import Annotated, Any, Optional, Union
 import msgspec
 from msgspec import UNSET, Meta, Raw, Struct, UnsetType
 
+from consensual._host.scheduling import finish
 from consensual.machines.json_values import decode_value, is_same_json
 from consensual.machines.parameters import (
     ENCODED_LIMIT,
@@ -37,7 +38,6 @@ from consensual.machines.transactions import (
 from consensual.machines.watches import Watches
 from consensual.raft.driver.ports import Context, MachineHooks, Processor
 from consensual.raft.driver.processors import CommandHandler
-from consensual.raft.driver.slices import finish
 from consensual.raft.errors import InvalidParameters
 
 RANGE_DEFAULT, RANGE_LIMIT = 1000, 10_000

@@ -6,7 +6,7 @@ with `command`, and those that read it with `query`. See `docs/tutorial/replicat
 
 from typing import TYPE_CHECKING
 
-from consensual.lazy_names import load_lazily
+from consensual._compat import load_lazily
 
 if TYPE_CHECKING:
     from consensual.objects.blocking import BlockingCluster

@@ -2,7 +2,6 @@
 
 import asyncio
 import logging
-import signal
 from asyncio import (
     AbstractEventLoop,
     CancelledError,
@@ -20,9 +19,10 @@ from weakref import WeakKeyDictionary
 from yarl import URL
 
 from consensual import raft
+from consensual._host.owning_loop import HomeLoop, wrong_loop_error
+from consensual._host.scheduling import Timer
+from consensual._host.signals import must_uvicorn_exit
 from consensual.locks import Locks
-from consensual.raft.driver.deadlines import Timer
-from consensual.raft.driver.home_loop import HomeLoop, wrong_loop_error
 from consensual.raft.errors import (
     InvalidAddress,
     InvalidParameters,
@@ -315,8 +315,7 @@ async def _until_exit() -> AsyncIterator[None]:
     loop = get_running_loop()
 
     def check() -> None:
-        server = getattr(signal.getsignal(signal.SIGTERM), '__self__', None)
-        if getattr(server, 'should_exit', False) and not getattr(server, 'started', True):
+        if must_uvicorn_exit():
             limit.reschedule(loop.time())
         else:
             timer.set(loop.time() + EXIT_CHECK_INTERVAL)

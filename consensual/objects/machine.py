@@ -14,6 +14,7 @@ from typing import Any, Optional, Union
 
 import msgspec
 
+from consensual._host.scheduling import finish
 from consensual.machines import Lock
 from consensual.objects.attributes import Attributes
 from consensual.objects.copying import Comparison, attributes_of
@@ -33,7 +34,6 @@ from consensual.raft.core.program import Program
 from consensual.raft.driver.batches import Divided, join
 from consensual.raft.driver.parameters import SIZE_LIMIT
 from consensual.raft.driver.ports import MachineHooks
-from consensual.raft.driver.slices import finish
 from consensual.raft.errors import ClusterForming, InvalidParameters, InvariantViolated
 
 logger = logging.getLogger('consensual')

@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING
 
-from consensual.lazy_names import load_lazily
+from consensual._compat import load_lazily
 
 if TYPE_CHECKING:
     from consensual.raft import communication, errors

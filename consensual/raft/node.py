@@ -14,7 +14,7 @@ from typing import Any, Literal, Optional, Self
 from msgspec.structs import replace
 from yarl import URL
 
-from consensual.old_names import with_old_names
+from consensual._compat import with_old_names
 from consensual.raft.core.events import ConnectionLost
 from consensual.raft.core.messages import MessageKind
 from consensual.raft.core.state import Settings

@@ -6,7 +6,7 @@ Implements the driver's `Storage` interface. Contains no Raft logic.
 from collections.abc import Awaitable, Callable
 from typing import Optional
 
-from consensual.old_names import with_old_names
+from consensual._compat import with_old_names
 from consensual.raft.driver.ports import Stored, Write
 from consensual.raft.errors import StorageLocked
 from consensual.storage.stored_state import StoredState

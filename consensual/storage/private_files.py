@@ -11,18 +11,18 @@ from contextlib import suppress
 from pathlib import Path
 from threading import Lock
 
+from consensual._host.fork import at_fork
+
 _creation = Lock()
 """Held while a file is created.
 
 On POSIX systems, closing a file removes the locks that this process has on it. Another thread could
 have opened the new file by then, and would lose its lock.
 """
-if hasattr(os, 'register_at_fork'):  # a forked process must not inherit a lock that is held
-    os.register_at_fork(
-        before=_creation.acquire,
-        after_in_parent=_creation.release,
-        after_in_child=_creation.release,
-    )
+# A forked process must not inherit a lock that is held.
+at_fork(
+    before=_creation.acquire, after_in_parent=_creation.release, after_in_child=_creation.release
+)
 
 
 def create_private(path: Path) -> None:

@@ -17,9 +17,9 @@ from time import monotonic
 from typing import Any, Optional, Union
 from weakref import WeakKeyDictionary, WeakSet, finalize
 
+from consensual._host.threads import own_threads
 from consensual.raft.core.log import payload_size
 from consensual.raft.driver.ports import Stored, Write
-from consensual.raft.driver.threads import own_threads
 from consensual.raft.errors import InvalidParameters, StorageFailed, StorageLocked
 from consensual.storage.sqlite_paths import target_of, wal_of
 from consensual.storage.sqlite_schema import PIECE_BYTES

@@ -14,6 +14,7 @@ from weakref import WeakSet
 
 from msgspec import Struct
 
+from consensual._host.fork import at_fork, never_free
 from consensual.raft.core.effects import HardState, Snapshot, Stored, Write
 from consensual.raft.core.log import Entry
 from consensual.raft.errors import InvariantViolated, StorageError, StorageFailed, StorageFull
@@ -161,10 +162,8 @@ class Database:
         collection would close the connection, too. So connection and cursor each get a reference
         that is never released.
         """
-        from ctypes import py_object, pythonapi  # noqa: PLC0415 - only a forked process needs it
-
         for item in (self._connection, self._cursor):
-            pythonapi.Py_IncRef(py_object(item))
+            never_free(item)
         self._connection = self._cursor = None
 
     def _run(self, change: Callable[[], Result]) -> Result:
@@ -384,5 +383,4 @@ def _abandon_all() -> None:
         database.abandon()
 
 
-if hasattr(os, 'register_at_fork'):
-    os.register_at_fork(after_in_child=_abandon_all)
+at_fork(after_in_child=_abandon_all)

@@ -6,7 +6,7 @@ separately: `strategies` needs Hypothesis, and `plugin` and `conformance` need p
 
 from typing import TYPE_CHECKING
 
-from consensual.lazy_names import load_lazily
+from consensual._compat import load_lazily
 
 if TYPE_CHECKING:
     from consensual.testing import faults

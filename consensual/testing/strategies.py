@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from hypothesis.strategies import SearchStrategy
 from msgspec import Struct
 
-from consensual.old_names import with_old_names
+from consensual._compat import with_old_names
 from consensual.testing import faults
 from consensual.testing.faults import LEADER, AnyFault
 from consensual.testing.faults.schedules import ScheduledFault

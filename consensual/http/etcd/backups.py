@@ -13,12 +13,12 @@ from tempfile import TemporaryDirectory
 from typing import Any, Optional
 
 from consensual import raft
+from consensual._host.threads import own_threads
 from consensual.http.backups import reserve_backup
 from consensual.http.etcd.errors import UNKNOWN, EtcdError
 from consensual.http.etcd.responses import without_defaults
 from consensual.http.etcd.streams import Send
 from consensual.raft import Stored
-from consensual.raft.driver.threads import own_threads
 
 CHUNK_SIZE = 1 << 15
 """Bytes of the file in each message. `UnreadAnswers` never refuses a message this small."""

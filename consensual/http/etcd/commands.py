@@ -8,7 +8,8 @@ been upgraded to the release `consensual 2` or later; see `NodeStatus.in_use`.
 from asyncio import get_running_loop
 from math import inf
 
-from msgspec import Raw, json
+import msgspec
+from msgspec import Raw
 
 from consensual import raft
 from consensual.http.etcd.errors import invalid
@@ -22,7 +23,7 @@ SHORT_COMMAND = 1 << 10
 CHECK_INTERVAL = 1.0
 """Seconds for which puts reuse the result of `_check_release`, because `Node.status` is slow."""
 
-_encode = json.Encoder().encode
+_encode = msgspec.json.Encoder().encode
 
 
 class Commands:

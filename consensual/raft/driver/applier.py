@@ -11,14 +11,14 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, Optional, Union, cast
 
-from consensual.log_text import protect
+from consensual._host.forked_job import Job
+from consensual._host.logs import describe_error, protect
 from consensual.raft.core.command_batches import unpack
 from consensual.raft.core.effects import Snapshot
 from consensual.raft.core.log import Command, Entry, OpenSession, Reconfiguration, payload_count
 from consensual.raft.core.sessions import CAPACITY, Session, Sessions
 from consensual.raft.driver.between_commands import CallsBetweenCommands
 from consensual.raft.driver.entry_commands import EntryCommands
-from consensual.raft.driver.forked_job import Job
 from consensual.raft.driver.guarded_machine import GuardedMachine
 from consensual.raft.driver.outcome_checksums import OutcomeChecksums
 from consensual.raft.driver.pending_restore import PendingRestore
@@ -27,7 +27,6 @@ from consensual.raft.driver.processors import (
     Outcome,
     ProcessorCall,
     current_processor,
-    describe_error,
     failure_of,
     handler_of,
     is_interruption,

@@ -13,11 +13,11 @@ For example:
 from functools import partial
 from typing import Optional
 
+from consensual._host.scheduling import Timer
 from consensual.raft.core.configuration import Member, NodeId
 from consensual.raft.core.founding import reason_for_silence
 from consensual.raft.core.messages import GetReport, Reply, Request
 from consensual.raft.core.quorum import has_quorum
-from consensual.raft.driver.deadlines import Timer
 from consensual.raft.driver.runtime import RaftRuntime
 
 INTERVAL = 5.0

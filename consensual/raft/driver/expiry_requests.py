@@ -8,9 +8,9 @@ from asyncio import Future
 from math import inf
 from typing import Any, Optional
 
+from consensual._host.scheduling import Timer
 from consensual.raft.core.replication import cluster_time
 from consensual.raft.driver.command_requests import CommandRequests, PendingCommand
-from consensual.raft.driver.deadlines import Timer
 from consensual.raft.driver.ports import EXPIRE, Expiring
 from consensual.raft.driver.run_part import RunPart
 from consensual.raft.driver.runtime import RaftRuntime

@@ -3,6 +3,7 @@
 from collections.abc import Awaitable, Generator, Iterator
 from typing import Any, Optional
 
+from consensual._host.logs import describe_error
 from consensual.raft.core.program import Program, changes_of
 from consensual.raft.driver.batches import is_deferred
 from consensual.raft.driver.ports import (
@@ -13,7 +14,6 @@ from consensual.raft.driver.ports import (
     SupportsSnapshot,
     hooks_of,
 )
-from consensual.raft.driver.processors import describe_error
 from consensual.raft.driver.snapshot_codec import encode_copy, encode_in_batches
 from consensual.raft.errors import SnapshotFailed, SnapshotUnsupported
 

@@ -21,11 +21,11 @@ from typing import Any, ClassVar, Generic, Optional, TypeVar
 
 from msgspec import Struct
 
+from consensual._host.scheduling import OpenCalls, Timer
 from consensual.raft.core import founding
 from consensual.raft.core.configuration import Member, NodeId
 from consensual.raft.core.messages import Reply, Request, Route
 from consensual.raft.core.state import State
-from consensual.raft.driver.deadlines import OpenCalls, Timer
 from consensual.raft.driver.run_part import RunPart
 from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.errors import ClusterForming, ConsensualError, NotMember

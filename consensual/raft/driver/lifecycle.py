@@ -18,13 +18,13 @@ from asyncio import AbstractEventLoop, Task, get_running_loop, wait
 from collections.abc import Callable, Coroutine
 from typing import Any, Optional
 
+from consensual._host.owning_loop import HomeLoop, wrong_loop_error
 from consensual.raft.core.state import State
 from consensual.raft.driver.backlog_reporter import BacklogReporter
 from consensual.raft.driver.command_check import CommandCheck
 from consensual.raft.driver.command_requests import CommandRequests
 from consensual.raft.driver.divergence import Divergence
 from consensual.raft.driver.expiry_requests import ExpiryRequests
-from consensual.raft.driver.home_loop import HomeLoop, wrong_loop_error
 from consensual.raft.driver.member_reports import MemberReports
 from consensual.raft.driver.membership_requests import MembershipRequests
 from consensual.raft.driver.read_requests import ReadRequests

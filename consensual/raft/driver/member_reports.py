@@ -3,12 +3,9 @@
 They show an operator the whole cluster. No rule of Raft depends on them.
 """
 
-import os
 from asyncio import Future, wait
 from collections.abc import Mapping
-from contextlib import suppress
 from functools import partial
-from pathlib import Path
 from typing import Any, Optional
 
 from msgspec import MsgspecError, Struct, field, json, to_builtins
@@ -16,6 +13,7 @@ from msgspec.structs import replace
 from yarl import URL
 
 from consensual import __version__
+from consensual._host.resources import measure_memory
 from consensual.raft.core.configuration import Member
 from consensual.raft.core.messages import GetReport, Refused, Reply, ReportReply, Request
 from consensual.raft.core.program import Program
@@ -24,9 +22,6 @@ from consensual.raft.driver.metrics import measure_node
 from consensual.raft.driver.outcome_checksums import Interval
 from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.driver.status import make_status
-
-PAGE_SIZE = 4096 if not hasattr(os, 'sysconf') else os.sysconf('SC_PAGE_SIZE')
-"""Bytes in a page of memory."""
 
 
 class StateDigest(Struct, frozen=True):
@@ -198,7 +193,7 @@ class MemberReports:
             digests={**self.digests},
             verification=None if self.verification is None else _to_json(self.verification),
             activity=_to_json(self._activity.read()),
-            memory=_measure_memory(),
+            memory=measure_memory(),
             disk_used=disk_used,
             disk_free=disk_free,
             program=runtime.settings.program,
@@ -244,14 +239,6 @@ def _read_reply(future: 'Future[Optional[Reply]]') -> MemberReport:
         case Refused(reason=reason, detail=detail):
             return MemberReport(f'refused: {reason} {detail}'.rstrip())
     return MemberReport('no reply')
-
-
-def _measure_memory() -> Optional[int]:
-    """Return the resident memory of this process in bytes; None if this is not Linux."""
-    with suppress(OSError, ValueError, IndexError):
-        pages = int(Path('/proc/self/statm').read_text(encoding='ascii').split()[1])
-        return pages * PAGE_SIZE
-    return None
 
 
 def _to_json(record: Struct) -> dict[str, Any]:

@@ -13,7 +13,7 @@ from typing import Optional
 from msgspec import Struct
 from yarl import URL
 
-from consensual.old_names import with_old_names
+from consensual._compat import with_old_names
 from consensual.raft.core.commitment import is_commit_index_current
 from consensual.raft.core.effects import Effects
 from consensual.raft.core.log import Command, payload_count

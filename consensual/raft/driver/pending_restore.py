@@ -6,13 +6,13 @@ from functools import partial
 from io import BytesIO
 from typing import Optional
 
+from consensual._host.scheduling import run_in_slices
+from consensual._host.threads import own_threads
 from consensual.raft.core.effects import Snapshot
 from consensual.raft.core.sessions import Sessions
 from consensual.raft.driver.guarded_machine import GuardedMachine
 from consensual.raft.driver.processors import Outcome
-from consensual.raft.driver.slices import run_in_slices
 from consensual.raft.driver.snapshot_codec import DecodedSnapshot, decode
-from consensual.raft.driver.threads import own_threads
 
 
 class PendingRestore:

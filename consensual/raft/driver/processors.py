@@ -1,19 +1,18 @@
 """Processors, the user's functions that apply commands, and their outcomes; see `Processor`."""
 
 import inspect
-import signal
 from asyncio import CancelledError
 from collections.abc import Callable, Collection, Mapping
 from contextvars import ContextVar
 from dataclasses import KW_ONLY, dataclass
 from functools import cached_property, partial
 from pathlib import Path
-from traceback import walk_tb
 from typing import Any, Optional
 
 from msgspec import Raw, Struct
 
-from consensual.log_text import escape
+from consensual._host.logs import describe_error, escape
+from consensual._host.signals import is_from_signal_handler
 from consensual.raft.core.log import Entry
 from consensual.raft.core.program import Program
 from consensual.raft.core.shapes import describe_names
@@ -283,7 +282,7 @@ def failure_of(action: str, error: BaseException) -> Outcome:
 
     Re-raises a `SystemExit` from a signal handler: it ends only this process, so is not an outcome.
     """
-    if isinstance(error, SystemExit) and _is_from_signal_handler(error):
+    if isinstance(error, SystemExit) and is_from_signal_handler(error):
         raise error
     failure = ProcessorFailed(f'processor {action!r} raised {describe_error(error)}')
     failure.__cause__ = error
@@ -314,27 +313,5 @@ def is_interruption(error: BaseException) -> bool:
     if isinstance(error, CancelledError):
         return is_being_cancelled()
     if isinstance(error, SystemExit):
-        return _is_from_signal_handler(error)
+        return is_from_signal_handler(error)
     return isinstance(error, KeyboardInterrupt | GeneratorExit)
-
-
-def _is_from_signal_handler(error: BaseException) -> bool:
-    handlers = [signal.getsignal(number) for number in signal.valid_signals()]
-    codes = {getattr(getattr(each, '__func__', each), '__code__', None) for each in handlers}
-    return any(frame.f_code in codes for frame, _ in walk_tb(error.__traceback__))
-
-
-def describe_error(error: BaseException, show: Callable[[BaseException], str] = repr) -> str:
-    """Return the text of an exception, encodable as UTF-8 so that it can be stored and sent.
-
-    Never raises: if `show` fails, for example because of a broken `__repr__`, return the type name.
-    """
-    try:
-        return sendable(show(error))
-    except (Exception, CancelledError, SystemExit):  # noqa: BLE001 - of the user's exception class
-        return type(error).__name__
-
-
-def sendable(text: str) -> str:
-    """Return the text with characters that UTF-8 cannot encode (surrogates) as escapes."""
-    return text.encode('utf-8', 'backslashreplace').decode()

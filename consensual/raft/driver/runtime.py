@@ -20,6 +20,8 @@ from functools import partial
 from random import Random
 from typing import Any, Optional, Union
 
+from consensual._host.scheduling import Timer
+from consensual._host.takeover import take_over
 from consensual.raft.core import message_codec, routing
 from consensual.raft.core.configuration import Address, Member
 from consensual.raft.core.effects import Effects, Stored, Write
@@ -36,7 +38,6 @@ from consensual.raft.core.messages import GetReport, Refused, Reply, ReportReply
 from consensual.raft.core.raft import Raft
 from consensual.raft.core.state import Settings, State
 from consensual.raft.driver.applier import Applier
-from consensual.raft.driver.deadlines import Timer
 from consensual.raft.driver.metrics import MetricsReporter
 from consensual.raft.driver.peer_client import OnReply, PeerClient
 from consensual.raft.driver.ports import (
@@ -50,7 +51,6 @@ from consensual.raft.driver.ports import (
 )
 from consensual.raft.driver.recording import InitialState, RecordedRaft, Recorder
 from consensual.raft.driver.run_part import RunPart
-from consensual.raft.driver.takeover import take_over
 from consensual.raft.errors import (
     ConsensualError,
     InvariantViolated,

@@ -14,13 +14,12 @@ from typing import Optional
 
 from msgspec.structs import replace
 
-from consensual.log_text import MESSAGE_LIMIT, shorten
+from consensual._host.logs import MESSAGE_LIMIT, describe_error, shorten
 from consensual.raft.core import routing, snapshots
 from consensual.raft.core.configuration import Incarnation
 from consensual.raft.core.effects import Stored
 from consensual.raft.core.events import SnapshotTaken
 from consensual.raft.driver.ports import has_succeeded
-from consensual.raft.driver.processors import describe_error
 from consensual.raft.driver.run_part import RunPart
 from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.driver.snapshot_codec import join_lines

@@ -13,8 +13,7 @@ from collections.abc import Callable, Generator, Iterable, Iterator
 from itertools import chain
 from typing import Optional
 
-from consensual.raft.core.sessions import Sessions
-from consensual.raft.driver.forked_job import (
+from consensual._host.forked_job import (
     IS_SUPPORTED,
     Copy,
     ForkedJob,
@@ -22,11 +21,13 @@ from consensual.raft.driver.forked_job import (
     ProcessEnded,
     collect,
 )
+from consensual._host.logs import describe_error
+from consensual._host.scheduling import SLICE_TIME, run_in_slices
+from consensual._host.threads import own_threads
+from consensual.raft.core.sessions import Sessions
 from consensual.raft.driver.guarded_machine import GuardedMachine
-from consensual.raft.driver.processors import Outcome, describe_error
-from consensual.raft.driver.slices import SLICE_TIME, run_in_slices
+from consensual.raft.driver.processors import Outcome
 from consensual.raft.driver.snapshot_codec import session_lines, without_steps
-from consensual.raft.driver.threads import own_threads
 from consensual.raft.errors import SnapshotFailed
 
 __all__ = ['Copy', 'StateCopies']

@@ -7,12 +7,12 @@ Other nodes ask, too, so that errors can name the member that lacks a command; s
 from asyncio import Task
 from typing import Optional
 
+from consensual._host.scheduling import Timer
 from consensual.raft.core.events import MemberProgram, ProgramsReported
 from consensual.raft.core.program import Program, has_all, smallest
 from consensual.raft.core.shapes import commands_of
 from consensual.raft.core.state import ConfigurationEntry
 from consensual.raft.core.upgrades import choose_program, describe
-from consensual.raft.driver.deadlines import Timer
 from consensual.raft.driver.member_reports import MemberReports
 from consensual.raft.driver.membership_requests import MembershipRequests
 from consensual.raft.driver.run_part import RunPart

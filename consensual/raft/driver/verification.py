@@ -21,6 +21,7 @@ from typing import Optional
 
 from yarl import URL
 
+from consensual._host.logs import describe_error
 from consensual.raft.core.log import Command
 from consensual.raft.core.sessions import Rejection
 from consensual.raft.driver.command_requests import CommandRequests
@@ -32,7 +33,6 @@ from consensual.raft.driver.member_reports import (
     Verification,
 )
 from consensual.raft.driver.outcome_checksums import Interval
-from consensual.raft.driver.processors import describe_error
 from consensual.raft.driver.run_part import RunPart
 from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.driver.state_copies import Copy

@@ -9,7 +9,7 @@ from random import Random
 
 from msgspec import Struct
 
-from consensual.old_names import with_old_names
+from consensual._compat import with_old_names
 from consensual.testing import faults
 from consensual.testing.faults import LEADER, AnyFault
 from consensual.testing.simulation.network import LinkConditions

@@ -11,7 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Generic, Optional, Self, Union
 
-from consensual.old_names import with_old_names
+from consensual._compat import with_old_names
 from consensual.testing import hash_order
 from consensual.testing.invariants.checker import InvariantViolation
 from consensual.testing.invariants.records import Applied

@@ -19,7 +19,7 @@ def output_of(program: str) -> str:
 
 PROGRAM = """
 import os, resource, signal, socket
-from consensual.http.fork import close_in_children
+from consensual._host.fork import close_in_children
 
 def fork():
     reader, writer = os.pipe()

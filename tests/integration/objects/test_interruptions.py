@@ -13,7 +13,7 @@ from typing import Any, Union
 import pytest
 
 from consensual import BlockingCluster
-from consensual.loop_thread import LoopThread
+from consensual._host.portal import LoopThread
 from consensual.raft.errors import NodeStopped
 from tests.unit.objects.clusters import LIMIT, blocking_node, output_of, start_thread
 from tests.unit.objects.stock import Stock

@@ -12,11 +12,11 @@ import trustme
 from yarl import URL
 
 from consensual import command, objects
+from consensual._host.takeover import TAKEOVER_TIMEOUT
 from consensual.cli.rest_client import FORBIDDEN, RequestError, RestClient
 from consensual.http import Receiver
 from consensual.raft import Node, communication
 from consensual.raft.core.effects import HardState, Write
-from consensual.raft.driver.takeover import TAKEOVER_TIMEOUT
 from consensual.raft.errors import InvariantViolated, UnknownAction
 from consensual.storage import SQLiteStorage
 from consensual.testing.free_ports import free_url

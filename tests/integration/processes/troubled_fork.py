@@ -19,7 +19,8 @@ from pathlib import Path
 from typing import Any
 
 from consensual import Cluster
-from consensual.raft.driver import forked_job, state_copies
+from consensual._host import forked_job
+from consensual.raft.driver import state_copies
 from consensual.raft.errors import SnapshotFailed
 from tests.integration.processes.large_shop import Shop
 from tests.support.waiting import until

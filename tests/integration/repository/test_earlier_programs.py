@@ -1,6 +1,6 @@
 """Programs in the documentation of an earlier release run with today's code, with warnings at most.
 
-The folder `earlier_programs` contains those that use names from `consensual.old_names`.
+The folder `earlier_programs` contains those that use names from `consensual._compat`.
 """
 
 from pathlib import Path

@@ -392,9 +392,9 @@ def test_run_that_does_not_use_the_plugin_imports_no_part_of_the_kit(tmp_path: P
     )
     assert with_plugin - without == {
         'consensual',
-        'consensual.lazy_names',
-        'consensual.log_text',
-        'consensual.old_names',
+        'consensual._compat',
+        'consensual._host.logs',
+        'consensual._compat',
         'consensual.testing',
         'consensual.testing.plugin',
     }

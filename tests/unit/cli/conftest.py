@@ -4,9 +4,9 @@ from collections import Counter
 
 import pytest
 
+from consensual._host import takeover
 from consensual.cli import cluster_status
 from consensual.cli.rest_client import RestClient
-from consensual.raft.driver import takeover
 
 
 @pytest.fixture(autouse=True)

@@ -6,9 +6,9 @@ import logging
 
 import pytest
 
+from consensual._host.logs import FOLDER, make_safe
 from consensual.cli import logs
 from consensual.cli.logs import BURST, PERIOD, SIMILAR_LIMIT, CountingHandler, JsonFormatter
-from consensual.log_text import FOLDER, make_safe
 
 
 def test_json_log_has_one_line_per_record() -> None:

@@ -57,7 +57,7 @@ def test_network_address_needs_protection(serve: Serve, monkeypatch: pytest.Monk
 
 
 def test_port_in_use_is_named(serve: Serve, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr('consensual.raft.driver.takeover.TAKEOVER_TIMEOUT', 0)
+    monkeypatch.setattr('consensual._host.takeover.TAKEOVER_TIMEOUT', 0)
     with socket.create_server(('127.0.0.1', 0)) as other:
         address = f'127.0.0.1:{other.getsockname()[1]}'
         output = serve('--grpc', address)

@@ -14,7 +14,7 @@ from threading import Event, Thread, main_thread
 import pytest
 from yarl import URL
 
-from consensual import loop_thread
+from consensual._host import portal
 from consensual.http.blocking import BlockingClient
 from consensual.http.client import ClientClosed
 from consensual.raft.errors import NoLeader, ProcessorFailed
@@ -24,7 +24,7 @@ from tests.unit.http.client_clusters import ServedCluster
 @contextmanager
 def running_cluster() -> Iterator[list[URL]]:
     """Run a cluster of three nodes in another thread; yield their URLs."""
-    thread, cluster = loop_thread.LoopThread('cluster', ClientClosed), ServedCluster(3)
+    thread, cluster = portal.LoopThread('cluster', ClientClosed), ServedCluster(3)
     thread.open()
     try:
         yield thread.run(cluster.__aenter__()).seeds
@@ -71,7 +71,7 @@ def test_close_waits_for_the_jobs_that_calls_have_started_in_other_threads() -> 
     async def close() -> None:
         is_closing.set()
 
-    thread = loop_thread.LoopThread('client', ClientClosed)
+    thread = portal.LoopThread('client', ClientClosed)
     thread.open()
     thread.run(start())
     thread.close(close())
@@ -84,7 +84,7 @@ def test_call_can_close_the_event_loop_on_which_it_runs() -> None:
     async def close() -> None:
         thread.close(asyncio.sleep(0))
 
-    thread = loop_thread.LoopThread('client', ClientClosed)
+    thread = portal.LoopThread('client', ClientClosed)
     thread.open()
     thread.run(close())
     with pytest.raises(ClientClosed):
@@ -107,7 +107,7 @@ def test_calls_of_other_threads_end_although_the_close_is_interrupted() -> None:
         with pytest.raises(ClientClosed):
             thread.run(sleep())
 
-    thread, is_running = loop_thread.LoopThread('client', ClientClosed), Event()
+    thread, is_running = portal.LoopThread('client', ClientClosed), Event()
     thread.open()
     caller = Thread(target=call, daemon=True)
     caller.start()
@@ -125,7 +125,7 @@ def test_call_that_exits_does_not_stop_the_event_loop(error: type[BaseException]
     async def leave() -> None:
         raise error
 
-    thread = loop_thread.LoopThread('client', ClientClosed)
+    thread = portal.LoopThread('client', ClientClosed)
     thread.open()
     with pytest.raises(error):
         thread.run(leave())

@@ -19,10 +19,10 @@ import trustme
 from aiohttp import ClientSession, web
 from yarl import URL
 
+from consensual._host.takeover import TAKEOVER_TIMEOUT
 from consensual.http import port
 from consensual.http.port import Port
 from consensual.http.sender import PEER_PATH
-from consensual.raft.driver.takeover import TAKEOVER_TIMEOUT
 from consensual.testing.free_ports import free_url
 
 pytestmark = pytest.mark.asyncio

@@ -11,7 +11,8 @@ from typing import Optional
 
 import pytest
 
-from consensual import BlockingCluster, loop_thread
+from consensual import BlockingCluster
+from consensual._host import portal
 from consensual.raft.errors import InvalidParameters, LockLost, NodeStopped, ProcessorFailed
 from consensual.testing.free_ports import free_url
 from tests.unit.objects.clusters import LIMIT, blocking_node, output_of, start_thread
@@ -67,7 +68,7 @@ def test_error_in_the_body_is_raised_and_releases_the_lock() -> None:
 def test_calls_of_other_threads_end_when_the_cluster_is_closed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(loop_thread, 'CLOSE_TIMEOUT', 0.1)
+    monkeypatch.setattr(portal, 'CLOSE_TIMEOUT', 0.1)
     is_held, is_running, is_closed = Event(), Event(), Event()
 
     def hold() -> None:
@@ -291,7 +292,7 @@ def test_cluster_is_refused_if_greenlets_replace_threads(monkeypatch: pytest.Mon
 
     cluster = blocking_node()
     with monkeypatch.context() as patch:
-        patch.setattr(loop_thread, 'Thread', Greenlet)
+        patch.setattr(portal, 'Thread', Greenlet)
         with pytest.raises(RuntimeError, match='let them share one cluster'):
             start_thread(lambda: asyncio.run(start_beside_an_event_loop())).result(LIMIT)
     with cluster:

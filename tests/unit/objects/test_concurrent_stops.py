@@ -11,7 +11,7 @@ from typing import Any, Optional
 
 import pytest
 
-from consensual import loop_thread
+from consensual._host import portal
 from consensual.raft.errors import NodeStopped
 from tests.unit.objects.clusters import LIMIT, blocking_node, start_thread
 
@@ -66,8 +66,8 @@ def test_second_close_returns_in_whichever_iteration_it_arrives(
     async def last_call() -> None:
         loop.remaining = iteration
 
-    loop, thread = SteppedLoop(), loop_thread.LoopThread('cluster', NodeStopped)
-    monkeypatch.setattr(loop_thread, 'new_event_loop', lambda: loop)
+    loop, thread = SteppedLoop(), portal.LoopThread('cluster', NodeStopped)
+    monkeypatch.setattr(portal, 'new_event_loop', lambda: loop)
     loop.call = lambda: thread.close(asyncio.sleep(0))
     thread.open()
     start_thread(lambda: thread.close(last_call())).result(LIMIT)
@@ -83,7 +83,7 @@ def test_caller_gets_an_error_although_its_call_ignores_the_cancellation(
             await asyncio.Event().wait()
         await asyncio.Event().wait()
 
-    monkeypatch.setattr(loop_thread, 'CLOSE_TIMEOUT', 0.01)
+    monkeypatch.setattr(portal, 'CLOSE_TIMEOUT', 0.01)
     cluster, is_running = blocking_node(), Event()
     with cluster:
         outcome = start_thread(lambda: cluster.run(stubborn()))

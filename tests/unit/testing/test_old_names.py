@@ -1,4 +1,4 @@
-"""Names of earlier releases still work, with a warning; see `consensual.old_names`."""
+"""Names of earlier releases still work, with a warning; see `consensual._compat`."""
 
 import asyncio
 from collections.abc import Callable, Iterator
@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 from yarl import URL
 
+from consensual._compat import RENAMED
 from consensual.http import Access
-from consensual.old_names import RENAMED
 from consensual.raft import Node, communication
 from consensual.raft.errors import NotMember
 from consensual.storage import MemoryStorage

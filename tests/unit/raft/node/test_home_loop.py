@@ -8,7 +8,7 @@ from threading import Thread
 
 import pytest
 
-from consensual.raft.driver.home_loop import HomeLoop
+from consensual._host.owning_loop import HomeLoop
 
 
 async def make_home_loop() -> HomeLoop:

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from consensual.log_text import FOLDER, MESSAGE_LIMIT, TRACEBACK_LIMIT
+from consensual._host.logs import FOLDER, MESSAGE_LIMIT, TRACEBACK_LIMIT
 from tests.support.cluster import Cluster, fail
 from tests.support.marks import in_virtual_time
 

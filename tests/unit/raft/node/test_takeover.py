@@ -5,7 +5,7 @@ import logging
 
 import pytest
 
-from consensual.raft.driver.takeover import TAKEOVER_TIMEOUT
+from consensual._host.takeover import TAKEOVER_TIMEOUT
 from consensual.raft.errors import StorageLocked
 from consensual.storage import MemoryStorage
 from tests.support.cluster import Cluster

@@ -38,8 +38,8 @@ from time import monotonic
 from typing import NamedTuple, NoReturn, Optional
 from zlib import crc32
 
-from consensual.raft.driver.processors import describe_error
-from consensual.raft.driver.threads import own_threads
+from consensual._host.logs import describe_error
+from consensual._host.threads import own_threads
 from consensual.raft.errors import ConsensualError, SnapshotFailed
 
 IS_SUPPORTED = sys.platform == 'linux'

@@ -12,7 +12,6 @@ returns such a future, or a "blocking portal" that is built on one.
 """
 
 import asyncio
-import os
 from asyncio import (
     AbstractEventLoop,
     Task,
@@ -32,7 +31,8 @@ from threading import RLock, Thread, current_thread
 from typing import Any, Generic, Optional, TypeVar
 from weakref import WeakSet
 
-from consensual.raft.driver.threads import Threads
+from consensual._host.fork import at_fork
+from consensual._host.threads import Threads
 
 Result = TypeVar('Result')
 
@@ -410,5 +410,4 @@ def _abandon_all() -> None:
         thread.abandon()
 
 
-if hasattr(os, 'register_at_fork'):
-    os.register_at_fork(after_in_child=_abandon_all)
+at_fork(after_in_child=_abandon_all)

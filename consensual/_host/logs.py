@@ -6,16 +6,18 @@ Importing this module adds the filter to the loggers of the package; `consensual
 """
 
 import logging
+import os
 import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 MESSAGE_LIMIT, TRACEBACK_LIMIT = 2000, 20_000
 """Maximum number of characters of a message and of a traceback, before characters are escaped."""
 
-FOLDER = __file__.removesuffix('log_text.py')
+FOLDER = str(Path(__file__).parents[1]) + os.sep
 """The folder of this package. The `pathname` of each record that the package logs is in it."""
 
 
@@ -68,6 +70,24 @@ def make_safe(record: logging.LogRecord) -> bool:
 def escape(text: str) -> str:
     """Return the text as one line, with escapes for what is not printable."""
     return ''.join(c if c.isprintable() else c.encode('unicode_escape').decode() for c in text)
+
+
+def describe_error(error: BaseException, show: Callable[[BaseException], str] = repr) -> str:
+    """Return the text of an exception, encodable as UTF-8 so that it can be stored and sent.
+
+    Never raises: if `show` fails, for example because of a broken `__repr__`, return the type name.
+    """
+    try:
+        return sendable(show(error))
+    except KeyboardInterrupt:
+        raise
+    except BaseException:  # noqa: BLE001 - of the user's exception class
+        return type(error).__name__
+
+
+def sendable(text: str) -> str:
+    """Return the text with characters that UTF-8 cannot encode (surrogates) as escapes."""
+    return text.encode('utf-8', 'backslashreplace').decode()
 
 
 def shorten(text: str, limit: int) -> str:

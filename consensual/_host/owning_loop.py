@@ -1,10 +1,10 @@
 """Checks that a call runs on the event loop that an object, such as a node or client, lives on."""
 
-import os
 from asyncio import get_running_loop
 from threading import get_ident
 from typing import Optional
 
+from consensual._host.fork import at_fork
 from consensual.raft.errors import WrongLoop
 
 _process = object()
@@ -16,8 +16,7 @@ def _replace_process() -> None:
     _process = object()
 
 
-if hasattr(os, 'register_at_fork'):
-    os.register_at_fork(after_in_child=_replace_process)
+at_fork(after_in_child=_replace_process)
 
 
 class HomeLoop:

@@ -1,19 +1,35 @@
-"""A forked process closes the sockets of its parent's nodes and clients.
+"""What happens in a child if the host forks. All fork hooks of the library are registered here.
 
-Otherwise the child would keep a node's port and connections open after the parent has exited. Other
-nodes would then notice the exit only by a timeout. Both processes share each socket, and also the
-`epoll` object of the event loop. So the child must not shut a connection down, nor use the event
-loop or its transports. It only releases its own descriptors, before `os.fork` returns.
+The child closes the sockets of its parent's nodes and clients. Otherwise it would keep them open
+after the parent has exited, and other nodes would notice the exit only by a timeout.
+
+Both processes share each socket, and also the `epoll` object of the event loop. So the child must
+not shut a connection down, nor use the event loop or its transports. It only releases its own
+descriptors, before `os.fork` returns.
 """
 
 import os
 import signal
 import sys
+from collections.abc import Callable
 from contextlib import suppress
 from socket import socket
 from weakref import WeakSet
 
 _sockets: WeakSet[socket] = WeakSet()
+
+
+def at_fork(**hooks: Callable[[], object]) -> None:
+    """Call `os.register_at_fork`, where the system can fork."""
+    if hasattr(os, 'register_at_fork'):
+        os.register_at_fork(**hooks)
+
+
+def never_free(item: object) -> None:
+    """Give an object a reference that is never released, not even when the interpreter ends."""
+    from ctypes import py_object, pythonapi  # noqa: PLC0415 - only a forked process needs it
+
+    pythonapi.Py_IncRef(py_object(item))
 
 
 def close_in_children(item: socket) -> None:
@@ -40,5 +56,4 @@ def _close_all() -> None:
             signal.set_wakeup_fd(-1)
 
 
-if hasattr(os, 'register_at_fork'):
-    os.register_at_fork(after_in_child=_close_all)
+at_fork(after_in_child=_close_all)
