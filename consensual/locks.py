@@ -19,8 +19,8 @@ from consensual._host.portal import LoopThread
 from consensual._host.signals import is_from_signal_handler
 from consensual.leases import ACQUIRE, Lease, NodeLease, hold, reason_of
 from consensual.machines.parameters import Seconds, check_key, decode
-from consensual.raft.driver.ports import is_being_cancelled
 from consensual.raft.errors import InvalidParameters, LockLost
+from consensual.raft.interfaces import is_being_cancelled
 from consensual.thread_lock import ThreadLock
 
 if TYPE_CHECKING:  # a client does not need the code of a node

@@ -31,7 +31,7 @@ from consensual.cli.text_input import (
     read_text,
     typed,
 )
-from consensual.raft.driver.validation import hide_credentials
+from consensual.raft.validation import hide_credentials
 from consensual.tls import TLS
 
 T = TypeVar('T')

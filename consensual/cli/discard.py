@@ -28,13 +28,13 @@ from consensual.cli.rest_client import (
 )
 from consensual.cli.terminal import printable
 from consensual.cli.text_input import path_argument
-from consensual.raft.driver.validation import id_of
 from consensual.raft.errors import StorageError, StorageFailed, StorageLocked
+from consensual.raft.validation import id_of
 from consensual.storage.private_files import make_private
 from consensual.storage.sqlite_paths import shared_memory_of, target_of, wal_of
 
 if TYPE_CHECKING:
-    from consensual.raft.core.effects import HardState
+    from consensual.raft import HardState
 
 TIMEOUT = 10.0
 """Default of --timeout: seconds to wait until a majority has all data."""

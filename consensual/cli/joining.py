@@ -2,7 +2,7 @@
 
 With these settings, the node does what an operator would do: it asks the other nodes by REST, with
 the operator token. So it can join a cluster whose members have never heard of it. With `peers`
-alone, nothing here is needed: the nodes form their cluster themselves; see `raft.core.founding`.
+alone, nothing here is needed: the nodes form their cluster themselves; see `raft.core.bootstrap`.
 """
 
 import asyncio
@@ -19,8 +19,8 @@ from consensual.cli.reminders import remind_while_unavailable
 from consensual.cli.rest_client import UNAVAILABLE, RequestError, RestClient
 from consensual.http.limits import ATTACH_LIMIT
 from consensual.raft import Node, Stored
-from consensual.raft.driver.validation import address_of, id_of, peers_of
 from consensual.raft.errors import ConsensualError, StorageError
+from consensual.raft.validation import address_of, id_of, peers_of
 
 JOIN_TIMEOUT, JOIN_PAUSE = 30.0, 0.5
 """Seconds to wait for the reply to an attach request, and before the next request."""

@@ -8,7 +8,7 @@ from yarl import URL
 
 from consensual.cli.config import why_unreachable
 from consensual.raft import Node, NodeStatus
-from consensual.raft.driver.validation import id_of
+from consensual.raft.validation import id_of
 
 FIRST_REMINDER, REMINDER = 3.0, 60.0
 """Seconds until the first reminder of a node that cannot serve, and between reminders."""

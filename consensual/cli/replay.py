@@ -18,22 +18,31 @@ from msgspec import Struct, structs
 from consensual import __version__
 from consensual.cli.terminal import printable
 from consensual.cli.text_input import number_argument, path_argument
-from consensual.raft.core.configuration import Address, Configuration, Member
-from consensual.raft.core.effects import Effects
-from consensual.raft.core.events import (
+from consensual.raft import Entry
+from consensual.raft.errors import ConsensualError, InvariantViolated
+from consensual.raft.records import (
+    Address,
+    Command,
+    Configuration,
+    Member,
+    OpenSession,
+    payload_count,
+)
+from consensual.raft.sansio import (
+    AppendEntries,
     ConnectionLost,
     DeadlineReached,
+    Effects,
     Event,
+    Reply,
     ReplyReceived,
+    Request,
     RequestFailed,
     RequestReceived,
     SnapshotTaken,
+    State,
     WriteCompleted,
 )
-from consensual.raft.core.log import Command, Entry, OpenSession, payload_count
-from consensual.raft.core.messages import AppendEntries, Reply, Request
-from consensual.raft.core.state import State
-from consensual.raft.errors import ConsensualError, InvariantViolated
 from consensual.testing.traces.recorder import (
     Begin,
     Divergence,

@@ -41,8 +41,8 @@ from consensual.cli.state_machine import load_state_machine
 from consensual.cli.text_input import path_argument
 from consensual.objects.cluster import file_name
 from consensual.raft import Node, Sender
-from consensual.raft.driver.regular_verification import verify_regularly
 from consensual.raft.errors import ConsensualError, StorageError
+from consensual.raft.regular_verification import verify_regularly
 
 DATABASE_NAME = 'node.db'
 """Name of the database file in the data folder."""

@@ -31,7 +31,7 @@ from consensual.cli.rest_client import (
 )
 from consensual.cli.terminal import printable
 from consensual.http.limits import ATTACH_LIMIT
-from consensual.raft.driver.validation import id_of
+from consensual.raft.validation import id_of
 
 HEAD = ('node', 'role', 'term', 'leader', 'last', 'commit', 'applied', 'snapshot', '')
 """The head of the table. The last column has notes and errors."""

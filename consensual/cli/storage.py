@@ -18,13 +18,10 @@ from yarl import URL
 from consensual.cli import discard
 from consensual.cli.terminal import printable, printable_json, progress
 from consensual.cli.text_input import number_argument, path_argument
-from consensual.raft.core import routing
-from consensual.raft.core.command_batches import unpack
-from consensual.raft.core.configuration import Address
-from consensual.raft.core.effects import HardState, Snapshot, Write
-from consensual.raft.core.log import Command, Entry, payload_count
-from consensual.raft.driver.validation import address_of
+from consensual.raft import Entry, HardState, Snapshot, Write
 from consensual.raft.errors import StorageCorrupted, StorageError
+from consensual.raft.records import Address, Command, assign_to_node, payload_count, unpack
+from consensual.raft.validation import address_of
 from consensual.storage.sqlite_paths import wal_of
 
 if TYPE_CHECKING:
@@ -233,7 +230,7 @@ def readdress(options: argparse.Namespace) -> None:
             )
     from consensual.storage.sqlite_writer import Database  # noqa: PLC0415 - as in `reading`
 
-    new = routing.assign_to_node(old, options.address.id, token_hex(8))
+    new = assign_to_node(old, options.address.id, token_hex(8))
     with closing(Database(options.path)) as database:
         database.load(accept_missing_wal=options.accept_missing_log)
         database.write(Write(number=1, hard_state=new))

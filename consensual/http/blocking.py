@@ -10,7 +10,7 @@ from consensual._host.portal import LoopThread
 from consensual.http.client import Client, ClientClosed, Consistency
 from consensual.locks import BlockingLocks
 from consensual.machines import KeyChange
-from consensual.raft.driver.status import NodeStatus
+from consensual.raft import NodeStatus
 from consensual.remote_object import RemoteObject, send
 
 

@@ -40,9 +40,8 @@ from consensual.http.pending_calls import (
 from consensual.http.tokens import check_token
 from consensual.locks import Locks
 from consensual.machines import KeyChange, watch
-from consensual.raft.driver import parameters as codec
-from consensual.raft.driver.status import NodeStatus
-from consensual.raft.driver.validation import check_timeout, hide_credentials
+from consensual.raft import NodeStatus
+from consensual.raft import parameters as codec
 from consensual.raft.errors import (
     CallerError,
     ClusterError,
@@ -56,6 +55,7 @@ from consensual.raft.errors import (
     ProcessorFailed,
     SessionLost,
 )
+from consensual.raft.validation import check_timeout, hide_credentials
 from consensual.remote_object import RemoteObject, send
 
 S = TypeVar('S')

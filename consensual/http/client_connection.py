@@ -27,7 +27,7 @@ from consensual.http.client_protocol import (
 from consensual.http.connection import Connection
 from consensual.http.connection_errors import explain
 from consensual.http.upgrade import UPGRADE, open_http
-from consensual.raft.driver.validation import hide_credentials
+from consensual.raft.validation import hide_credentials
 
 CONNECT_TIMEOUT = 10.0
 """Seconds in which the host of a node must accept the connection, even if the node is busy.

@@ -18,8 +18,8 @@ from msgspec import Struct
 from consensual._host.logs import describe_error
 from consensual.http.connection import InvalidFrame
 from consensual.raft import errors
-from consensual.raft.driver.parameters import SIZE_LIMIT as COMMAND_SIZE_LIMIT
 from consensual.raft.errors import ConsensualError
+from consensual.raft.parameters import SIZE_LIMIT as COMMAND_SIZE_LIMIT
 
 Message = TypeVar('Message')
 

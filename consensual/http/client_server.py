@@ -44,8 +44,7 @@ from consensual.http.query_turns import QueryTurns
 from consensual.http.responses import encode_result, error_response, hide_node_failure
 from consensual.http.unread_answers import PIECE, UnreadAnswers
 from consensual.http.upgrade import check_upgrade, serve_connection
-from consensual.raft.driver.command_requests import PendingCommand
-from consensual.raft.driver.parameters import decode
+from consensual.raft import PendingCommand
 from consensual.raft.errors import (
     ConsensualError,
     InvalidParameters,
@@ -57,6 +56,7 @@ from consensual.raft.errors import (
     ProcessorFailed,
     UnknownQuery,
 )
+from consensual.raft.parameters import decode
 
 SILENCE_LIMIT = 7.5
 """Seconds without any data from a client, until its connection counts as lost."""

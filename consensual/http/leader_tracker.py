@@ -13,7 +13,7 @@ from msgspec import Struct
 from yarl import URL
 
 from consensual.http.client_connection import ClientConnection, Unreachable
-from consensual.raft.driver.validation import hide_credentials
+from consensual.raft.validation import hide_credentials
 
 BACK_OFF, LONGEST_BACK_OFF = 0.03, 1.0
 """Average seconds until a node that could not be reached is tried again: the first delay, which

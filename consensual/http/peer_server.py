@@ -20,9 +20,9 @@ from consensual.http.responses import error_response
 from consensual.http.sender import MESSAGE_LIMIT, PEER_PATH, SILENCE_LIMIT, UNSENT_LIMIT
 from consensual.http.upgrade import check_upgrade, serve_connection
 from consensual.raft import MessageKind
-from consensual.raft.driver.ports import DirectEndpoint, Endpoint
-from consensual.raft.driver.validation import address_of
 from consensual.raft.errors import ConsensualError
+from consensual.raft.interfaces import DirectEndpoint, Endpoint
+from consensual.raft.validation import address_of
 
 CALL_LIMIT, CALL_BYTES = 1024, 8 * MESSAGE_LIMIT
 """Limits for the calls in progress on one connection: their number, and their messages in bytes.

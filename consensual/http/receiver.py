@@ -26,8 +26,8 @@ from consensual.http.sender import Sender
 from consensual.http.short_way import ShortWayProtocol, answer_repeated_requests
 from consensual.http.unread_answers import UnreadAnswers
 from consensual.raft import Receiver as _Receiver
-from consensual.raft.driver.ports import Endpoint
 from consensual.raft.errors import InvalidParameters, NodeStopped
+from consensual.raft.interfaces import Endpoint
 
 if TYPE_CHECKING:
     from consensual.http.etcd import EtcdApi

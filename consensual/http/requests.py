@@ -14,8 +14,8 @@ from yarl import URL
 
 from consensual import raft
 from consensual.http.client_protocol import TIMEOUT_LIMIT
-from consensual.raft.driver.validation import hide_credentials
 from consensual.raft.errors import InvalidAddress, InvalidParameters, NotMember, TooLarge
+from consensual.raft.validation import hide_credentials
 
 BODY_LIMIT = 1 << 20
 """Largest request body, in bytes."""

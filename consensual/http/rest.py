@@ -35,13 +35,13 @@ from consensual.http.responses import (
     status_of,
 )
 from consensual.http.unread_answers import UnreadAnswers
-from consensual.raft.driver.validation import VERIFICATION_TIMEOUT
 from consensual.raft.errors import (
     ConsensualError,
     InvalidParameters,
     OutcomeUnknown,
     UnknownAction,
 )
+from consensual.raft.validation import VERIFICATION_TIMEOUT
 
 if TYPE_CHECKING:
     from consensual.http.prometheus import PrometheusCollector

@@ -21,8 +21,8 @@ from consensual.http.rate_limited_warnings import RateLimitedWarnings
 from consensual.http.upgrade import open_http
 from consensual.raft import MessageKind, ReceiverUnavailable
 from consensual.raft import Sender as _Sender
-from consensual.raft.driver.ports import OnReply
 from consensual.raft.errors import ConsensualError
+from consensual.raft.interfaces import OnReply
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder().decode

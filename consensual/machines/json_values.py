@@ -7,8 +7,8 @@ import msgspec
 
 from consensual.machines.parameters import ENCODED_LIMIT
 from consensual.machines.store import from_latin
-from consensual.raft.driver.parameters import DEPTH_LIMIT
-from consensual.raft.driver.parameters import check as check_json
+from consensual.raft.parameters import DEPTH_LIMIT
+from consensual.raft.parameters import check as check_json
 
 
 def decode_value(characters: str) -> Any:

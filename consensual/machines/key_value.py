@@ -36,9 +36,9 @@ from consensual.machines.transactions import (
     from_base64,
 )
 from consensual.machines.watches import Watches
-from consensual.raft.driver.ports import Context, MachineHooks, Processor
-from consensual.raft.driver.processors import CommandHandler
 from consensual.raft.errors import InvalidParameters
+from consensual.raft.handlers import CommandHandler
+from consensual.raft.interfaces import Context, MachineHooks, Processor
 
 RANGE_DEFAULT, RANGE_LIMIT = 1000, 10_000
 """Number of items that `range` returns at most: by default, and as the maximum of `limit`."""

@@ -15,8 +15,8 @@ from msgspec import Struct
 from consensual.machines.parameters import Index, Seconds, check_key, decode, first_number
 from consensual.machines.queues import ANYONE, Queues
 from consensual.machines.table import Table
-from consensual.raft.driver.ports import Context, MachineHooks, Processor
-from consensual.raft.driver.processors import CommandHandler
+from consensual.raft.handlers import CommandHandler
+from consensual.raft.interfaces import Context, MachineHooks, Processor
 
 
 class _Name(Struct, forbid_unknown_fields=True):
@@ -82,7 +82,7 @@ class Lock:
     Names and owners are str of 1 to 1024 bytes of UTF-8. Invalid parameters raise
     `InvalidParameters` and change nothing. Queries use the time of the latest command.
 
-    Queues and the offset need release 2 (`consensual 2`) in use; see `raft.core.program`.
+    Queues and the offset need release 2 (`consensual 2`) in use; see `raft.core.versions`.
 
     processors, queries: the functions of the actions and the queries by name. The node calls them.
     """

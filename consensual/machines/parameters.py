@@ -8,9 +8,9 @@ from typing import Annotated, Any, TypeVar
 import msgspec
 from msgspec import Meta, Struct
 
-from consensual.raft.core import epochs
-from consensual.raft.driver.ports import Context
 from consensual.raft.errors import InvalidParameters
+from consensual.raft.interfaces import Context
+from consensual.raft.records import first_number as first_number_of
 
 KEY_LIMIT = 1024
 """Maximum length of a key, in bytes of UTF-8."""
@@ -86,4 +86,4 @@ def first_number(context: Context) -> int:
 
     See `raft.core.epochs`. The offset is 0 until the cluster uses release 2 (`consensual 2`).
     """
-    return epochs.first_number(context.term) if 'consensual 2' in context.changes else 0
+    return first_number_of(context.term) if 'consensual 2' in context.changes else 0

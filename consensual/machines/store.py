@@ -28,9 +28,9 @@ from consensual.machines.history import Change, ChangeHistory
 from consensual.machines.parameters import first_number
 from consensual.machines.sorted_keys import SortedKeys
 from consensual.machines.table import is_table_snapshot
-from consensual.raft.core import epochs
-from consensual.raft.driver.ports import Context
 from consensual.raft.errors import InvalidParameters
+from consensual.raft.interfaces import Context
+from consensual.raft.records import TERMS
 
 FORMAT = 2
 """Version of the snapshot format. Earlier versions of this library wrote snapshots of a `Table`."""
@@ -129,7 +129,7 @@ class Store:
 
         counts_revisions: False for `put`, `delete` and `cas`; see the docstring of the class.
         """
-        if context.term >= epochs.TERMS or (counts_revisions and not self._counts_revisions):
+        if context.term >= TERMS or (counts_revisions and not self._counts_revisions):
             self._begin_numbers(context, counts_revisions=counts_revisions)
         time = self.time = context.time
         self._index = context.index

@@ -19,8 +19,8 @@ from consensual.objects.normal_form import SCALARS
 from consensual.objects.records import is_cached, set_field
 from consensual.objects.used_shape import Narrow
 from consensual.raft import SupportsSnapshot
-from consensual.raft.driver.batches import Batches, Divided, join
-from consensual.raft.driver.parameters import check_round_trip
+from consensual.raft.chunks import Batches, Divided, join
+from consensual.raft.parameters import check_round_trip
 
 SLICE_SIZE = 100
 """Items of a large container that are converted at once."""
@@ -111,7 +111,7 @@ class Attributes:
         return {name: getattr(self._instance, name) for name in self._copiers}
 
     def view(self, comparison: Comparison, protocol: int = 1) -> Any:
-        """Return the state as JSON types. Large values are read lazily; see `raft.driver.batches`.
+        """Return the state as JSON types. Large values are read lazily; see `raft.chunks`.
 
         protocol: the active protocol version.
 

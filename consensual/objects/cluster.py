@@ -102,7 +102,7 @@ class Cluster(Locks, Generic[S]):
     ) -> None:
         from consensual.objects.machine import ObjectMachine  # noqa: PLC0415 - see above
         from consensual.objects.preparation import Preparation  # noqa: PLC0415
-        from consensual.raft.driver.validation import check_timeout  # noqa: PLC0415
+        from consensual.raft.validation import check_timeout  # noqa: PLC0415
 
         url, addresses = _check_addresses(url, peers)
         self.state = state
@@ -177,7 +177,7 @@ class Cluster(Locks, Generic[S]):
             await self._start()
 
     async def _start(self) -> None:
-        from consensual.raft.driver.regular_verification import (  # noqa: PLC0415 - see above
+        from consensual.raft.regular_verification import (  # noqa: PLC0415 - see above
             verify_regularly,
         )
 
@@ -341,7 +341,7 @@ def _check_addresses(
     url: Union[str, URL], peers: Collection[Union[str, URL]]
 ) -> tuple[URL, list[URL]]:
     """Return the addresses as URLs. Raises `InvalidParameters` or `InvalidAddress`."""
-    from consensual.raft.driver.validation import address_of  # noqa: PLC0415 - see above
+    from consensual.raft.validation import address_of  # noqa: PLC0415 - see above
 
     if isinstance(peers, str) or not peers:
         raise InvalidParameters(

@@ -13,7 +13,7 @@ from typing import Any
 
 from consensual.objects.normal_form import CONSTANTS
 from consensual.objects.records import slots_of
-from consensual.raft.driver.batches import Batches
+from consensual.raft.chunks import Batches
 
 FEW = 4000
 """Number of values that can be copied at once, which takes a few milliseconds."""

@@ -33,9 +33,8 @@ from consensual.objects.normal_form import (
 from consensual.objects.records import attributes_of, class_of, walk
 from consensual.objects.replicable_types import find_problem, ignores_fields, omits_defaults
 from consensual.objects.restoring import SETS, find_builder, has_hooks
-from consensual.raft.core.narrowing import encode_sorted
-from consensual.raft.core.program import RELEASE
-from consensual.raft.driver.batches import (
+from consensual.raft import RELEASE
+from consensual.raft.chunks import (
     SIZE,
     STEP,
     Batches,
@@ -46,6 +45,7 @@ from consensual.raft.driver.batches import (
     decode_part,
     join,
 )
+from consensual.raft.schema.downgrade import encode_sorted
 
 __all__ = ['Comparison', 'Copier', 'attributes_of']
 
@@ -181,7 +181,7 @@ class Copier(Generic[T]):
     def view(self, value: T, comparison: Comparison, protocol: int = 1) -> Any:
         """Return a value as JSON types, the same for equal values in all processes.
 
-        A large value is returned as one of the lazy classes of `raft.driver.batches`.
+        A large value is returned as one of the lazy classes of `raft.chunks`.
 
         Raises `ValueError` if a copy could behave differently; for a large value, when it is read.
         """

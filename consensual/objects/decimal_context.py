@@ -18,7 +18,7 @@ from typing import Any, Optional
 
 from msgspec import Struct, json
 
-from consensual.raft.driver.processors import ProcessorCall, current_processor
+from consensual.raft.handlers import ProcessorCall, current_processor
 
 logger = logging.getLogger('consensual')
 

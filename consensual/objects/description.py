@@ -1,4 +1,4 @@
-"""Describes the commands and the state of a Python object as a shape; see `raft.core.shapes`.
+"""Describes the commands and the state of a Python object as a shape; see `raft.schema.compatibility`.
 
 A shape is a JSON text with the types of the commands and of the state. Nodes compare their shapes
 during an upgrade.
@@ -19,8 +19,8 @@ from consensual.objects.defaults import Default, default_of
 from consensual.objects.methods import Method
 from consensual.objects.normal_form import copy_default, describe_state, fill_in_defaults
 from consensual.objects.records import LIMITS, annotation_of, class_of
-from consensual.raft.core.narrowing import encode_sorted
-from consensual.raft.core.shape_types import (
+from consensual.raft.schema.downgrade import encode_sorted
+from consensual.raft.schema.types import (
     ANY,
     OPTIONAL,
     REQUIRED,

@@ -17,7 +17,7 @@ from consensual.objects.defaults import default_of
 from consensual.objects.normal_form import fill_in_own_defaults
 from consensual.objects.records import annotation_of, attributes_of, is_cached
 from consensual.objects.restoring import ARRAYS
-from consensual.raft.driver.batches import SIZE, Batches
+from consensual.raft.chunks import SIZE, Batches
 
 Found = TypeVar('Found')
 

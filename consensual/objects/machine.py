@@ -2,7 +2,7 @@
 
 Marked methods have `@command` or `@query`, and a part is an object with such methods; see
 `methods`. The "program in use" is the version of the code that all members understand; see
-`raft.core.program`. To "narrow" a value is to leave out what that program lacks; see `used_shape`.
+`raft.core.versions`. To "narrow" a value is to leave out what that program lacks; see `used_shape`.
 `consensual N` means release N of this library.
 """
 
@@ -30,11 +30,11 @@ from consensual.objects.methods import Method, ReplicatedPart, has_methods
 from consensual.objects.programs import Programs
 from consensual.objects.used_shape import Narrow, UsedShape, find_used_shape
 from consensual.raft import CommandHandler, Processor
-from consensual.raft.core.program import Program
-from consensual.raft.driver.batches import Divided, join
-from consensual.raft.driver.parameters import SIZE_LIMIT
-from consensual.raft.driver.ports import MachineHooks
+from consensual.raft.chunks import Divided, join
 from consensual.raft.errors import ClusterForming, InvalidParameters, InvariantViolated
+from consensual.raft.interfaces import MachineHooks
+from consensual.raft.parameters import SIZE_LIMIT
+from consensual.raft.records import Program
 
 logger = logging.getLogger('consensual')
 
@@ -88,7 +88,7 @@ class MethodMachine:
 
     @cached_property
     def shape(self) -> str:
-        """What the commands and the state look like; see `raft.core.shapes`."""
+        """What the commands and the state look like; see `raft.schema.compatibility`."""
         methods = {name: each for part in self.parts for name, each in part.methods.items()}
         return describe(
             {name: method for name, method in methods.items() if method.is_command},

@@ -17,9 +17,9 @@ from msgspec.structs import astuple
 from consensual.objects.copying import Copier
 from consensual.objects.normal_form import SCALARS
 from consensual.raft import Context
-from consensual.raft.driver.parameters import CheckedText
-from consensual.raft.driver.processors import current_processor, is_in_processor
 from consensual.raft.errors import InvalidParameters, NodeStopped, WaitingInsideProcessor
+from consensual.raft.handlers import current_processor, is_in_processor
+from consensual.raft.parameters import CheckedText
 from consensual.remote_object import MARK
 
 S = TypeVar('S')

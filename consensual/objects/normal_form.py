@@ -16,7 +16,7 @@ import msgspec
 from msgspec import inspect
 
 from consensual.objects.records import annotation_of, class_of, walk
-from consensual.raft.core.narrowing import sort_set
+from consensual.raft.schema.downgrade import sort_set
 
 T = TypeVar('T')
 

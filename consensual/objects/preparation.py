@@ -1,7 +1,7 @@
 """Prepares a node for the commands and queries of a replicated object.
 
 During an upgrade, the nodes run different versions of the user's program. "The program in use" is
-what all members understand, as recorded in the log; see `raft.core.program`.
+what all members understand, as recorded in the log; see `raft.core.versions`.
 """
 
 import logging
@@ -13,7 +13,6 @@ from typing import Optional
 from consensual.objects.machine import SET_INITIAL_STATE, ObjectMachine
 from consensual.objects.programs import LACKS
 from consensual.raft import Node
-from consensual.raft.driver.validation import id_of
 from consensual.raft.errors import (
     ClusterError,
     ClusterForming,
@@ -23,6 +22,7 @@ from consensual.raft.errors import (
     OutcomeUnknown,
     UnknownAction,
 )
+from consensual.raft.validation import id_of
 
 RETRY_DELAY = 0.1
 """Seconds between two attempts."""

@@ -1,8 +1,9 @@
 """Limits the commands, results and state of a replicated object to what all members understand.
 
-A shape describes the types of the commands and of the state; see `raft.core.shapes`. During an
-upgrade, a node's own shape can have more commands and fields than the shape that is in use in its
-cluster. To narrow a value is to leave out what is not in use yet. See "Upgrades" in docs/design.md.
+A shape describes the types of the commands and of the state; see `raft.schema.compatibility`.
+During an upgrade, a node's own shape can have more commands and fields than the shape that is in
+use in its cluster. To narrow a value is to leave out what is not in use yet. See "Upgrades" in
+docs/design.md.
 """
 
 from collections.abc import Callable, Iterator
@@ -11,10 +12,7 @@ from typing import Any, Optional
 
 import msgspec
 
-from consensual.raft.core.narrowing import Narrower, Unused
-from consensual.raft.core.shape_types import Shape, decode
-from consensual.raft.core.shapes import add_commands, commands_of
-from consensual.raft.driver.batches import (
+from consensual.raft.chunks import (
     Batches,
     Deferred,
     Divided,
@@ -24,6 +22,9 @@ from consensual.raft.driver.batches import (
     join,
 )
 from consensual.raft.errors import NotInUse
+from consensual.raft.schema.compatibility import add_commands, commands_of
+from consensual.raft.schema.downgrade import Narrower, Unused
+from consensual.raft.schema.types import Shape, decode
 
 Narrow = Callable[[Any], Any]
 

@@ -9,11 +9,16 @@ if TYPE_CHECKING:
     from consensual.raft import communication as plain  # an earlier name, which still works
     from consensual.raft.core.effects import HardState, Snapshot, Stored, Write
     from consensual.raft.core.log import Entry
-    from consensual.raft.core.program import RELEASE
     from consensual.raft.core.roles import RoleName
-    from consensual.raft.driver.member_reports import Unverified, Verification
+    from consensual.raft.core.versions import RELEASE
     from consensual.raft.driver.metrics import NodeMetrics, PeerMetrics
-    from consensual.raft.driver.ports import (
+    from consensual.raft.driver.operations import Operations
+    from consensual.raft.driver.reports import MemberReport, Unverified, Verification
+    from consensual.raft.driver.requests.commands import PendingCommand
+    from consensual.raft.driver.status import NodeStatus
+    from consensual.raft.errors import ConsensualError, ReceiverUnavailable
+    from consensual.raft.handlers import CommandHandler
+    from consensual.raft.interfaces import (
         Context,
         Endpoint,
         Expiring,
@@ -26,40 +31,40 @@ if TYPE_CHECKING:
         Storage,
         SupportsSnapshot,
     )
-    from consensual.raft.driver.processors import CommandHandler
-    from consensual.raft.driver.status import NodeStatus
-    from consensual.raft.errors import ConsensualError, ReceiverUnavailable
     from consensual.raft.node import Node
 else:
     __getattr__, __dir__ = load_lazily(
         __name__,
         {
-            'CommandHandler': 'consensual.raft.driver.processors',
+            'CommandHandler': 'consensual.raft.handlers',
             'ConsensualError': 'consensual.raft.errors',
-            'Context': 'consensual.raft.driver.ports',
-            'Endpoint': 'consensual.raft.driver.ports',
+            'Context': 'consensual.raft.interfaces',
+            'Endpoint': 'consensual.raft.interfaces',
             'Entry': 'consensual.raft.core.log',
-            'Expiring': 'consensual.raft.driver.ports',
+            'Expiring': 'consensual.raft.interfaces',
             'HardState': 'consensual.raft.core.effects',
-            'MessageKind': 'consensual.raft.driver.ports',
+            'MemberReport': 'consensual.raft.driver.reports',
+            'MessageKind': 'consensual.raft.interfaces',
             'Node': 'consensual.raft.node',
             'NodeMetrics': 'consensual.raft.driver.metrics',
             'NodeStatus': 'consensual.raft.driver.status',
-            'Observer': 'consensual.raft.driver.ports',
+            'Observer': 'consensual.raft.interfaces',
+            'Operations': 'consensual.raft.driver.operations',
             'PeerMetrics': 'consensual.raft.driver.metrics',
-            'Processor': 'consensual.raft.driver.ports',
-            'RELEASE': 'consensual.raft.core.program',
-            'Receiver': 'consensual.raft.driver.ports',
+            'PendingCommand': 'consensual.raft.driver.requests.commands',
+            'Processor': 'consensual.raft.interfaces',
+            'RELEASE': 'consensual.raft.core.versions',
+            'Receiver': 'consensual.raft.interfaces',
             'ReceiverUnavailable': 'consensual.raft.errors',
             'RoleName': 'consensual.raft.core.roles',
-            'Sender': 'consensual.raft.driver.ports',
+            'Sender': 'consensual.raft.interfaces',
             'Snapshot': 'consensual.raft.core.effects',
-            'StateMachine': 'consensual.raft.driver.ports',
-            'Storage': 'consensual.raft.driver.ports',
+            'StateMachine': 'consensual.raft.interfaces',
+            'Storage': 'consensual.raft.interfaces',
             'Stored': 'consensual.raft.core.effects',
-            'SupportsSnapshot': 'consensual.raft.driver.ports',
-            'Unverified': 'consensual.raft.driver.member_reports',
-            'Verification': 'consensual.raft.driver.member_reports',
+            'SupportsSnapshot': 'consensual.raft.interfaces',
+            'Unverified': 'consensual.raft.driver.reports',
+            'Verification': 'consensual.raft.driver.reports',
             'Write': 'consensual.raft.core.effects',
             'communication': 'consensual.raft.communication',
             'errors': 'consensual.raft.errors',
@@ -77,11 +82,14 @@ __all__ = [
     'Expiring',
     'HardState',
     'NodeMetrics',
+    'MemberReport',
     'MessageKind',
     'Node',
     'NodeStatus',
     'Observer',
+    'Operations',
     'PeerMetrics',
+    'PendingCommand',
     'Processor',
     'Receiver',
     'ReceiverUnavailable',

@@ -9,11 +9,11 @@ from warnings import warn
 
 from yarl import URL
 
-from consensual.raft.driver.ports import Endpoint, MessageKind
-from consensual.raft.driver.ports import Receiver as _Receiver
-from consensual.raft.driver.ports import Sender as _Sender
-from consensual.raft.driver.validation import id_of
 from consensual.raft.errors import ConsensualError, NodeStopped, ReceiverUnavailable
+from consensual.raft.interfaces import Endpoint, MessageKind
+from consensual.raft.interfaces import Receiver as _Receiver
+from consensual.raft.interfaces import Sender as _Sender
+from consensual.raft.validation import id_of
 
 
 class Sender(_Sender):

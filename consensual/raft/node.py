@@ -18,25 +18,26 @@ from consensual._compat import with_old_names
 from consensual.raft.core.events import ConnectionLost
 from consensual.raft.core.messages import MessageKind
 from consensual.raft.core.state import Settings
-from consensual.raft.driver.applier import Applier
-from consensual.raft.driver.client_sessions import ClientSessions
+from consensual.raft.driver.apply.applier import Applier
 from consensual.raft.driver.lifecycle import Lifecycle, Run
-from consensual.raft.driver.member_reports import Verification
 from consensual.raft.driver.metrics import MetricsReporter, NodeMetrics, measure_node
 from consensual.raft.driver.operations import Operations, as_text
-from consensual.raft.driver.parameters import CheckedText
-from consensual.raft.driver.peer_client import PeerClient
-from consensual.raft.driver.ports import Observer, Processor, Sender, StateMachine, Storage
-from consensual.raft.driver.processors import (
+from consensual.raft.driver.peers import PeerClient
+from consensual.raft.driver.recording import Recorder
+from consensual.raft.driver.reports import Verification
+from consensual.raft.driver.requests.clients import ClientSessions
+from consensual.raft.driver.runtime import RaftRuntime
+from consensual.raft.driver.status import NodeStatus, Watchers, make_status
+from consensual.raft.errors import InvalidParameters, UnknownQuery
+from consensual.raft.handlers import (
     admit,
     collect_processors,
     describe,
     forbid_in_processor,
 )
-from consensual.raft.driver.recording import Recorder
-from consensual.raft.driver.runtime import RaftRuntime
-from consensual.raft.driver.status import NodeStatus, Watchers, make_status
-from consensual.raft.driver.validation import (
+from consensual.raft.interfaces import Observer, Processor, Sender, StateMachine, Storage
+from consensual.raft.parameters import CheckedText
+from consensual.raft.validation import (
     CHANGE_TIMEOUT,
     AnyURL,
     address_of,
@@ -45,7 +46,6 @@ from consensual.raft.driver.validation import (
     peers_of,
     settings_of,
 )
-from consensual.raft.errors import InvalidParameters, UnknownQuery
 
 Consistency = Literal['linearizable', 'local']
 

@@ -8,7 +8,7 @@ from pathlib import Path
 from secrets import token_hex
 from zlib import crc32
 
-from consensual.raft.core.effects import Stored, Write
+from consensual.raft import Stored, Write
 from consensual.raft.errors import StorageCorrupted, StorageError, StorageFailed, StorageFull
 from consensual.storage.sqlite_errors import to_storage_error
 from consensual.storage.sqlite_paths import shared_memory_of, wal_of

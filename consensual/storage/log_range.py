@@ -6,7 +6,7 @@ the fields of a write.
 
 from typing import NamedTuple
 
-from consensual.raft.core.effects import Write
+from consensual.raft import Write
 from consensual.raft.errors import InvariantViolated
 
 

@@ -7,8 +7,8 @@ from collections.abc import Awaitable, Callable
 from typing import Optional
 
 from consensual._compat import with_old_names
-from consensual.raft.driver.ports import Stored, Write
 from consensual.raft.errors import StorageLocked
+from consensual.raft.interfaces import Stored, Write
 from consensual.storage.stored_state import StoredState
 
 DurableAfter = Callable[[], Awaitable[None]]

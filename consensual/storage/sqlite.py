@@ -18,9 +18,9 @@ from typing import Any, Optional, Union
 from weakref import WeakKeyDictionary, WeakSet, finalize
 
 from consensual._host.threads import own_threads
-from consensual.raft.core.log import payload_size
-from consensual.raft.driver.ports import Stored, Write
 from consensual.raft.errors import InvalidParameters, StorageFailed, StorageLocked
+from consensual.raft.interfaces import Stored, Write
+from consensual.raft.records import payload_size
 from consensual.storage.sqlite_paths import target_of, wal_of
 from consensual.storage.sqlite_schema import PIECE_BYTES
 from consensual.storage.sqlite_writer import Database

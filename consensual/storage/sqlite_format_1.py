@@ -9,8 +9,8 @@ from typing import Optional
 
 import msgspec
 
-from consensual.raft.core.effects import Stored
-from consensual.raft.core.log import Command, Entry, NoOp, OpenSession, Payload
+from consensual.raft import Entry, Stored
+from consensual.raft.records import Command, NoOp, OpenSession, Payload
 from consensual.storage import sqlite_schema as records
 from consensual.storage.sqlite_schema import FORMAT, Row
 

@@ -14,8 +14,7 @@ from secrets import token_hex
 from typing import Any, Optional
 
 from consensual import __version__
-from consensual.raft.core.effects import HardState, Snapshot, Stored
-from consensual.raft.core.log import Entry
+from consensual.raft import Entry, HardState, Snapshot, Stored
 from consensual.raft.errors import StorageError, StorageFailed
 from consensual.storage import sqlite_format_1
 from consensual.storage import sqlite_schema as records

@@ -11,17 +11,18 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import astuple
 
-from consensual.raft.core.configuration import Address, Configuration, Member
-from consensual.raft.core.effects import HardState, Snapshot
-from consensual.raft.core.log import (
+from consensual.raft import RELEASE, Entry, HardState, Snapshot
+from consensual.raft.records import (
+    Address,
     Command,
-    Entry,
+    Configuration,
     Founding,
+    Member,
     OpenSession,
+    Program,
     Reconfiguration,
     payload_size,
 )
-from consensual.raft.core.program import RELEASE, Program
 
 FORMAT = 2
 """The version of the tables below. Files of format 1 are converted: see `sqlite_format_1`."""

@@ -15,8 +15,7 @@ from weakref import WeakSet
 from msgspec import Struct
 
 from consensual._host.fork import at_fork, never_free
-from consensual.raft.core.effects import HardState, Snapshot, Stored, Write
-from consensual.raft.core.log import Entry
+from consensual.raft import Entry, HardState, Snapshot, Stored, Write
 from consensual.raft.errors import InvariantViolated, StorageError, StorageFailed, StorageFull
 from consensual.storage import sqlite_format_1
 from consensual.storage import sqlite_schema as records

@@ -8,9 +8,8 @@ from collections.abc import Sequence
 from copy import copy
 from typing import Optional, Self
 
-from consensual.raft.core.effects import HardState, Snapshot
-from consensual.raft.core.log import Entry
-from consensual.raft.driver.ports import Stored, Write
+from consensual.raft import Entry, HardState, Snapshot
+from consensual.raft.interfaces import Stored, Write
 from consensual.storage.log_range import LogRange, erases_snapshot
 
 

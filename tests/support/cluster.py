@@ -13,7 +13,7 @@ from typing import Any, NamedTuple, Optional, Self
 from yarl import URL
 
 from consensual.raft import MessageKind, Node, ReceiverUnavailable, communication
-from consensual.raft.driver.ports import MachineHooks
+from consensual.raft.interfaces import MachineHooks
 from consensual.storage import MemoryStorage
 from consensual.testing.traces.recorder import Trace, save_failure_trace
 from tests.support.ledger import Ledger

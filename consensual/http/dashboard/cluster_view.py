@@ -21,8 +21,7 @@ from consensual.http.dashboard.members import (
     make_members,
     name_of,
 )
-from consensual.raft import NodeStatus
-from consensual.raft.driver.member_reports import MemberReport
+from consensual.raft import MemberReport, NodeStatus
 from consensual.raft.errors import ConsensualError
 
 INTERVAL = 1.0

@@ -7,8 +7,7 @@ from msgspec import Struct, to_builtins
 from yarl import URL
 
 from consensual.http.limits import MAX_LAG
-from consensual.raft import NodeMetrics, NodeStatus
-from consensual.raft.driver.member_reports import MemberReport
+from consensual.raft import MemberReport, NodeMetrics, NodeStatus
 
 SILENCE = 2.5
 """Seconds without a report after which a member is silent. A busy member may miss one report."""

@@ -5,7 +5,7 @@ from typing import Any
 
 from consensual import raft
 from consensual.http.etcd.responses import without_defaults
-from consensual.raft.driver.validation import id_of as node_id_of
+from consensual.raft.validation import id_of as node_id_of
 
 VERSION = '3.5.21'
 """The version of etcd that a node reports to clients.

@@ -15,7 +15,7 @@ from consensual import raft
 from consensual.http.etcd.errors import invalid
 from consensual.machines.parameters import REQUEST_LIMIT
 from consensual.machines.transactions import TOO_LARGE, Put, Transaction, count_bytes, to_base64
-from consensual.raft.driver.parameters import SIZE_LIMIT
+from consensual.raft.parameters import SIZE_LIMIT
 
 SHORT_COMMAND = 1 << 10
 """Up to this size in bytes, a command is used without checking whether another would be shorter."""

@@ -46,7 +46,8 @@ def pack(
     group: list[Command] = []
     size, expected = 0, None
     for payload in payloads:
-        # A command in session 0 is a marker, which is never applied; see `driver.verification`.
+        # A command in session 0 is a marker, which is never applied; see
+        # `driver.background.verification`.
         if type(payload) is not Command or not payload.session:
             groups.append(payload)
             expected = None

@@ -69,7 +69,7 @@ def detach(state: State, *, is_replaced: bool) -> None:
 
     A learner's data are a copy that was never needed for a commit, and an empty node can be
     attached again. A voter also erases its data if its cluster was not founded yet (see
-    `founding`): they contain no commands, and would keep the other nodes from founding a new one.
+    `bootstrap`): they contain no commands, and would keep the other nodes from founding a new one.
 
     is_replaced: the node is still a member, but with a later incarnation. So it was started with
         an old copy of its data.

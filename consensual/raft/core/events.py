@@ -9,7 +9,7 @@ from msgspec import Struct
 
 from consensual.raft.core.configuration import Incarnation, NodeId
 from consensual.raft.core.messages import Reply, Request
-from consensual.raft.core.program import Program
+from consensual.raft.core.versions import Program
 
 RequestId = int
 """The number that the driver gives to a received request, to find the call that gets the reply."""

@@ -16,9 +16,9 @@ from consensual.raft.core import replication
 from consensual.raft.core.configuration import Configuration, Member, NodeId
 from consensual.raft.core.effects import INFO
 from consensual.raft.core.log import Reconfiguration
-from consensual.raft.core.program import changes_of
 from consensual.raft.core.roles import Leader
 from consensual.raft.core.state import State
+from consensual.raft.core.versions import changes_of
 
 FAILURE_LIMIT = 64
 """Number of failed membership changes whose errors are kept for callers that retry."""

@@ -30,11 +30,11 @@ from consensual.raft.core.messages import (
     Refused,
     Route,
 )
-from consensual.raft.core.program import find_incompatible
 from consensual.raft.core.progress import CatchUpRound, Progress
 from consensual.raft.core.roles import Follower, Leader, PendingAttachment
 from consensual.raft.core.routing import is_empty
 from consensual.raft.core.state import State
+from consensual.raft.core.versions import find_incompatible
 from consensual.raft.errors import (
     InvalidAddress,
     NodeNotEmpty,
@@ -276,7 +276,7 @@ def _promote_learners(state: State, leader: Leader) -> bool:
         return False  # the leader was stalled: wait for replies, as these learners may have crashed
     ready = [progress.member for progress in present if progress.is_caught_up]
     if state.latest_configuration.change.peers_to_join.keys() - {member.id for member in ready}:
-        return False  # all nodes of a new cluster become voters in one change; see `founding`
+        return False  # all nodes of a new cluster become voters in one change; see `bootstrap`
     if not ready or any(
         progress.round is not None and progress.round.began_at > since
         for progress in present

@@ -10,7 +10,7 @@ from typing import Annotated, Optional, Union
 from msgspec import Meta, Struct, json
 
 from consensual.raft.core.configuration import Address, Configuration, NodeId
-from consensual.raft.core.program import Program
+from consensual.raft.core.versions import Program
 from consensual.raft.errors import InvariantViolated
 
 ENTRY_OVERHEAD = 64

@@ -7,7 +7,7 @@ does.
 from math import inf
 from typing import Optional
 
-from consensual.raft.core import founding, joint, learners, replication, terms, transfer
+from consensual.raft.core import bootstrap, joint, learners, replication, terms, transfer
 from consensual.raft.core.commitment import has_committed_in_own_term
 from consensual.raft.core.configuration import Configuration, NodeId
 from consensual.raft.core.events import RequestId
@@ -165,7 +165,7 @@ def is_changing(state: State, leader: Leader, request: ChangeMembership) -> bool
 
 def _refuse_attachment(state: State, request: ChangeMembership) -> Optional[Refused]:
     if not state.is_open:
-        obstacles = '; '.join(founding.find_obstacles(state))
+        obstacles = '; '.join(bootstrap.find_obstacles(state))
         return _refused(
             MembershipChangeInProgress,
             f'the cluster is still being founded ({obstacles}): retry later',
@@ -191,7 +191,7 @@ def _refuse_detachment(
 ) -> Optional[Refused]:
     missing = state.latest_configuration.change.peers_to_join
     for node_id in request.detach:
-        # A node that a new cluster still waits for can be detached, too; see `founding`.
+        # A node that a new cluster still waits for can be detached, too; see `bootstrap`.
         if state.configuration.find(node_id) is None and node_id not in missing:
             return _refused(
                 UnknownMember, f'{node_id} is not a member of the cluster: check its URL'
@@ -243,7 +243,7 @@ def advance_change(state: State, leader: Leader) -> None:
         return transfer.hand_over_after_removal(state, leader)
     if leader.detachment is not None and _advance_detachment(state, leader, leader.detachment):
         return None
-    if not founding.advance_founding(state, leader):
+    if not bootstrap.advance_founding(state, leader):
         learners.advance_learners(state, leader)
     return None
 
@@ -301,7 +301,7 @@ def peer_urls_key(state: State) -> object:
         state.latest_configuration,
         state.committed_configuration,
         state.is_attached,
-        founding.is_discovering(state),
+        bootstrap.is_discovering(state),
     )
 
 
@@ -312,7 +312,7 @@ def peer_urls(state: State) -> dict[NodeId, str]:
     know of their removal yet.
     """
     if not state.is_attached:
-        peers = state.settings.peers if founding.is_discovering(state) else ()
+        peers = state.settings.peers if bootstrap.is_discovering(state) else ()
         return {address.id: address.url for address in peers if address.id != state.id}
     urls = {
         member.id: member.url

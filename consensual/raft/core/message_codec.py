@@ -22,8 +22,8 @@ from consensual.raft.core.messages import (
     Request,
     Route,
 )
-from consensual.raft.core.program import RELEASE
 from consensual.raft.core.raft import REQUEST_RULES
+from consensual.raft.core.versions import RELEASE
 from consensual.raft.errors import InvalidMessage
 
 Message = TypeVar('Message')

@@ -21,7 +21,7 @@ from msgspec import Struct, field
 
 from consensual.raft.core.configuration import Address, Incarnation, NodeId
 from consensual.raft.core.log import Command, Entry, Natural, OpenSession, Reconfiguration
-from consensual.raft.core.program import Program
+from consensual.raft.core.versions import Program
 
 PROTOCOL_VERSION = 1
 """The version of all messages but `AppendEntries` and `InstallSnapshot`.
@@ -245,7 +245,7 @@ class InstallSnapshot(Struct, frozen=True):
 
 
 class Discover(Struct, frozen=True):
-    """A node asks another one for its cluster and incarnation, to found a cluster; see `founding`.
+    """A node asks another one for its cluster and incarnation, to found a cluster; see `bootstrap`.
 
     incarnation: the receiver's incarnation in the sender's configuration; '' if the configuration
         does not have it.

@@ -12,10 +12,10 @@ from typing import Any, Generic, Optional, TypeVar
 from msgspec import Struct
 
 from consensual.raft.core import (
+    bootstrap,
     commitment,
     departure,
     election,
-    founding,
     learners,
     membership,
     prevote,
@@ -196,11 +196,11 @@ class Raft:
     def _handle_deadline(self) -> None:
         state = self.state
         # The driver may report a deadline that has moved since, so compare it with the time.
-        if founding.is_discovering(state) and state.now >= state.discovery_deadline:
-            founding.ask_others(state)
+        if bootstrap.is_discovering(state) and state.now >= state.discovery_deadline:
+            bootstrap.ask_others(state)
         match state.role:
             case Leader() as leader if state.now >= leader.heartbeat_deadline:
-                founding.attach_missing(state, leader)
+                bootstrap.attach_missing(state, leader)
                 if leader.attachment is not None:
                     learners.repeat_inquiries(state, leader.attachment)
                 replication.send_heartbeats(state, leader)
@@ -217,14 +217,14 @@ class Raft:
             deadline = role.heartbeat_deadline
         else:
             deadline = inf if isinstance(role, Detached) else role.election_deadline
-        if founding.is_discovering(state):
+        if bootstrap.is_discovering(state):
             deadline = min(deadline, state.discovery_deadline)
         return deadline if deadline < inf else None
 
     def _handle_request(self, call: RequestId, request: Request) -> None:
         state = self.state
         refusal = routing.check_route(state, request)
-        refusal = refusal or founding.refuse_while_forming(state, request)
+        refusal = refusal or bootstrap.refuse_while_forming(state, request)
         if refusal:
             return state.durability.reply_now(call, refusal)
         # A detached node (one without a cluster) gets AppendEntries here only if it is empty; see
@@ -304,12 +304,12 @@ REQUEST_RULES: Mapping[type[Request], RequestRules[Any]] = {
         RequestRules(
             Inquire, (InquireReply,), learners.handle_inquire, learners.handle_inquire_reply
         ),
-        RequestRules(Discover, (DiscoverReply,), founding.handle_discover, founding.handle_reply),
+        RequestRules(Discover, (DiscoverReply,), bootstrap.handle_discover, bootstrap.handle_reply),
         RequestRules(
             ChangeMembership,
             (Accepted,),
             membership.handle_change_membership,
-            founding.handle_reply,  # only if a new node asked; the driver handles other replies
+            bootstrap.handle_reply,  # only if a new node asked; the driver handles other replies
         ),
         RequestRules(Propose, (Accepted,), replication.handle_propose, handled_by_driver),
         RequestRules(ReadIndex, (ReadIndexReply,), reads.handle_read_index, handled_by_driver),

@@ -13,8 +13,8 @@ from typing import ClassVar, Literal, Optional, Union
 from consensual.raft.core.configuration import Address, Incarnation, Member, NodeId
 from consensual.raft.core.events import RequestId
 from consensual.raft.core.messages import ReadIndex
-from consensual.raft.core.program import Program
 from consensual.raft.core.progress import Progress
+from consensual.raft.core.versions import Program
 
 RoleName = Literal['detached', 'follower', 'pre_candidate', 'candidate', 'leader']
 

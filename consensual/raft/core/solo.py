@@ -16,11 +16,11 @@ from consensual.raft.core.effects import INFO, Snapshot
 from consensual.raft.core.epochs import first_term_after
 from consensual.raft.core.events import RestoreRequested
 from consensual.raft.core.log import Reconfiguration
-from consensual.raft.core.program import Program, extend, find_incompatible
 from consensual.raft.core.replication import append_as_leader
 from consensual.raft.core.roles import Leader
 from consensual.raft.core.routing import is_empty
 from consensual.raft.core.state import State
+from consensual.raft.core.versions import Program, extend, find_incompatible
 from consensual.raft.errors import (
     MembershipChangeInProgress,
     NodeNotEmpty,

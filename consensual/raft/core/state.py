@@ -30,10 +30,10 @@ from consensual.raft.core.effects import (
 )
 from consensual.raft.core.log import Entry, Log, Reconfiguration
 from consensual.raft.core.messages import DiscoverReply, Route
-from consensual.raft.core.program import Program, find_incompatible
 from consensual.raft.core.roles import Detached, Follower, Leader, Role
 from consensual.raft.core.sessions import CAPACITY
 from consensual.raft.core.snapshot_transfer import IncomingSnapshot
+from consensual.raft.core.versions import Program, find_incompatible
 from consensual.raft.errors import ProgramOutdated, StorageCorrupted
 
 

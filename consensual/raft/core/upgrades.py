@@ -14,9 +14,9 @@ from consensual.raft.core import joint
 from consensual.raft.core.commitment import has_committed_in_own_term
 from consensual.raft.core.effects import INFO
 from consensual.raft.core.events import MemberProgram, ProgramsReported
-from consensual.raft.core.program import Program, smallest
 from consensual.raft.core.roles import Leader
 from consensual.raft.core.state import State
+from consensual.raft.core.versions import Program, smallest
 from consensual.raft.errors import NotInUse
 
 UPGRADE_DELAY = 24 * 3600.0

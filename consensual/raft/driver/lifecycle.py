@@ -20,19 +20,19 @@ from typing import Any, Optional
 
 from consensual._host.owning_loop import HomeLoop, wrong_loop_error
 from consensual.raft.core.state import State
-from consensual.raft.driver.backlog_reporter import BacklogReporter
-from consensual.raft.driver.command_check import CommandCheck
-from consensual.raft.driver.command_requests import CommandRequests
-from consensual.raft.driver.divergence import Divergence
-from consensual.raft.driver.expiry_requests import ExpiryRequests
-from consensual.raft.driver.member_reports import MemberReports
-from consensual.raft.driver.membership_requests import MembershipRequests
-from consensual.raft.driver.read_requests import ReadRequests
-from consensual.raft.driver.retained_results import RetainedResults
+from consensual.raft.driver.background.backlog import BacklogReporter
+from consensual.raft.driver.background.divergence import Divergence
+from consensual.raft.driver.background.expiry import ExpiryRequests
+from consensual.raft.driver.background.results import RetainedResults
+from consensual.raft.driver.background.snapshots import Snapshotter
+from consensual.raft.driver.background.upgrades import Upgrades
+from consensual.raft.driver.background.verification import Verifier
+from consensual.raft.driver.reports import MemberReports
+from consensual.raft.driver.requests.admission import CommandCheck
+from consensual.raft.driver.requests.commands import CommandRequests
+from consensual.raft.driver.requests.membership import MembershipRequests
+from consensual.raft.driver.requests.reads import ReadRequests
 from consensual.raft.driver.runtime import RaftRuntime
-from consensual.raft.driver.snapshotter import Snapshotter
-from consensual.raft.driver.upgrades import Upgrades
-from consensual.raft.driver.verification import Verifier
 from consensual.raft.errors import ConsensualError, NodeStopped, WrongLoop
 
 

@@ -20,10 +20,10 @@ from consensual.raft.core.log import Command, payload_count
 from consensual.raft.core.progress import Progress
 from consensual.raft.core.roles import Follower, Leader
 from consensual.raft.core.state import State
-from consensual.raft.driver.applier import Applier
-from consensual.raft.driver.ports import Observer
-from consensual.raft.driver.run_part import RunPart
+from consensual.raft.driver.apply.applier import Applier
+from consensual.raft.driver.apply.entries import RunPart
 from consensual.raft.driver.status import count_up_to
+from consensual.raft.interfaces import Observer
 
 
 @with_old_names

@@ -1,6 +1,6 @@
 """Operations for administrators: membership, leadership transfer, snapshots, backups, reset.
 
-See `membership_requests` for how changes are requested from the leader.
+See `membership` for how changes are requested from the leader.
 """
 
 from collections.abc import Awaitable, Collection, Coroutine
@@ -16,17 +16,9 @@ from consensual.raft.core.events import (
     SoloRequested,
 )
 from consensual.raft.core.state import Settings
-from consensual.raft.driver.applier import Applier
+from consensual.raft.driver.apply.applier import Applier
 from consensual.raft.driver.lifecycle import Lifecycle, Run
-from consensual.raft.driver.member_reports import MemberReport, Verification, for_users
-from consensual.raft.driver.processors import forbid_in_processor
-from consensual.raft.driver.validation import (
-    CHANGE_TIMEOUT,
-    VERIFICATION_TIMEOUT,
-    AnyURL,
-    address_of,
-    check_timeout,
-)
+from consensual.raft.driver.reports import MemberReport, Verification, for_users
 from consensual.raft.errors import (
     AlreadyMember,
     ConsensualError,
@@ -36,6 +28,14 @@ from consensual.raft.errors import (
     OutcomeUnknown,
     SnapshotUnsupported,
     UnknownMember,
+)
+from consensual.raft.handlers import forbid_in_processor
+from consensual.raft.validation import (
+    CHANGE_TIMEOUT,
+    VERIFICATION_TIMEOUT,
+    AnyURL,
+    address_of,
+    check_timeout,
 )
 
 

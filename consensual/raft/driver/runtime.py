@@ -37,20 +37,11 @@ from consensual.raft.core.membership import peer_urls, peer_urls_key
 from consensual.raft.core.messages import GetReport, Refused, Reply, ReportReply, Request, Route
 from consensual.raft.core.raft import Raft
 from consensual.raft.core.state import Settings, State
-from consensual.raft.driver.applier import Applier
+from consensual.raft.driver.apply.applier import Applier
+from consensual.raft.driver.apply.entries import RunPart
 from consensual.raft.driver.metrics import MetricsReporter
-from consensual.raft.driver.peer_client import OnReply, PeerClient
-from consensual.raft.driver.ports import (
-    MeasuredStorage,
-    MessageKind,
-    SnapshotStaging,
-    Storage,
-    has_succeeded,
-    is_being_cancelled,
-    result_of,
-)
+from consensual.raft.driver.peers import OnReply, PeerClient
 from consensual.raft.driver.recording import InitialState, RecordedRaft, Recorder
-from consensual.raft.driver.run_part import RunPart
 from consensual.raft.errors import (
     ConsensualError,
     InvariantViolated,
@@ -60,6 +51,15 @@ from consensual.raft.errors import (
     StorageFailed,
     StorageLocked,
     StorageMismatch,
+)
+from consensual.raft.interfaces import (
+    MeasuredStorage,
+    MessageKind,
+    SnapshotStaging,
+    Storage,
+    has_succeeded,
+    is_being_cancelled,
+    result_of,
 )
 
 

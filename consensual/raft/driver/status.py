@@ -8,15 +8,15 @@ from msgspec import Struct
 from yarl import URL
 
 from consensual import __version__
-from consensual.raft.core import founding
+from consensual.raft.core import bootstrap
 from consensual.raft.core.configuration import Member
 from consensual.raft.core.roles import RoleName
 from consensual.raft.core.state import State
 from consensual.raft.core.upgrades import describe
-from consensual.raft.driver.snapshot_codec import read_batched
+from consensual.raft.driver.apply.snapshot_codec import read_batched
 
 if TYPE_CHECKING:
-    from consensual.raft.driver.applier import Applier
+    from consensual.raft.driver.apply.applier import Applier
 
 SUSPECT = 'the state of this node has differed from that of a majority, and is being compared again'
 """Why a node does not answer; see `Applier.is_suspect`."""
@@ -115,7 +115,7 @@ def make_status(
         count_up_to(index, state)
         for index in (state.log.last_index, state.commit_index, state.snapshot_index)
     )
-    obstacles = founding.find_obstacles(state)
+    obstacles = bootstrap.find_obstacles(state)
     if applier.is_suspect and state.is_attached:
         obstacles = [*obstacles, SUSPECT]
     leader = state.leader

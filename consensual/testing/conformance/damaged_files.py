@@ -14,8 +14,8 @@ from pathlib import Path
 from random import Random
 from typing import Any, NamedTuple, Optional
 
-from consensual.raft.driver.ports import Stored, Write, result_of
 from consensual.raft.errors import StorageLocked
+from consensual.raft.interfaces import Stored, Write, result_of
 from consensual.testing.conformance.killed_writes import run_in_fork
 from consensual.testing.conformance.storage_under_test import (
     HARD_STATE,

@@ -9,8 +9,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from consensual.raft.driver.ports import DirectSender, MessageKind
 from consensual.raft.errors import ConsensualError, InvalidMessage
+from consensual.raft.interfaces import DirectSender, MessageKind
 from consensual.testing.conformance.transport_under_test import (
     KIND,
     LARGEST_MESSAGE,

@@ -16,8 +16,8 @@ from typing import Any, Optional
 import pytest
 from msgspec.structs import replace
 
-from consensual.raft.driver.ports import Write, result_of
 from consensual.raft.errors import StorageLocked
+from consensual.raft.interfaces import Write, result_of
 from consensual.testing.conformance import page_cache
 from consensual.testing.conformance.damaged_files import read_files
 from consensual.testing.conformance.event_loop import check_blocks_briefly

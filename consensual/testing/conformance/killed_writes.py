@@ -17,7 +17,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from consensual.raft.driver.ports import Write, result_of
+from consensual.raft.interfaces import Write, result_of
 from consensual.testing.conformance.storage_under_test import (
     HARD_STATE,
     StorageModel,

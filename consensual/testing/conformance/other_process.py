@@ -11,9 +11,9 @@ from typing import Any, NoReturn
 
 import pytest
 
-from consensual.raft.core.log import Entry
-from consensual.raft.driver.ports import Write, result_of
+from consensual.raft import Entry
 from consensual.raft.errors import StorageLocked
+from consensual.raft.interfaces import Write, result_of
 from consensual.testing.conformance.damaged_files import load_damaged
 from consensual.testing.conformance.killed_writes import kill_at_each_step
 

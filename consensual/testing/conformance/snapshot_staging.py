@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from consensual.raft.driver.ports import SnapshotStaging
+from consensual.raft.interfaces import SnapshotStaging
 from consensual.testing.conformance.storage_under_test import (
     HARD_STATE,
     StorageUnderTest,

@@ -16,9 +16,9 @@ from typing import Any, Optional, Union
 import pytest
 from msgspec.structs import replace
 
-from consensual.raft.core.effects import HardState
-from consensual.raft.driver.ports import Storage, Write, result_of
+from consensual.raft import HardState
 from consensual.raft.errors import StorageLocked
+from consensual.raft.interfaces import Storage, Write, result_of
 from consensual.testing.conformance.file_storage import FileStorageConformance
 from consensual.testing.conformance.snapshot_staging import SnapshotStagingConformance
 from consensual.testing.conformance.storage_under_test import (

@@ -16,21 +16,22 @@ from msgspec import Struct
 from msgspec.structs import replace
 from yarl import URL
 
-from consensual.raft.core.configuration import Address, Configuration, Member
-from consensual.raft.core.effects import HardState, Snapshot
-from consensual.raft.core.log import (
+from consensual.raft import Entry, HardState, Snapshot
+from consensual.raft.errors import ConsensualError, ReceiverUnavailable, StorageLocked
+from consensual.raft.interfaces import MessageKind, Sender, Storage, Stored, Write, result_of
+from consensual.raft.node import Node
+from consensual.raft.records import (
+    Address,
     Command,
-    Entry,
+    Configuration,
     Founding,
+    Member,
     NoOp,
     OpenSession,
     Payload,
+    Program,
     Reconfiguration,
 )
-from consensual.raft.core.program import Program
-from consensual.raft.driver.ports import MessageKind, Sender, Storage, Stored, Write, result_of
-from consensual.raft.errors import ConsensualError, ReceiverUnavailable, StorageLocked
-from consensual.raft.node import Node
 
 Result = TypeVar('Result')
 

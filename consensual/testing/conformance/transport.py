@@ -11,8 +11,8 @@ from typing import Any, Optional, Union
 import pytest
 from yarl import URL
 
-from consensual.raft.driver.ports import Endpoint, MessageKind, Receiver, Sender
 from consensual.raft.errors import ConsensualError, InvalidMessage, NodeStopped
+from consensual.raft.interfaces import Endpoint, MessageKind, Receiver, Sender
 from consensual.testing.conformance.connections import ConnectionConformance
 from consensual.testing.conformance.direct_sender import DirectSenderConformance
 from consensual.testing.conformance.transport_under_test import (

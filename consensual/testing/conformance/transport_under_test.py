@@ -1,6 +1,6 @@
 """`TransportUnderTest`: creates senders and receivers of a transport, with fake or real nodes.
 
-A `Sender` sends a node's messages, and a `Receiver` passes messages to a node; see `driver.ports`.
+A `Sender` sends a node's messages, and a `Receiver` passes messages to a node; see `interfaces`.
 Used by `TransportConformance`, which contains the tests. To *fail* means to raise `AssertionError`.
 """
 
@@ -11,8 +11,8 @@ from typing import Any, Optional, Protocol, Self, TypeVar, Union
 
 from yarl import URL
 
-from consensual.raft.driver.ports import Endpoint, MessageKind, Receiver, Sender, result_of
 from consensual.raft.errors import ReceiverUnavailable, WrongLoop
+from consensual.raft.interfaces import Endpoint, MessageKind, Receiver, Sender, result_of
 from consensual.raft.node import Node
 
 Result = TypeVar('Result')

@@ -11,9 +11,8 @@ from consensual.objects.attributes import Attributes
 from consensual.objects.copying import Comparison, attributes_of
 from consensual.objects.machine import MethodMachine
 from consensual.objects.methods import Method, has_methods
-from consensual.raft import Context
-from consensual.raft.core.program import RELEASE
-from consensual.raft.driver.batches import join
+from consensual.raft import RELEASE, Context
+from consensual.raft.chunks import join
 from consensual.testing.copies import definitions
 from consensual.testing.copies.comparison import find_difference
 from consensual.testing.copies.process import Call, Request, apply

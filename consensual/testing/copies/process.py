@@ -22,9 +22,9 @@ from typing import Any, NamedTuple, Optional, TypeVar
 import msgspec
 
 from consensual.objects.machine import MethodMachine
-from consensual.raft import Context, SupportsSnapshot
-from consensual.raft.core.log import Entry, NoOp
-from consensual.raft.driver.processors import ProcessorCall, current_processor, handler_of
+from consensual.raft import Context, Entry, SupportsSnapshot
+from consensual.raft.handlers import ProcessorCall, current_processor, handler_of
+from consensual.raft.records import NoOp
 from consensual.testing.copies import another_host, definitions
 from consensual.testing.copies.hidden_state import HiddenState
 from consensual.testing.invariants.fingerprint import fingerprint

@@ -12,9 +12,9 @@ leader then adds the node again, first as a *learner*, which receives the log an
 from collections.abc import Mapping
 from typing import Optional
 
-from consensual.raft.core.configuration import Incarnation
-from consensual.raft.core.effects import Write
-from consensual.raft.core.roles import Leader
+from consensual.raft import Write
+from consensual.raft.records import Incarnation
+from consensual.raft.sansio import Leader
 from consensual.testing.faults.fault import Fault, call_later, find_running
 from consensual.testing.simulation.simulated_node import SimulatedNode
 from consensual.testing.simulation.simulation import Simulation

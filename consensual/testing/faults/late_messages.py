@@ -11,7 +11,7 @@ from typing import Optional
 from msgspec import Struct
 
 from consensual.raft import MessageKind
-from consensual.raft.core.roles import Leader
+from consensual.raft.sansio import Leader
 from consensual.testing.simulation.network import Exchange, Link
 from consensual.testing.simulation.simulated_node import SimulatedNode
 from consensual.testing.simulation.simulation import Simulation

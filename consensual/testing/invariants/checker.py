@@ -18,17 +18,22 @@ from typing import Any, Optional
 
 import msgspec
 
-from consensual.raft import Context
-from consensual.raft.core.configuration import Incarnation
-from consensual.raft.core.effects import Effects, Snapshot
-from consensual.raft.core.events import Event, ReplyReceived, RequestReceived
-from consensual.raft.core.log import NoOp
-from consensual.raft.core.messages import InquireReply, Refused, Request
-from consensual.raft.core.roles import Leader
-from consensual.raft.core.state import State
-from consensual.raft.driver.ports import EXPIRE
-from consensual.raft.driver.recording import InitialState
+from consensual.raft import Context, Snapshot
 from consensual.raft.errors import ConsensualError, NodeStopped, ProcessorFailed
+from consensual.raft.interfaces import EXPIRE
+from consensual.raft.records import Incarnation, NoOp
+from consensual.raft.sansio import (
+    Effects,
+    Event,
+    InitialState,
+    InquireReply,
+    Leader,
+    Refused,
+    ReplyReceived,
+    Request,
+    RequestReceived,
+    State,
+)
 from consensual.testing.invariants import command_invariants, raft_invariants
 from consensual.testing.invariants.fingerprint import difference, fingerprint
 from consensual.testing.invariants.records import (

@@ -10,7 +10,7 @@ One log entry can hold several commands, so a command's index can differ from it
 from collections.abc import Callable
 from typing import Optional
 
-from consensual.raft.core.log import Command
+from consensual.raft.records import Command
 from consensual.testing.invariants.records import Application, command_at
 
 

@@ -8,9 +8,8 @@ it learns of its removal.
 
 from typing import Optional
 
-from consensual.raft.core.configuration import Configuration
-from consensual.raft.core.founding import is_discovering
-from consensual.raft.core.state import State
+from consensual.raft.records import Configuration
+from consensual.raft.sansio import State, is_discovering
 from consensual.testing.invariants.checker import InvariantChecker
 from consensual.testing.simulation.simulated_node import SimulatedNode
 from consensual.testing.simulation.simulation import Simulation

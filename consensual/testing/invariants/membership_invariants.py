@@ -13,8 +13,7 @@ from collections.abc import Callable
 from itertools import pairwise
 from typing import Optional
 
-from consensual.raft.core.configuration import Configuration
-from consensual.raft.core.log import Reconfiguration
+from consensual.raft.records import Configuration, Reconfiguration
 from consensual.testing.invariants.records import Turn
 from consensual.testing.simulation.disk import Disk
 

@@ -16,21 +16,21 @@ See `membership_invariants` and `snapshot_invariants` for further invariants of 
 from collections.abc import Callable
 from typing import Optional
 
-from consensual.raft.core.configuration import Member, VoterGroups
-from consensual.raft.core.log import Entry
-from consensual.raft.core.messages import (
+from consensual.raft import Entry
+from consensual.raft.records import Member, VoterGroups
+from consensual.raft.sansio import (
     AppendEntries,
     AppendEntriesReply,
     InstallSnapshot,
     InstallSnapshotReply,
+    Leader,
     Reply,
     Request,
     RequestPreVote,
     RequestVote,
+    State,
     VoteReply,
 )
-from consensual.raft.core.roles import Leader
-from consensual.raft.core.state import State
 from consensual.testing.invariants import membership_invariants, snapshot_invariants
 from consensual.testing.invariants.records import ClusterHistory, Turn
 from consensual.testing.simulation.disk import Disk

@@ -15,12 +15,18 @@ from typing import Optional
 
 from msgspec import Struct, field
 
-from consensual.raft.core.command_batches import unpack
-from consensual.raft.core.configuration import Configuration, Incarnation, VoterGroups
-from consensual.raft.core.effects import Effects
-from consensual.raft.core.log import Command, Entry, Log, Payload, Reconfiguration, payload_count
-from consensual.raft.core.messages import Request
-from consensual.raft.core.state import State
+from consensual.raft import Entry
+from consensual.raft.records import (
+    Command,
+    Configuration,
+    Incarnation,
+    Payload,
+    Reconfiguration,
+    VoterGroups,
+    payload_count,
+    unpack,
+)
+from consensual.raft.sansio import Effects, Log, Request, State
 from consensual.storage.stored_state import StoredState
 from consensual.testing.simulation.disk import Disk, holds
 

@@ -12,9 +12,9 @@ from typing import Any, Optional
 
 import msgspec
 
-from consensual.raft import Context, SupportsSnapshot
-from consensual.raft.core.log import Entry, NoOp
-from consensual.raft.driver.processors import ProcessorCall, current_processor, handler_of
+from consensual.raft import Context, Entry, SupportsSnapshot
+from consensual.raft.handlers import ProcessorCall, current_processor, handler_of
+from consensual.raft.records import NoOp
 from consensual.testing.invariants.fingerprint import fingerprint
 from consensual.testing.invariants.records import Applied, CommandKey
 

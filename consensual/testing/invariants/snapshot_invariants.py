@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Optional
 from zlib import crc32
 
-from consensual.raft.core.effects import Snapshot
+from consensual.raft import Snapshot
 from consensual.testing.invariants.fingerprint import fingerprint
 from consensual.testing.invariants.records import ClusterHistory, Turn
 

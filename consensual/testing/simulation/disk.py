@@ -13,7 +13,7 @@ from collections.abc import Callable
 from random import Random
 from typing import Optional
 
-from consensual.raft.core.effects import HardState, Stored, Write
+from consensual.raft import HardState, Stored, Write
 from consensual.raft.errors import StorageLocked
 from consensual.storage.stored_state import StoredState
 from consensual.testing.simulation.process import Process

@@ -16,10 +16,10 @@ from dataclasses import replace
 from typing import Any, Optional, Union
 
 from consensual.raft import Context, Processor, StateMachine, SupportsSnapshot
-from consensual.raft.driver import parameters as codec
-from consensual.raft.driver.ports import is_being_cancelled
-from consensual.raft.driver.processors import handler_of
+from consensual.raft import parameters as codec
 from consensual.raft.errors import InvalidParameters
+from consensual.raft.handlers import handler_of
+from consensual.raft.interfaces import is_being_cancelled
 from consensual.testing.invariants.checker import NodeChecker
 from consensual.testing.invariants.fingerprint import fingerprint
 from consensual.testing.invariants.outside_inputs import OutsideInputs

@@ -11,9 +11,8 @@ from msgspec.structs import replace
 from yarl import URL
 
 from consensual.raft import Node, NodeStatus
-from consensual.raft.core.state import Settings, State
-from consensual.raft.driver import parameters as codec
-from consensual.raft.driver.recording import Recorder
+from consensual.raft import parameters as codec
+from consensual.raft.sansio import Recorder, Settings, State
 from consensual.testing.invariants.checker import NodeChecker
 from consensual.testing.linearizability.history import outcome_of
 from consensual.testing.linearizability.operation import Returned

@@ -16,9 +16,9 @@ from consensual.machines import Lock
 from consensual.objects.decimal_context import describe_context
 from consensual.objects.machine import MethodMachine
 from consensual.objects.methods import Method, has_methods
-from consensual.raft.core.program import Program
-from consensual.raft.driver.batches import Divided
-from consensual.raft.driver.processors import handler_of
+from consensual.raft.chunks import Divided
+from consensual.raft.handlers import handler_of
+from consensual.raft.records import Program
 
 if TYPE_CHECKING:
     from consensual.testing.simulation.environment import Environment

@@ -18,10 +18,16 @@ from msgspec import Meta, Raw, Struct, defstruct
 from msgspec.structs import asdict, astuple
 
 from consensual import __version__
-from consensual.raft.core.effects import Effects
-from consensual.raft.core.events import Event, ReplyReceived, RequestFailed, RequestReceived
-from consensual.raft.core.messages import REQUEST_TYPES, MessageKind
-from consensual.raft.driver.recording import InitialState
+from consensual.raft import MessageKind
+from consensual.raft.sansio import (
+    REQUEST_TYPES,
+    Effects,
+    Event,
+    InitialState,
+    ReplyReceived,
+    RequestFailed,
+    RequestReceived,
+)
 
 FORMAT, FORMAT_VERSION = 'consensual-trace', 2
 

@@ -17,10 +17,7 @@ from typing import BinaryIO, Optional, Self, Union
 
 from msgspec import structs
 
-from consensual.raft.core.effects import Effects
-from consensual.raft.core.events import Event
-from consensual.raft.core.state import State
-from consensual.raft.driver.recording import InitialState, Recorder
+from consensual.raft.sansio import Effects, Event, InitialState, Recorder, State
 from consensual.testing.traces.codec import (
     Begin,
     EffectsTaken,

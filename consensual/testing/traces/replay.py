@@ -8,10 +8,8 @@ from collections.abc import Iterable, Iterator
 from copy import deepcopy
 from typing import NamedTuple, Optional
 
-from consensual.raft.core.effects import Effects
-from consensual.raft.core.raft import Raft
-from consensual.raft.core.state import State
 from consensual.raft.errors import ConsensualError, InvariantViolated
+from consensual.raft.sansio import Effects, Raft, State
 from consensual.testing.traces.codec import (
     FIRST_LINE,
     Begin,

@@ -14,8 +14,8 @@ import msgspec
 from yarl import URL
 
 from consensual.raft import MessageKind, ReceiverUnavailable, communication
-from consensual.raft.driver.ports import Endpoint, OnReply
 from consensual.raft.errors import ConsensualError
+from consensual.raft.interfaces import Endpoint, OnReply
 
 
 class CorrectSender(communication.Sender):

@@ -15,7 +15,7 @@ from typing import Any, Optional
 from yarl import URL
 
 from consensual import raft
-from consensual.raft.driver.ports import Endpoint
+from consensual.raft.interfaces import Endpoint
 
 LIMIT = 1 << 24
 """Bytes of the longest line that can be received."""

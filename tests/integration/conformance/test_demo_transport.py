@@ -7,7 +7,7 @@ import pytest
 from yarl import URL
 
 from consensual.cli.demo.network import Network, WireReceiver, WireSender, name_of, url_of
-from consensual.raft.driver.ports import Endpoint
+from consensual.raft.interfaces import Endpoint
 from consensual.testing.conformance import TransportConformance
 
 

@@ -9,7 +9,7 @@ import trustme
 from yarl import URL
 
 from consensual.http import Receiver, Sender
-from consensual.raft.driver.ports import Endpoint
+from consensual.raft.interfaces import Endpoint
 from consensual.testing.conformance import TransportConformance
 
 TOKEN = 'peer-token'  # noqa: S105 - only for this test

@@ -6,7 +6,7 @@ import pytest
 from yarl import URL
 
 from consensual.raft import Node, communication
-from consensual.raft.driver.ports import Endpoint
+from consensual.raft.interfaces import Endpoint
 from consensual.testing.conformance import TransportConformance
 
 

@@ -18,7 +18,7 @@ from redis.asyncio import Redis
 from redis.exceptions import RedisError
 from yarl import URL
 
-from consensual.raft.driver.ports import Endpoint
+from consensual.raft.interfaces import Endpoint
 from consensual.testing.conformance import TransportConformance
 from consensual.testing.conformance.transport_under_test import TransportUnderTest
 from consensual.testing.free_ports import free_url

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from yarl import URL
 
-from consensual.raft.driver.ports import Endpoint
+from consensual.raft.interfaces import Endpoint
 from consensual.testing.conformance import TransportConformance
 from tests.integration.conformance import socket_transports as transports
 

@@ -13,7 +13,7 @@ import pytest
 from yarl import URL
 
 from consensual.raft import Storage
-from consensual.raft.driver.ports import Endpoint
+from consensual.raft.interfaces import Endpoint
 from consensual.testing.conformance import StorageConformance, TransportConformance
 from tests.integration.conformance import broken_storages as storages
 from tests.integration.conformance import broken_transports as transports

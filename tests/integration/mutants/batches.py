@@ -8,28 +8,32 @@ BLOCKING = 'tests/unit/raft/node/test_blocking_processors.py'
 BATCHES = (
     Mutant(
         'batches_beside_release_1',
-        Edit('driver/command_requests.py', 'if self._check.has_batches:', 'if True:'),
+        Edit('driver/requests/commands.py', 'if self._check.has_batches:', 'if True:'),
         'nodes write batches only while `consensual 2` is in use',
         0,
         killed_by=(NODE, 'test_each_command_has_an_entry_beside_nodes_of_release_1'),
     ),
     Mutant(
         'commands_of_a_batch_share_an_index',
-        Edit('driver/entry_commands.py', 'True, first_number + position', 'True, first_number'),
+        Edit('driver/apply/entries.py', 'True, first_number + position', 'True, first_number'),
         'each command has an index of its own',
         0,
         killed_by=(NODE, 'test_index_of_a_command_is_unique_and_increases_also_after_a_snapshot'),
     ),
     Mutant(
         'snapshot_forgets_the_batches',
-        Edit('driver/snapshot_codec.py', 'sessions.batched = int(found[1])', 'pass'),
+        Edit('driver/apply/snapshot_codec.py', 'sessions.batched = int(found[1])', 'pass'),
         'the index of a command is the same on every node',
         0,
         killed_by=(NODE, 'test_index_is_the_same_on_a_node_that_got_a_snapshot'),
     ),
     Mutant(
         'batch_begins_again_after_a_stop',
-        Edit('driver/applier.py', 'max(0, self.begun_index + 1', 'max(0, self.applied_index + 1'),
+        Edit(
+            'driver/apply/applier.py',
+            'max(0, self.begun_index + 1',
+            'max(0, self.applied_index + 1',
+        ),
         'each entry is applied once (§5.3: lastApplied)',
         0,
         killed_by=(NODE, 'test_node_that_stops_in_a_batch_goes_on_with_its_next_command'),
@@ -37,7 +41,7 @@ BATCHES = (
     Mutant(
         'batch_outlives_a_reset',
         Edit(
-            'driver/applier.py',
+            'driver/apply/applier.py',
             '        self._commands = None\n        self.resets',
             '        pass\n        self.resets',
         ),
@@ -47,14 +51,16 @@ BATCHES = (
     ),
     Mutant(
         'snapshot_in_the_middle_of_a_batch',
-        Edit('driver/applier.py', 'is_in_batch=self._commands is not None', 'is_in_batch=False'),
+        Edit(
+            'driver/apply/applier.py', 'is_in_batch=self._commands is not None', 'is_in_batch=False'
+        ),
         'a snapshot has the state at the end of an entry (§7)',
         0,
         killed_by=(BLOCKING, 'test_snapshot_waits_for_the_end_of_a_batch'),
     ),
     Mutant(
         'batch_blocks_the_loop',
-        Edit('driver/entry_commands.py', 'if clock() > end:', 'if False:'),
+        Edit('driver/apply/entries.py', 'if clock() > end:', 'if False:'),
         'the event loop runs in the middle of a long batch',
         0,
         killed_by=(BLOCKING, 'test_snapshot_waits_for_the_end_of_a_batch'),
@@ -70,7 +76,7 @@ BATCHES = (
     ),
     Mutant(
         'commands_that_were_given_up_are_applied_in_a_batch',
-        Edit('driver/entry_commands.py', 'max(0, session.lowest_pending - command.sequence)', '0'),
+        Edit('driver/apply/entries.py', 'max(0, session.lowest_pending - command.sequence)', '0'),
         'a command that its client no longer waits for is never applied (thesis §6.3)',
         0,
         killed_by=(NODE, 'test_commands_that_their_client_has_given_up_are_left_out_of_a_batch'),
@@ -91,7 +97,7 @@ BATCHES = (
     ),
     Mutant(
         'awaited_outcome_is_not_remembered',
-        Edit('driver/applier.py', 'content.add(outcome)', 'content.add(Outcome(None))'),
+        Edit('driver/apply/applier.py', 'content.add(outcome)', 'content.add(Outcome(None))'),
         'the session table keeps the outcomes (thesis §6.3)',
         0,
         killed_by=(NODE, 'test_callers_get_their_results_while_a_later_command_of_the_batch_waits'),

@@ -3,7 +3,7 @@
 from tests.integration.mutants.mutant import Edit, Mutant
 
 COMMAND_REQUESTS, LEADER_TRACKER, PORT = (
-    'driver/command_requests.py',
+    'driver/requests/commands.py',
     '../http/leader_tracker.py',
     '../http/port.py',
 )

@@ -3,9 +3,9 @@
 from tests.integration.mutants.mutant import Edit, Mutant
 
 LEADER_REQUESTS, MEMBERSHIP_REQUESTS, COMMAND_REQUESTS = (
-    'driver/leader_requests.py',
-    'driver/membership_requests.py',
-    'driver/command_requests.py',
+    'driver/requests/base.py',
+    'driver/requests/membership.py',
+    'driver/requests/commands.py',
 )
 TEST = 'tests/unit/raft/node/test_outcomes.py'
 SESSIONS_TEST = 'tests/unit/raft/node/test_evicted_sessions.py'
@@ -70,7 +70,7 @@ OUTCOMES = (
     Mutant(
         'reset_keeps_the_state',
         Edit(
-            'driver/guarded_machine.py',
+            'driver/apply/machine.py',
             '            self.state_machine.reset()',
             '            pass',
         ),

@@ -2,9 +2,9 @@
 
 from tests.integration.mutants.mutant import Edit, Mutant
 
-UPGRADES, PROGRAM, LEARNERS = 'core/upgrades.py', 'core/program.py', 'core/learners.py'
-SOLO, CHECK = 'core/solo.py', 'driver/command_check.py'
-MACHINE, SHAPES = '../objects/machine.py', 'core/shapes.py'
+UPGRADES, PROGRAM, LEARNERS = 'core/upgrades.py', 'core/versions.py', 'core/learners.py'
+SOLO, CHECK = 'core/solo.py', 'driver/requests/admission.py'
+MACHINE, SHAPES = '../objects/machine.py', 'schema/compatibility.py'
 SHAPE_TEST = 'tests/unit/objects/test_used_shape.py'
 TEST, SIMULATION = 'tests/unit/raft/core/test_programs.py', 'tests/unit/simulation/test_upgrades.py'
 
@@ -145,7 +145,7 @@ IN_USE = (
     Mutant(
         'cluster_begins_with_the_program_of_its_founder',
         Edit(
-            'core/founding.py',
+            'core/bootstrap.py',
             '    return smallest(programs, None, programs[0].environment) if programs else None',
             '    return smallest(programs[:1], None) if programs else None',
         ),
@@ -245,7 +245,7 @@ IN_USE = (
     Mutant(
         'restored_node_forgets_changes_of_meaning',
         Edit(
-            'driver/guarded_machine.py',
+            'driver/apply/machine.py',
             '        self.use(program, is_restoring=True)',
             '        self.use(None, is_restoring=True)',
         ),

@@ -2,7 +2,7 @@
 
 from tests.integration.mutants.mutant import Edit, Mutant
 
-RESULTS, SESSIONS = 'driver/retained_results.py', 'core/sessions.py'
+RESULTS, SESSIONS = 'driver/background/results.py', 'core/sessions.py'
 STORE = '../machines/store.py'
 MASS_EXPIRY = 'tests/unit/machines/test_mass_expiry.py'
 

@@ -4,12 +4,12 @@ from tests.integration.mutants.mutant import Edit, Mutant
 
 READS, COMMITMENT, SESSIONS = 'core/reads.py', 'core/commitment.py', 'core/sessions.py'
 READ_REQUESTS, COMMAND_REQUESTS, APPLIER = (
-    'driver/read_requests.py',
-    'driver/command_requests.py',
-    'driver/applier.py',
+    'driver/requests/reads.py',
+    'driver/requests/commands.py',
+    'driver/apply/applier.py',
 )
 
-ENTRY_COMMANDS = 'driver/entry_commands.py'
+ENTRY_COMMANDS = 'driver/apply/entries.py'
 
 SERVICES = (
     Mutant(

@@ -5,7 +5,7 @@ The simulator kills those in `COMPACTED`. It does not kill those in `RARE`: see 
 
 from tests.integration.mutants.mutant import Edit, Mutant
 
-SNAPSHOTS, APPLIER = 'core/snapshots.py', 'driver/applier.py'
+SNAPSHOTS, APPLIER = 'core/snapshots.py', 'driver/apply/applier.py'
 INSTALL = '    if state.log.matches(snapshot.index, snapshot.term):'
 
 COMPACTED = (

@@ -218,7 +218,7 @@ OUT_OF_REACH = (
     Mutant(
         'informs_one_of_two_waiting_callers',
         Edit(
-            'driver/command_requests.py',
+            'driver/requests/commands.py',
             '(call, *self._duplicates.pop(call.key, ())):',
             '(call,):',
         ),

@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from consensual import Cluster, command, query
-from consensual.raft.driver import state_copies
+from consensual.raft.driver.apply import capture
 from consensual.raft.errors import ConsensualError
 
 NUMBER = 30_000
@@ -94,5 +94,5 @@ async def main(folder: str, way: str, end: str) -> None:
 
 
 if __name__ == '__main__':
-    state_copies.SLICE_TIME = 0.0  # type: ignore[attr-defined]  # the state is large on any machine
+    capture.SLICE_TIME = 0.0  # type: ignore[attr-defined]  # the state is large on any machine
     asyncio.run(main(*sys.argv[1:]))

@@ -7,12 +7,12 @@ import re
 from pathlib import Path
 from shutil import copytree, ignore_patterns
 
-from consensual.raft.core.program import RELEASE
+from consensual.raft.core.versions import RELEASE
 from tests.integration.processes.releases import Code, code_in
 from tests.integration.releases.history import ROOT
 
 EDITS = {
-    'raft/core/program.py': (rf'(?m)^RELEASE = {RELEASE}$', f'RELEASE = {RELEASE + 1}'),
+    'raft/core/versions.py': (rf'(?m)^RELEASE = {RELEASE}$', f'RELEASE = {RELEASE + 1}'),
     'raft/core/log.py': (
         r'(?m)^Payload = Union\[',
         "class Milestone(NoOp, frozen=True, array_like=True, gc=False, tag='milestone'):\n"

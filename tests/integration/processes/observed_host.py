@@ -68,12 +68,12 @@ async def main(directory: str) -> None:
     from consensual.http import Client  # noqa: PLC0415
     from consensual.machines import KeyValueStore  # noqa: PLC0415
     from consensual.raft import Node, communication  # noqa: PLC0415
-    from consensual.raft.driver import state_copies  # noqa: PLC0415
+    from consensual.raft.driver.apply import capture  # noqa: PLC0415
     from consensual.testing.free_ports import free_url  # noqa: PLC0415
     from tests.integration.processes.large_shop import Shop  # noqa: PLC0415
     from tests.support.waiting import until  # noqa: PLC0415
 
-    state_copies.SLICE_TIME = 0.0  # type: ignore[attr-defined]  # the state is large on any machine
+    capture.SLICE_TIME = 0.0  # type: ignore[attr-defined]  # the state is large on any machine
     url, sender = free_url(), communication.Sender(['memory://a'], {})
     async with (
         Node.from_url('memory://a', sender=sender, state_machine=KeyValueStore()) as node,

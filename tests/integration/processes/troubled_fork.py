@@ -20,7 +20,7 @@ from typing import Any
 
 from consensual import Cluster
 from consensual._host import forked_job
-from consensual.raft.driver import state_copies
+from consensual.raft.driver.apply import capture
 from consensual.raft.errors import SnapshotFailed
 from tests.integration.processes.large_shop import Shop
 from tests.support.waiting import until
@@ -146,7 +146,7 @@ async def main(trouble: str) -> None:
 if __name__ == '__main__':
     logging.disable()
     warnings.simplefilter('ignore', DeprecationWarning)
-    state_copies.SLICE_TIME = 0.0  # type: ignore[attr-defined]  # the state is large on any machine
+    capture.SLICE_TIME = 0.0  # type: ignore[attr-defined]  # the state is large on any machine
     asyncio.run(main(sys.argv[1]))
     for pid in bystanders:
         os.kill(pid, signal.SIGKILL)

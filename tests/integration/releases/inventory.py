@@ -20,12 +20,12 @@ from consensual.machines.transactions import Transaction
 from consensual.objects.machine import ObjectMachine
 from consensual.raft.core import command_batches, messages
 from consensual.raft.core.log import Entry
-from consensual.raft.driver.member_reports import MemberReport
-from consensual.raft.driver.ports import Context
-from consensual.raft.driver.snapshot_codec import StoredSession
+from consensual.raft.driver.apply.snapshot_codec import StoredSession
+from consensual.raft.driver.background.verification import MARKER
+from consensual.raft.driver.reports import MemberReport
 from consensual.raft.driver.status import NodeStatus
-from consensual.raft.driver.verification import MARKER
 from consensual.raft.errors import InvalidParameters
+from consensual.raft.interfaces import Context
 from consensual.storage import sqlite_schema
 from consensual.testing.traces import codec
 

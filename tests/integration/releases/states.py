@@ -13,8 +13,8 @@ from yarl import URL
 from consensual import Cluster, command, query
 from consensual.machines import KeyValueStore
 from consensual.raft import Node, communication
-from consensual.raft.driver.snapshot_codec import encode_in_batches
-from consensual.raft.driver.state_digest import compute_digest
+from consensual.raft.driver.apply.snapshot_codec import encode_in_batches
+from consensual.raft.driver.background.digest import compute_digest
 from consensual.storage import SQLiteStorage
 from consensual.storage.backup import read_backup
 

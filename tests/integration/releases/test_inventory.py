@@ -3,7 +3,7 @@
 `releases.toml` lists it. CONTRIBUTING.md says what to do if one of these tests fails.
 """
 
-from consensual.raft.core.program import RELEASE
+from consensual.raft.core.versions import RELEASE
 from tests.integration.releases.inventory import (
     Inventory,
     read_releases,

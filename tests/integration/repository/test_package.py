@@ -38,7 +38,7 @@ def test_each_module_can_be_imported_first() -> None:
         'consensual.raft.communication',
         'consensual.raft.errors',
         'consensual.raft.core.raft',
-        'consensual.raft.driver.ports',
+        'consensual.raft.interfaces',
         'consensual.raft.node',
         'consensual.cli',
         'consensual.testing',

@@ -14,7 +14,7 @@ from consensual.machines import KeyValueStore
 from consensual.objects.machine import ObjectMachine
 from consensual.objects.preparation import keep_prepared
 from consensual.raft import Node, communication
-from consensual.raft.driver.regular_verification import verify_regularly
+from consensual.raft.regular_verification import verify_regularly
 from consensual.storage import MemoryStorage
 from consensual.testing.free_ports import free_url
 from tests.support.cluster import Cluster, url_of

@@ -161,7 +161,7 @@ def test_new_leader_does_not_shorten_a_lease_and_extends_it_by_an_election(seed:
 
 def test_expiry_waits_while_too_many_commands_wait(monkeypatch: pytest.MonkeyPatch) -> None:
     """The leader goes on, and sends the command when there is room for it."""
-    limit = 'consensual.raft.driver.command_requests.MAX_WAITING_SIZE'
+    limit = 'consensual.raft.driver.requests.commands.MAX_WAITING_SIZE'
     with Simulation(KeyValueStore, seed=1, is_traced=False) as simulation:
         (node,) = simulation.start_cluster(1)
         call(node, 'put', key='a', value=1, ttl=5)

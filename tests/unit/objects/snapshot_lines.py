@@ -5,10 +5,10 @@ from io import BytesIO
 from typing import Any
 
 from consensual.objects.copying import Comparison, Copier
-from consensual.raft.core.program import RELEASE
+from consensual.raft.chunks import Divided
 from consensual.raft.core.sessions import Sessions
-from consensual.raft.driver.batches import Divided
-from consensual.raft.driver.snapshot_codec import (
+from consensual.raft.core.versions import RELEASE
+from consensual.raft.driver.apply.snapshot_codec import (
     decode,
     encode_in_batches,
     join_lines,

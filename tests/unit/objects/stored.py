@@ -5,7 +5,7 @@ from yarl import URL
 from consensual.raft.core.configuration import Configuration, Member
 from consensual.raft.core.effects import HardState, Write
 from consensual.raft.core.log import Entry, Reconfiguration
-from consensual.raft.core.program import Program
+from consensual.raft.core.versions import Program
 from consensual.storage import MemoryStorage
 
 

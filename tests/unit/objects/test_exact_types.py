@@ -19,8 +19,8 @@ from consensual.objects.columns import FEW
 from consensual.objects.copying import Comparison, Copier
 from consensual.objects.exact_types import ExactTypes
 from consensual.objects.machine import ObjectMachine
-from consensual.raft.core.program import Program
-from consensual.raft.driver.batches import is_deferred, join
+from consensual.raft.chunks import is_deferred, join
+from consensual.raft.core.versions import Program
 from tests.unit.objects.snapshot_lines import write
 
 T = TypeVar('T')

@@ -14,8 +14,8 @@ from msgspec import Meta, Struct, json
 
 from consensual.objects.columns import FEW
 from consensual.objects.copying import LEVELS, Comparison, Copier
-from consensual.raft.driver.batches import is_deferred, join
-from consensual.raft.driver.state_digest import compute_digest
+from consensual.raft.chunks import is_deferred, join
+from consensual.raft.driver.background.digest import compute_digest
 from tests.unit.objects.snapshot_lines import count_steps, read, write
 
 MANY = 3 * FEW

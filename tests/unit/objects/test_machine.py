@@ -14,8 +14,7 @@ from consensual.locks import ACQUIRE
 from consensual.objects import command, context
 from consensual.objects.machine import SET_INITIAL_STATE, ObjectMachine
 from consensual.raft.core.sessions import Sessions
-from consensual.raft.driver.ports import Context
-from consensual.raft.driver.snapshot_codec import (
+from consensual.raft.driver.apply.snapshot_codec import (
     END,
     decode,
     encode_in_batches,
@@ -23,6 +22,7 @@ from consensual.raft.driver.snapshot_codec import (
     without_steps,
 )
 from consensual.raft.errors import InvalidParameters
+from consensual.raft.interfaces import Context
 from tests.unit.objects.stock import Size, Stock
 
 

@@ -18,8 +18,8 @@ import pytest
 
 from consensual.objects import command
 from consensual.objects.machine import SET_INITIAL_STATE, ObjectMachine
-from consensual.raft.core.program import Program
-from consensual.raft.core.shapes import begin_use, find_missing
+from consensual.raft.core.versions import Program
+from consensual.raft.schema.compatibility import begin_use, find_missing
 from tests.support.marks import seeds
 from tests.unit.objects.test_used_shape import apply, log
 

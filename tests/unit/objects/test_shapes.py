@@ -1,4 +1,4 @@
-"""Which programs contain another one; see `raft.core.shapes` and docs/design.md."""
+"""Which programs contain another one; see `raft.schema.compatibility` and docs/design.md."""
 
 from dataclasses import dataclass, field, make_dataclass
 from datetime import date
@@ -14,7 +14,12 @@ from msgspec import UNSET, Meta, UnsetType, defstruct
 
 from consensual.objects import command
 from consensual.objects.machine import ObjectMachine
-from consensual.raft.core.shapes import add_commands, begin_use, describe_names, find_missing
+from consensual.raft.schema.compatibility import (
+    add_commands,
+    begin_use,
+    describe_names,
+    find_missing,
+)
 
 
 def shape_of(type_: Any) -> str:

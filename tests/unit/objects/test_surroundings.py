@@ -15,9 +15,9 @@ from consensual.objects import Cluster, command, query
 from consensual.objects.machine import ObjectMachine
 from consensual.objects.preparation import Preparation
 from consensual.raft import Node, communication
-from consensual.raft.core.program import Program
-from consensual.raft.core.shapes import begin_use
+from consensual.raft.core.versions import Program
 from consensual.raft.errors import ProcessorFailed
+from consensual.raft.schema.compatibility import begin_use
 from tests.support.marks import in_virtual_time
 from tests.unit.objects.clusters import PEERS, one_node
 from tests.unit.objects.stored import stored_before

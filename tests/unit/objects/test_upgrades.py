@@ -16,9 +16,9 @@ from consensual.objects import Cluster, command
 from consensual.objects.machine import ObjectMachine
 from consensual.objects.preparation import Preparation
 from consensual.raft import Endpoint, Node, communication
-from consensual.raft.core.program import Program
-from consensual.raft.core.shapes import begin_use
+from consensual.raft.core.versions import Program
 from consensual.raft.errors import ClusterForming, ConsensualError, UnknownAction
+from consensual.raft.schema.compatibility import begin_use
 from tests.support.marks import in_virtual_time
 from tests.unit.objects.clusters import PEERS, three_nodes
 from tests.unit.objects.stock import Counter

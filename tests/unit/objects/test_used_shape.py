@@ -12,10 +12,10 @@ import pytest
 
 from consensual.objects import command
 from consensual.objects.machine import SET_INITIAL_STATE, ObjectMachine
-from consensual.raft.core.program import Program
-from consensual.raft.core.shapes import begin_use, describe_names
-from consensual.raft.driver.processors import text_for_log
+from consensual.raft.core.versions import Program
 from consensual.raft.errors import InvalidParameters, NotInUse
+from consensual.raft.handlers import text_for_log
+from consensual.raft.schema.compatibility import begin_use, describe_names
 
 
 def log(machine: Any, action: str, parameters: Any, used: Optional[str]) -> str:

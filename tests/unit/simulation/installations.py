@@ -13,9 +13,9 @@ from consensual.raft import CommandHandler, Node
 from consensual.raft.core import message_codec
 from consensual.raft.core.configuration import Configuration
 from consensual.raft.core.log import Reconfiguration
-from consensual.raft.core.program import Program
-from consensual.raft.driver.processors import collect_processors, describe
-from consensual.raft.driver.validation import address_of, peers_of, settings_of
+from consensual.raft.core.versions import Program
+from consensual.raft.handlers import collect_processors, describe
+from consensual.raft.validation import address_of, peers_of, settings_of
 from consensual.testing.simulation.call import Call
 from consensual.testing.simulation.disk import Disk
 from consensual.testing.simulation.network import Endpoint, Network, NetworkSender, url_of

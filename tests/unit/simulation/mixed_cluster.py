@@ -8,10 +8,10 @@ from typing import Any, Optional
 
 from consensual.objects.machine import ObjectMachine
 from consensual.raft import Context
-from consensual.raft.core.program import find_incompatible
-from consensual.raft.core.shapes import commands_of
-from consensual.raft.driver.processors import handler_of
+from consensual.raft.core.versions import find_incompatible
 from consensual.raft.errors import ProgramOutdated
+from consensual.raft.handlers import handler_of
+from consensual.raft.schema.compatibility import commands_of
 from consensual.testing.linearizability.history import outcome_of
 from consensual.testing.linearizability.operation import NotDone
 from consensual.testing.simulation.call import Call

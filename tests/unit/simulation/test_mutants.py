@@ -26,7 +26,7 @@ from consensual.raft.core import (
     terms,
 )
 from consensual.raft.core.configuration import Configuration
-from consensual.raft.driver import membership_requests
+from consensual.raft.driver.requests import membership
 from consensual.raft.errors import InvariantViolated
 from consensual.testing.invariants import liveness
 from consensual.testing.invariants.liveness import settle
@@ -171,7 +171,7 @@ def changes_are_reported_at_once(patch: Patch) -> None:
         if not self.future.done():
             self.future.set_result(None)
 
-    patch.setattr(membership_requests.PendingChange, 'update', update)
+    patch.setattr(membership.PendingChange, 'update', update)
 
 
 def voters_change_directly(patch: Patch) -> None:

@@ -1,12 +1,12 @@
-"""Random faults make no difference between the checksums of outcomes; see `driver.divergence`."""
+"""Random faults make no difference between the checksums of outcomes; see `driver.background.divergence`."""
 
 import itertools
 from typing import Any
 
 import pytest
 
-from consensual.raft.driver import divergence
-from consensual.raft.driver.outcome_checksums import Interval, OutcomeChecksums
+from consensual.raft.driver.apply.checksums import Interval, OutcomeChecksums
+from consensual.raft.driver.background import divergence
 from consensual.testing.soak import Store, draw_plan, run_plan
 
 Patch = pytest.MonkeyPatch

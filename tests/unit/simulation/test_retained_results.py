@@ -6,8 +6,8 @@ from hypothesis import strategies as st
 
 from consensual.raft.core.log import Command
 from consensual.raft.core.sessions import Sessions
-from consensual.raft.driver import retained_results
-from consensual.raft.driver.retained_results import KeptSize
+from consensual.raft.driver.background import results
+from consensual.raft.driver.background.results import KeptSize
 from consensual.testing.soak import draw_plan, run_plan
 
 
@@ -24,9 +24,9 @@ def test_commands_are_applied_once_while_results_are_given_up(
         given_up.append(session)
         return original(session, newest)
 
-    original = retained_results.acknowledge
-    monkeypatch.setattr(retained_results, 'acknowledge', acknowledge)
-    monkeypatch.setattr(retained_results, 'COUNTED_SIZE', 0)
+    original = results.acknowledge
+    monkeypatch.setattr(results, 'acknowledge', acknowledge)
+    monkeypatch.setattr(results, 'COUNTED_SIZE', 0)
     plan = draw_plan(seed, 10.0, has_stress=False)
     simulation = plan.simulate()
     simulation.world.limits = {'result_limit': 0}

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from consensual.raft.core.program import has_all
+from consensual.raft.core.versions import has_all
 from consensual.raft.errors import NotInUse
 from tests.support.marks import seeds
 from tests.unit.simulation.installations import VERSIONS, Version

@@ -23,7 +23,7 @@ from typing import Any, Optional
 
 from consensual.raft.core import upgrades
 from consensual.raft.core.effects import Stored
-from consensual.raft.core.program import find_missing, has_all
+from consensual.raft.core.versions import find_missing, has_all
 from consensual.testing.simulation.call import Call
 from consensual.testing.simulation.network import QUIET, LinkConditions, url_of
 from tests.unit.simulation.installations import VERSIONS, Version

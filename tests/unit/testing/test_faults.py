@@ -9,8 +9,8 @@ from typing import get_args
 import msgspec
 import pytest
 
-from consensual.raft.driver.ports import Write
 from consensual.raft.errors import StorageError
+from consensual.raft.interfaces import Write
 from consensual.testing import ProcessCrashed, faults
 from consensual.testing.faults import (
     LEADER,

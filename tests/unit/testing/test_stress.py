@@ -109,7 +109,7 @@ def test_remote_clients_notice_a_command_that_is_applied_although_reported_as_no
     """The disks stall, so that all attempts time out after the leader has accepted them."""
     stalls = [ScheduledFault(1.5, faults.StallDisk(name, 1.6)) for name in ('n1', 'n2', 'n3')]
     assert find_broken(*stalls) == set()
-    monkeypatch.setattr('consensual.raft.driver.command_requests.OutcomeUnknown', NoLeader)
+    monkeypatch.setattr('consensual.raft.driver.requests.commands.OutcomeUnknown', NoLeader)
     assert find_broken(*stalls) == {'refused_is_never_applied'}
 
 

@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from consensual.raft.driver.parameters import SIZE_LIMIT
 from consensual.raft.errors import ClusterForming, TooLarge
+from consensual.raft.parameters import SIZE_LIMIT
 from consensual.testing import Simulation, settle
 from tests.unit.simulation.ledger import broken_invariants
 from tests.unit.testing.adder import Adder

@@ -7,8 +7,7 @@ from msgspec import Struct
 from consensual.cli.demo.replica import Replica
 from consensual.cli.demo.web.controls import NODE_LIMIT, Controls
 from consensual.raft import Entry, NodeStatus, Stored
-from consensual.raft.core.command_batches import split
-from consensual.raft.core.log import Command, NoOp, OpenSession, payload_count
+from consensual.raft.records import Command, NoOp, OpenSession, payload_count, split
 
 ENTRIES_SHOWN = 40
 """Number of entries that the page gets of each log: the last ones."""

@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from consensual.raft.core.joint import DETACHED_LIMIT
 from consensual.raft.core.messages import ChangeMembership
-from consensual.raft.core.program import Program
+from consensual.raft.core.versions import Program
 from tests.support.core import Core
 from tests.support.core_values import SETTINGS, address, route, stored
 

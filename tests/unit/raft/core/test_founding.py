@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 import pytest
 
-from consensual.raft.core.founding import find_obstacles
+from consensual.raft.core.bootstrap import find_obstacles
 from consensual.raft.core.messages import Reason, Refused
 from tests.support.core_values import ELECTION_TIMEOUT
 from tests.support.marks import seeds

@@ -9,8 +9,8 @@ from typing import Optional
 import pytest
 from msgspec.structs import replace
 
+from consensual.raft.core.bootstrap import find_obstacles
 from consensual.raft.core.events import SoloRequested
-from consensual.raft.core.founding import find_obstacles
 from consensual.raft.core.log import Command
 from consensual.raft.errors import InvariantViolated
 from tests.support.core_values import ELECTION_TIMEOUT

@@ -43,8 +43,8 @@ from consensual.raft.core.messages import (
     TransferLeadership,
     VoteReply,
 )
-from consensual.raft.core.program import RELEASE
 from consensual.raft.core.raft import REQUEST_RULES
+from consensual.raft.core.versions import RELEASE
 from consensual.raft.errors import InvalidMessage
 from tests.support.core_values import (
     address,

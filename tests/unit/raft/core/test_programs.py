@@ -22,11 +22,11 @@ from consensual.raft.core.messages import (
     Reason,
     Refused,
 )
-from consensual.raft.core.program import Program, changes_of, find_missing
-from consensual.raft.core.shapes import describe_names
 from consensual.raft.core.snapshots import is_due
 from consensual.raft.core.upgrades import UPGRADE_DELAY
+from consensual.raft.core.versions import Program, changes_of, find_missing
 from consensual.raft.errors import ProgramOutdated
+from consensual.raft.schema.compatibility import describe_names
 from tests.support.core import Core, follower_core
 from tests.support.core_values import (
     SETTINGS,

@@ -13,10 +13,10 @@ from consensual.raft import Entry, Snapshot
 from consensual.raft.core.configuration import Configuration
 from consensual.raft.core.log import Command, OpenSession, Reconfiguration
 from consensual.raft.core.sessions import Sessions
-from consensual.raft.driver.applier import Applier
-from consensual.raft.driver.processors import Outcome
-from consensual.raft.driver.snapshot_codec import encode_copy, join_lines, session_lines
+from consensual.raft.driver.apply.applier import Applier
+from consensual.raft.driver.apply.snapshot_codec import encode_copy, join_lines, session_lines
 from consensual.raft.errors import ConsensualError, InvariantViolated
+from consensual.raft.handlers import Outcome
 from tests.support.waiting import until
 from tests.unit.raft.node.snapshotting_cluster import PausableExecutor
 

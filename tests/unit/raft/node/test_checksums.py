@@ -6,9 +6,9 @@ from zlib import crc32
 
 import pytest
 
-from consensual.raft.core.program import Program, changes_of
-from consensual.raft.driver.outcome_checksums import OutcomeChecksums
-from consensual.raft.driver.processors import Outcome, failure_of
+from consensual.raft.core.versions import Program, changes_of
+from consensual.raft.driver.apply.checksums import OutcomeChecksums
+from consensual.raft.handlers import Outcome, failure_of
 
 
 def sum_of(outcome, protocol=3):

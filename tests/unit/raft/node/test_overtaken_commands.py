@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from consensual.raft import MessageKind, Node
-from consensual.raft.core.program import Program
+from consensual.raft.core.versions import Program
 from consensual.raft.errors import OutcomeUnknown, SessionLost
 from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, Cluster, Deliver, answer, cut
 from tests.support.limits import RESULT_LIMIT

@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 
 from consensual.raft import Context, Node
-from consensual.raft.driver.processors import is_interruption
 from consensual.raft.errors import (
     NodeStopped,
     OutcomeUnknown,
@@ -17,6 +16,7 @@ from consensual.raft.errors import (
     ProcessorFailed,
     UnknownAction,
 )
+from consensual.raft.handlers import is_interruption
 from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, Cluster, Undescribed, join
 from tests.support.marks import in_virtual_time
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from consensual.raft import MessageKind
-from consensual.raft.driver import retained_results
+from consensual.raft.driver.background import results
 from consensual.raft.errors import SessionLost
 from tests.support.cluster import Cluster, cut
 from tests.support.limits import RESULT_LIMIT, set_limits
@@ -65,7 +65,7 @@ async def test_command_whose_result_was_given_up_is_not_applied_again(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     set_limits(monkeypatch, result_limit=0)
-    monkeypatch.setattr(retained_results, 'COUNTED_SIZE', 0)
+    monkeypatch.setattr(results, 'COUNTED_SIZE', 0)
     async with Cluster('abc') as cluster:
         session = await call_once(cluster, 'a', 'add', 7)
         await asyncio.sleep(1.0)
@@ -116,7 +116,7 @@ async def test_all_results_are_kept_beside_nodes_of_release_1(
     """They do not acknowledge results in the place of others."""
     monkeypatch.setattr('consensual.raft.node.describe', lambda *_: None)
     set_limits(monkeypatch, result_limit=0)
-    monkeypatch.setattr(retained_results, 'COUNTED_SIZE', 0)
+    monkeypatch.setattr(results, 'COUNTED_SIZE', 0)
     async with Cluster('abc', processors=PROCESSORS) as cluster:
         assert cluster['a'].status.in_use == 'consensual 1'
         session = await call_once(cluster, 'a', 'read', 5000)

@@ -20,9 +20,8 @@ from hypothesis import strategies as st
 
 from consensual.raft.core.log import Command
 from consensual.raft.core.sessions import Session, Sessions
-from consensual.raft.driver import snapshot_codec
-from consensual.raft.driver.processors import Outcome
-from consensual.raft.driver.snapshot_codec import (
+from consensual.raft.driver.apply import snapshot_codec
+from consensual.raft.driver.apply.snapshot_codec import (
     BATCH_SIZE,
     decode,
     encode_copy,
@@ -30,8 +29,9 @@ from consensual.raft.driver.snapshot_codec import (
     join_lines,
     session_lines,
 )
-from consensual.raft.driver.state_digest import compute_digest
+from consensual.raft.driver.background.digest import compute_digest
 from consensual.raft.errors import OutcomeUnknown, ProcessorFailed, SnapshotFailed
+from consensual.raft.handlers import Outcome
 from tests.support.ids import readable
 
 scalars = (

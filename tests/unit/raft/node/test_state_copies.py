@@ -20,11 +20,11 @@ from yarl import URL
 
 from consensual._host import scheduling
 from consensual.machines import KeyValueStore
-from consensual.raft import Node, communication
-from consensual.raft.driver import regular_verification, state_copies
-from consensual.raft.driver.batches import Batches, Divided
-from consensual.raft.driver.ports import MachineHooks
+from consensual.raft import Node, communication, regular_verification
+from consensual.raft.chunks import Batches, Divided
+from consensual.raft.driver.apply import capture
 from consensual.raft.errors import NodeStopped, SnapshotFailed
+from consensual.raft.interfaces import MachineHooks
 from tests.support.waiting import until
 
 pytestmark = [
@@ -37,7 +37,7 @@ needs_fork = pytest.mark.skipif(sys.platform != 'linux', reason='other systems c
 
 @pytest.fixture(autouse=True)
 def every_state_is_large(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(state_copies, 'SLICE_TIME', 0.0)
+    monkeypatch.setattr(capture, 'SLICE_TIME', 0.0)
     monkeypatch.setattr(scheduling, 'SLICE_TIME', 0.0)
 
 

@@ -1,0 +1,423 @@
+"""Founding: how empty nodes that have the same list of peers form a cluster (docs/design.md §4).
+
+Example: a, b and c run the same program, which lists all three. Each line is a configuration in the
+log::
+
+    voters a            forming              a, b and c were empty and had the same list
+    voters a            forming  learners b, c
+    voters a, b, c      forming  outgoing a
+    voters a, b, c      forming
+    voters a, b, c      founded              all voters have stored the line before
+    voters a, b, c      (no mark: open)      all voters have stored the line before
+
+The node with the smallest id writes the first line. The leader at that time writes each of the
+others. Only an open cluster accepts commands and reads.
+
+A node that may have an accepted command must never erase its data. So a cluster opens only after
+every voter has stored the line "founded". A node without that line has no commands. It erases its
+data and starts again in two cases: its cluster can never have a majority again (see
+`has_lost_majority`), or a node that it waits for is a member of another cluster, which is founded
+or has a smaller id. The ids decide between two clusters that wait for each other's nodes.
+
+A node that lost its data replies with a new incarnation, the random id of its data. A node that
+does not reply may still have its data, so it does not count as lost.
+
+A node can also lose only the end of its log, in a power cut for example. Of two nodes, neither can
+then go on without an operator. The obstacles, texts that tell an operator what a node waits for,
+then name the node that has all data: see `_way_out`.
+"""
+
+from math import inf
+from typing import Optional
+
+from msgspec.structs import replace
+
+from consensual.raft.core import joint, learners, solo
+from consensual.raft.core.configuration import Address, Configuration, NodeId
+from consensual.raft.core.effects import INFO
+from consensual.raft.core.events import RequestId
+from consensual.raft.core.log import Founding, Reconfiguration
+from consensual.raft.core.messages import (
+    ChangeMembership,
+    Discover,
+    DiscoverReply,
+    Propose,
+    ReadIndex,
+    Reason,
+    Refused,
+    Reply,
+    Request,
+    Route,
+)
+from consensual.raft.core.quorum import has_quorum
+from consensual.raft.core.roles import Leader, PendingAttachment
+from consensual.raft.core.routing import is_empty
+from consensual.raft.core.state import Discovery, State
+from consensual.raft.core.versions import Program, smallest
+from consensual.raft.errors import NotMember
+
+
+def refuse_while_forming(state: State, request: Request) -> Optional[Refused]:
+    """Return the refusal of a command or a read that a cluster does not accept yet, or None."""
+    if state.is_open or not isinstance(request, (Propose, ReadIndex)):
+        return None
+    return Refused(Reason.FORMING, '; '.join(find_obstacles(state)))
+
+
+# Ask the other nodes for their clusters and incarnations.
+
+
+def is_discovering(state: State) -> bool:
+    """Return whether this node asks the other nodes for their clusters and incarnations.
+
+    An empty node asks if it has a list of peers. A member asks until its cluster is founded.
+    """
+    if not state.is_attached:
+        return bool(state.settings.peers) and is_empty(state)
+    founding = state.latest_configuration.change.founding
+    return founding is not None and not founding.is_founded
+
+
+def ask_others(state: State) -> None:
+    """End a round of Discover requests and begin the next one. Called every election timeout."""
+    if state.discovery.round:
+        # Keep the obstacles that the round has shown, and warn if they have changed.
+        found = _obstacles_of_cluster(state) if state.is_attached else _obstacles_of_round(state)
+        if found and found != state.obstacles:
+            state.warn(f'{state.id} waits for the other nodes: {"; ".join(found)}')
+        state.obstacles = found
+        if not state.is_attached and len(state.discovery.replies) < len(_others(state)):
+            # Not all nodes replied. That is enough to join a cluster, but not to found one.
+            _found_or_join(state)
+    last = state.discovery
+    state.discovery = Discovery(last.round + 1, refusal=last.refusal)
+    if state.is_attached:  # only `_obstacles_of_cluster` uses the replies
+        state.discovery.replies = last.replies
+    state.discovery_deadline = state.now + state.settings.election_timeout
+    # Each node to ask, with its incarnation in this node's configuration; '' if it has none.
+    if state.is_attached:
+        configuration = state.configuration
+        others = [(member.id, member.incarnation) for member in configuration.members]
+        missing = state.latest_configuration.change.peers_to_join
+        others += [(node_id, '') for node_id in missing if configuration.find(node_id) is None]
+        others = [(node_id, incarnation) for node_id, incarnation in others if node_id != state.id]
+    else:
+        others = [(node_id, '') for node_id in _others(state)]
+    for node_id, incarnation in others:
+        route = Route(
+            state.cluster_id, state.id, state.incarnation, node_id, receiver_incarnation=''
+        )
+        state.durability.send_when_durable(Discover(route, incarnation))
+    if not others and not state.is_attached:  # the list names only this node
+        found_cluster(state)
+
+
+def _others(state: State) -> list[NodeId]:
+    """Return the ids of the other nodes in this node's list of peers."""
+    return [node_id for node_id in _listed(state) if node_id != state.id]
+
+
+def _listed(state: State) -> list[NodeId]:
+    return sorted(address.id for address in state.settings.peers)
+
+
+def handle_discover(state: State, call: RequestId, request: Discover) -> None:
+    """Reply with this node's incarnation and cluster. This changes nothing."""
+    route = request.route
+    reply_route = Route(
+        route.cluster_id, state.id, state.incarnation, route.sender, route.sender_incarnation
+    )
+    is_founded = state.latest_configuration.index > 0 and not is_discovering(state)
+    peers = _listed(state) if is_empty(state) else []
+    reply = DiscoverReply(
+        reply_route,
+        state.cluster_id,
+        state.is_attached,
+        is_founded,
+        peers,
+        state.settings.program,
+    )
+    state.durability.reply_when_durable(call, reply)
+
+
+def handle_reply(
+    state: State, request: Discover | ChangeMembership, reply: Optional[Reply]
+) -> None:
+    """Record the reply of another node. Then found or join a cluster, or leave one that failed.
+
+    A reply to a request that this node sent before it erased its data does not count.
+    """
+    discovery, node_id = state.discovery, request.route.receiver
+    if request.route.sender_incarnation != state.incarnation or not is_discovering(state):
+        return
+    if isinstance(reply, Refused) and reply.reason == Reason.MISROUTED:
+        discovery.wrong_ids[node_id] = reply.detail
+    elif isinstance(reply, Refused) and reply.reason == NotMember.__name__:
+        discovery.refusal = reply.detail  # an operator has detached this node
+    if not isinstance(request, Discover) or not isinstance(reply, DiscoverReply):
+        return
+    discovery.replies[node_id] = reply
+    if state.is_attached:
+        return _leave_lost_cluster(state, request, reply)
+    if len(discovery.replies) == len(_others(state)):
+        _found_or_join(state)
+
+
+def _leave_lost_cluster(state: State, request: Discover, reply: DiscoverReply) -> None:
+    """Erase the data of this node if the reply shows that its cluster can never be founded."""
+    node_id, is_other = request.route.receiver, reply.cluster_id not in ('', state.cluster_id)
+    # The configuration may have changed since the request was sent. So compare the reply with the
+    # incarnation that the request named, not with the one in the configuration now.
+    if is_other or reply.route.sender_incarnation != request.incarnation:
+        state.discovery.lost.add(request.incarnation)
+    missing = state.latest_configuration.change.peers_to_join
+    if has_lost_majority(state):
+        reason = 'a majority of its cluster lost their data before the cluster was founded'
+    elif (
+        is_other
+        and reply.is_member
+        and node_id in missing
+        and (reply.is_founded or reply.cluster_id < state.cluster_id)
+    ):
+        # Example: a began to form a cluster and crashed. Then b and c were restarted with a list
+        # without a, and founded their own cluster. If c has joined a's cluster meanwhile, a's
+        # cluster waits for b and b's cluster waits for c, so one of the clusters must give up.
+        reason = f'it needs {node_id}, which is a member of another cluster'
+    else:
+        return
+    state.warn(f'{state.id} erases its data and starts again: {reason}')
+    state.reset()
+
+
+def has_lost_majority(state: State) -> bool:
+    """Return whether the latest configuration can have no majority any more.
+
+    A voter is lost if its node replied with another incarnation, or from another cluster. Example:
+    the only voter a1 lost its disk and replies as a2, so b and c can never become voters.
+    """
+    lost = state.discovery.lost
+    kept = {member for member in state.configuration.members if member.incarnation not in lost}
+    return not has_quorum(state.voter_groups, kept)
+
+
+# An empty node.
+
+
+def _found_or_join(state: State) -> None:
+    """Join the cluster of the other nodes. If all of them are empty, found one (design §4)."""
+    clusters = _clusters(state)
+    if len(clusters) == 1:
+        for reply in state.discovery.replies.values():
+            if reply.is_member:
+                _request_attachment(state, reply)
+    elif not _obstacles_of_round(state):  # every node but the founder has an obstacle
+        found_cluster(state)
+
+
+def found_cluster(state: State) -> None:
+    """Create a cluster of this node, whose log names the nodes that must join it."""
+    state.log_message(INFO, f'{state.id} founds a cluster of {", ".join(_listed(state))}')
+    peers = tuple(sorted(state.settings.peers, key=lambda address: address.id))
+    change = Reconfiguration(
+        Configuration((state.me,)), founding=Founding(peers), program=_first_program(state)
+    )
+    solo.create_cluster(state, change)
+
+
+def _first_program(state: State) -> Optional[Program]:
+    """Return the program that all listed nodes understand; see the module `program`.
+
+    Return None if a node runs release 1, or if no node's program is contained in all the others.
+    """
+    programs = _programs(state)
+    return smallest(programs, None, programs[0].environment) if programs else None
+
+
+def _programs(state: State) -> list[Program]:
+    """Return the program of each listed node, this one first; [] if a node runs release 1."""
+    programs = [state.settings.program]
+    programs += [reply.program for reply in state.discovery.replies.values()]
+    known = [program for program in programs if program is not None]
+    return known if len(known) == len(programs) else []
+
+
+def _clusters(state: State) -> list[str]:
+    """Return the ids of the clusters that the other nodes are members of."""
+    return sorted(
+        {reply.cluster_id for reply in state.discovery.replies.values() if reply.is_member}
+    )
+
+
+def _request_attachment(state: State, reply: DiscoverReply) -> None:
+    """Ask a member to attach this node. Only the leader can, so all members are asked.
+
+    If this node is a member that lost its data, the leader refuses, and adds it again by itself.
+    """
+    member = reply.route
+    route = Route(
+        reply.cluster_id, state.id, state.incarnation, member.sender, member.sender_incarnation
+    )
+    # The name differs in each round, because a leader refuses a name whose change has failed.
+    name = f'{state.id} joins as {state.incarnation}, request {state.discovery.round}'
+    state.durability.send_when_durable(ChangeMembership(route, name, [state.address]))
+
+
+# The leader of a cluster that is being founded.
+
+
+def attach_missing(state: State, leader: Leader) -> None:
+    """Ask the listed nodes that have not joined yet for their incarnations.
+
+    They are attached when all have replied.
+    """
+    missing = state.latest_configuration.change.peers_to_join
+    learner_ids = {member.id for member in state.configuration.learners}
+    new = {node_id: address for node_id, address in missing.items() if node_id not in learner_ids}
+    if new and leader.attachment is None:
+        leader.attachment = PendingAttachment('founding', new, heartbeats_left=inf)
+        learners.inquire_new_nodes(state, leader.attachment)
+
+
+def advance_founding(state: State, leader: Leader) -> bool:
+    """Mark the cluster as founded, then as open; return whether a mark was appended (design §4).
+
+    Before each mark, every voter must have the latest configuration on disk.
+    """
+    change, index = state.latest_configuration.change, state.latest_configuration.index
+    if change.founding is None or not change.configuration.is_stable or change.peers_to_join:
+        return False
+    if state.durability.durable_index < index or _voters_behind(state, leader):
+        return False
+    # None marks the cluster as open.
+    mark = None if change.founding.is_founded else Founding(change.founding.peers, is_founded=True)
+    joint.append_change(state, leader, replace(change, request='founding', founding=mark))
+    return True
+
+
+def _voters_behind(state: State, leader: Leader) -> list[NodeId]:
+    """Return the other voters that do not have the latest configuration on disk."""
+    index = state.latest_configuration.index
+    return [
+        member.id
+        for member in state.configuration.voters
+        if member != state.me and leader.peers[member.incarnation].match_index < index
+    ]
+
+
+# What the nodes wait for.
+
+
+def find_obstacles(state: State) -> list[str]:
+    """Return what this node waits for until its cluster is open, as short texts.
+
+    The list is empty if the cluster is open, or if this node is not a member of a cluster and does
+    not join one automatically.
+    """
+    if state.is_attached:
+        return [] if state.is_open else _obstacles_of_cluster(state)
+    if not is_discovering(state):
+        return []
+    # These are from the last complete round: in the current one, replies may still arrive.
+    return state.obstacles or [f'{state.id} has just begun to ask the other nodes']
+
+
+def _obstacles_of_round(state: State) -> list[str]:
+    """Return why an empty node has neither founded nor joined a cluster yet."""
+    clusters = _clusters(state)
+    if len(clusters) > 1:
+        owners = ', '.join(
+            f'{node_id} of {reply.cluster_id}'
+            for node_id, reply in sorted(state.discovery.replies.items())
+            if reply.is_member
+        )
+        return [
+            f'the nodes in its list are members of different clusters ({owners}): list only nodes '
+            'of one cluster'
+        ]
+    if clusters:
+        refusal = state.discovery.refusal
+        return [refusal or f'the cluster {clusters[0]} has not attached {state.id} yet']
+    founder = _listed(state)[0]
+    texts = [text for node_id in _others(state) if (text := _obstacle(state, node_id))]
+    if texts:
+        return texts
+    if founder == state.id:
+        if _programs(state) and _first_program(state) is None:
+            return ['the nodes run different programs, none of which has all that the others need']
+        return []
+    return [f'{founder} has not founded the cluster yet']
+
+
+def _obstacle(state: State, node_id: NodeId) -> str:
+    """Return why an empty node cannot found a cluster with that node yet; '' if it can."""
+    reply = state.discovery.replies.get(node_id)
+    if other := state.discovery.wrong_ids.get(node_id):
+        url = next(address.url for address in state.settings.peers if address.id == node_id)
+        return f'the node at {url} has the id {other}, not {node_id}'
+    if reply is None:
+        return f'{node_id} does not reply' + reason_for_silence(state, node_id)
+    if reply.cluster_id:
+        text = f'{node_id} has data of the cluster {reply.cluster_id}, but is not a member of it'
+        if len(state.settings.peers) == 2:
+            url = next(address.url for address in state.settings.peers if address.id == node_id)
+            text += (
+                '. If no other node has later data of that cluster, run "consensual solo --node '
+                f'{url}", or solo() in its program. It keeps its data, and {state.id} joins it'
+            )
+        return text
+    if reply.peers != _listed(state):
+        return f'{node_id} has another list of peers: {", ".join(reply.peers) or "none"}'
+    return ''
+
+
+def reason_for_silence(state: State, node_id: NodeId) -> str:
+    """Return why that node cannot be reached, in brackets; '' if that is not known."""
+    reason = state.discovery.failures.get(node_id)
+    return f' ({reason})' if reason else ''
+
+
+def _obstacles_of_cluster(state: State) -> list[str]:
+    if missing := state.latest_configuration.change.peers_to_join:
+        return [_obstacle_of_missing(state, address) for address in missing.values()]
+    if isinstance(state.role, Leader) and (behind := _voters_behind(state, state.role)):
+        return [f'{node_id} has not stored the latest configuration yet' for node_id in behind]
+    text = 'not all nodes have stored the latest configuration yet'
+    if len(state.configuration.members) == 2:
+        other = next(member for member in state.configuration.members if member.id != state.id)
+        text += (
+            f'. If {other.id} runs, and says that its data are out of date, it has lost the end of '
+            f'its log: {_way_out(state.me.url, other.id)}'
+        )
+    return [text]
+
+
+def _obstacle_of_missing(state: State, address: Address) -> str:
+    """Return why the node at that address has not joined this node's cluster yet."""
+    reply = state.discovery.replies.get(address.id)
+    if reply is not None and reply.is_founded and reply.cluster_id == state.cluster_id:
+        # The other node has a later configuration of the same cluster, perhaps also commands. As a
+        # voter, this node must have stored that configuration, too. So it has lost entries.
+        advice = _way_out(address.url, state.id)
+        if len(state.latest_configuration.change.peers_to_join) > 1:  # a third may have more data
+            advice = (
+                f'stop {state.id}, keep all files, and see "A majority is lost for good" in '
+                'docs/how-to/repair.md'
+            )
+        return (
+            f'{address.id} has later data of this cluster, because {state.id} has lost the end of '
+            f'its log: {advice}'
+        )
+    return f'{address.id} has not joined yet{reason_for_silence(state, address.id)}'
+
+
+def _way_out(sound: str, damaged: NodeId) -> str:
+    """Return what an operator can do if one of two nodes has lost the end of its log.
+
+    Every accepted command was written to both disks, so the undamaged node has all of them.
+
+    sound: the URL of the undamaged node.
+    """
+    return (
+        f'stop {damaged}, and move its files aside. Then run "consensual solo --node {sound}", or '
+        f'solo() in its program, and start {damaged} again'
+    )

@@ -1,0 +1,537 @@
+"""Applies committed entries to the state machine, one after another, in log order.
+
+A processor is a function of the user that applies a command. If it is asynchronous, it is awaited
+in a task, and nothing else is applied until it returns. After 5 ms of applying, the other tasks of
+the event loop can run, also in the middle of a batch (an entry with several commands).
+"""
+
+import logging
+from asyncio import AbstractEventLoop, Future, Task, get_running_loop, sleep, wait
+from collections import deque
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import Any, Optional, Union, cast
+
+from consensual._host.forked_job import Job
+from consensual._host.logs import describe_error, protect
+from consensual.raft.core.command_batches import unpack
+from consensual.raft.core.effects import Snapshot
+from consensual.raft.core.log import Command, Entry, OpenSession, Reconfiguration, payload_count
+from consensual.raft.core.sessions import CAPACITY, Session, Sessions
+from consensual.raft.driver.apply.capture import Copy, StateCopies
+from consensual.raft.driver.apply.checksums import OutcomeChecksums
+from consensual.raft.driver.apply.entries import EntryCommands, RunPart
+from consensual.raft.driver.apply.machine import GuardedMachine, PendingRestore
+from consensual.raft.errors import ConsensualError, InvariantViolated, NodeStopped, UnknownAction
+from consensual.raft.handlers import (
+    Outcome,
+    ProcessorCall,
+    current_processor,
+    failure_of,
+    handler_of,
+    is_interruption,
+)
+from consensual.raft.interfaces import Processor, Result, StateMachine
+
+# Defers functions, such as one that copies the state, until no command is half applied.
+
+
+class CallsBetweenCommands:
+    """The deferred functions, each with the future for its result and its flag `is_copy`."""
+
+    def __init__(self) -> None:
+        self._waiting: list[tuple[Callable[[], Any], Future[Any], bool]] = []
+
+    def add(self, call: Callable[[], Result], *, is_copy: bool) -> 'Future[Result]':
+        """Add a function; return a future for its result or exception.
+
+        is_copy: the function copies the state, so it also waits for the end of a batch of commands.
+        """
+        future: Future[Result] = get_running_loop().create_future()
+        self._waiting.append((call, future, is_copy))
+        return future
+
+    def run(self, *, is_in_batch: bool) -> None:
+        """Call the functions whose callers still wait. In a batch, defer those with `is_copy`."""
+        waiting, self._waiting = self._waiting, []
+        for call, future, is_copy in waiting:
+            if is_copy and is_in_batch:
+                self._waiting.append((call, future, is_copy))
+            elif not future.done():
+                try:
+                    future.set_result(call())
+                except StopIteration as error:  # a future cannot contain it
+                    future.set_exception(RuntimeError(f'the function raised {error!r}'))
+                except BaseException as error:  # noqa: BLE001 - raised to the caller
+                    future.set_exception(error)
+
+    def fail(self, error: ConsensualError) -> None:
+        """Raise an error to all callers, because the node stops."""
+        waiting, self._waiting = self._waiting, []
+        for _, future, _ in waiting:
+            if not future.done():
+                future.set_exception(error)
+
+    def clear(self) -> None:
+        """Forget all functions, because the event loop was closed."""
+        self._waiting.clear()
+
+
+# Applies committed entries to the state machine, one after another, in log order.
+
+
+MAX_LOOP_TIME = 0.005
+"""Maximum time of applying without a pause, in seconds.
+
+In the pause, callers whose commands were applied send the next ones. So a shorter time cuts their
+batches into smaller ones.
+"""
+
+AwaitedEntry = tuple[int, Union[EntryCommands, Reconfiguration], Awaitable[Any]]
+"""An entry that is applied asynchronously: its index, its content, and what must be awaited.
+
+Either the processor of a command is asynchronous, or the state machine converts its state because
+a configuration brings a new version of the program into use; see `core.versions`.
+"""
+
+
+class Applier:
+    """Applies entries, stores their outcomes in the session table, and reports them to `parts`.
+
+    A node uses the same Applier after a restart, because the state machine keeps its state.
+
+    applied_index: the index of the last entry that was applied.
+    restored_index: the index of the last entry in the latest snapshot that was restored.
+    resets: how often the state was erased.
+    handlers: the processors by action name, with their options.
+    copies: makes copies of the state, for snapshots and for comparisons between members.
+    checksums: checksums of the outcomes, by which the members notice that their states differ.
+    parts: the objects to notify of what is applied. Each start sets new ones; see `lifecycle.Run`.
+    session_limit: see `Settings`; set with `parts`.
+    is_suspect: the log says that this node's state was wrong, and it was not found right since;
+        see `divergence`. Entries are applied, but nothing may be answered from the state.
+    fatal_error: set if the state machine may be half changed, ahead of the stored log, or different
+        from other members'. Then nothing can be applied to it any more, not even after a restart.
+    """
+
+    def __init__(
+        self,
+        processors: Mapping[str, Processor],
+        state_machine: Optional[StateMachine],
+        logger: logging.Logger,
+        on_failure: Callable[[ConsensualError], None],
+    ) -> None:
+        self.applied_index = self.restored_index = self.resets = 0
+        self.fatal_error: Optional[ConsensualError] = None
+        self.is_suspect = False
+        self.parts: Sequence[RunPart] = ()
+        self.session_limit = CAPACITY
+        self.handlers = {name: handler_of(processor) for name, processor in processors.items()}
+        self.machine = GuardedMachine(state_machine)
+        self.copies = StateCopies(self.machine, self.run)
+        self.checksums = OutcomeChecksums()
+        self._logger = logger
+        self._on_failure = on_failure
+        self._sessions: Sessions[Outcome] = Sessions()
+        self._backlog: deque[Entry] = deque()  # the first one comes after `begun_index`
+        self._commands: Optional[EntryCommands] = None  # of the entry that is being applied
+        self._between = CallsBetweenCommands()
+        self._loop: Optional[AbstractEventLoop] = None
+        self._drain_task: Optional[Task[None]] = None
+        self._is_awaiting = False  # an asynchronous processor has not returned yet
+        self._is_scheduled = False  # the event loop will call `_continue`
+        self._is_reset_due = False  # the state is erased when the running processor has returned
+        self._restoring: Optional[PendingRestore] = None
+        # Active while a processor runs. Then the node refuses calls from it that would deadlock.
+        self._processor_call = ProcessorCall()
+        protect(logger)  # for all parts of the node
+
+    @property
+    def begun_index(self) -> int:
+        """The index of the last entry that was applied, at least in part."""
+        return self.applied_index + (self._commands is not None)
+
+    @property
+    def applied_count(self) -> int:
+        """How many entries were applied, if a batch counts as its commands; see `Context`."""
+        begun = 0 if self._commands is None else self._commands.position
+        return self.applied_index + self.batched + begun
+
+    @property
+    def batched(self) -> int:
+        """How many more commands than entries were applied. Only complete entries count."""
+        return self._sessions.batched
+
+    @property
+    def sessions(self) -> Mapping[int, Session[Outcome]]:
+        """The session table, by id. Do not change it."""
+        return self._sessions.by_id
+
+    def start(self, loop: AbstractEventLoop) -> None:
+        """Apply entries on that event loop from now on. Raises `fatal_error` if it is set."""
+        if self.fatal_error is not None:
+            raise self.fatal_error.with_traceback(None)
+        self._loop = loop
+
+    async def stop(self) -> None:
+        """Wait for the running processor. The next start adds the remaining entries again."""
+        self._loop = None  # so `_drain` ends when the running processor has returned
+        self._backlog.clear()
+        self._cancel_restoring()
+        self.copies.stop()
+        if self._drain_task is not None:
+            await wait([self._drain_task])
+        self._between.fail(NodeStopped('the node was stopped'))
+
+    def abandon(self) -> None:
+        """Discard all work, because the event loop was closed."""
+        if self._is_awaiting:
+            self.set_fatal_error('the event loop was closed while a command was being applied')
+        self.copies.stop()
+        self._loop = self._drain_task = self._restoring = None
+        self._is_awaiting = self._is_scheduled = False
+        self._backlog.clear()
+        self._between.clear()
+
+    def add_committed(self, first: int, entries: Sequence[Entry]) -> None:
+        """Add committed entries, which `run` applies. `first` is the index of the first one."""
+        # After a restart, the log is committed again from its beginning, but the state machine
+        # still has its state: with entries 1 to 9 applied, skip them and go on with entry 10.
+        skipped = max(0, self.begun_index + 1 - first)
+        # Not (index, entry) pairs: making a million tuples would block the event loop for 0.5 s.
+        self._backlog.extend(entries[skipped:])
+
+    def reset(self) -> None:
+        """Erase the state machine and all sessions, because the node has erased its log.
+
+        Example: entry 9 is being applied. `applied_index` becomes 0 immediately. When the processor
+        of entry 9 has returned, the state is erased, and entry 1 of the new log is applied.
+        """
+        self._backlog.clear()
+        self._cancel_restoring()
+        self.copies.state_changes()
+        self.applied_index = self.restored_index = self._sessions.batched = 0
+        self.is_suspect = False
+        self._commands = None
+        self.resets += 1
+        for part in self.parts:
+            part.was_reset()
+        if self._is_awaiting:
+            self._is_reset_due = True
+        else:
+            self._reset_state_machine()
+            self._run_between()
+
+    def _reset_state_machine(self) -> None:
+        self._is_reset_due = False
+        self._sessions = Sessions()
+        self.checksums.begin(None, frozenset())
+        try:
+            self.machine.reset()
+        except Exception as error:  # noqa: BLE001 - user code; the state is undefined now
+            self._fail(f'reset() of the state machine raised {describe_error(error)}')
+
+    def copy(self, job: Job, *, has_sessions: bool, only_small: bool = False) -> 'Future[Copy]':
+        """Copy the state. Call this between two commands. See `StateCopies.begin`."""
+        return self.copies.begin(
+            job, self._sessions if has_sessions else None, only_small=only_small
+        )
+
+    def restore(self, snapshot: Snapshot) -> None:
+        """Replace the state with a snapshot, after the running processor has returned.
+
+        The data are decoded in another thread. Entries that are added meanwhile are applied
+        afterwards.
+        """
+        # After a restart with entries 1 to 12 applied, a stored snapshot up to 10 is out of date.
+        if snapshot.index <= self.applied_index:
+            return
+        self._cancel_restoring()
+        self.copies.state_changes()
+        self._backlog.clear()  # the snapshot covers these entries
+        self._restoring = PendingRestore(snapshot)
+        if not self._is_awaiting:
+            self._start_restoring()
+
+    def expect_snapshot(self, snapshot: Snapshot) -> None:
+        """Apply nothing until `restore` is called with this snapshot, loaded from the storage."""
+        if snapshot.index > self.applied_index:
+            self._restoring = PendingRestore(snapshot)
+
+    def _start_restoring(self) -> None:
+        if self._restoring is not None and self._loop is not None:
+            self._restoring.start(self._loop, self.machine, self._end_restoring)
+
+    def _end_restoring(
+        self, restoring: PendingRestore, replacing: 'Future[Sessions[Outcome]]'
+    ) -> None:
+        if self._restoring is not restoring:
+            return None  # this restore was cancelled, and another one may have begun
+        snapshot, self._restoring = restoring.snapshot, None
+        try:
+            self._sessions = replacing.result()
+        except BaseException as error:  # the state machine may be half restored
+            self._logger.exception('the snapshot up to %d could not be restored', snapshot.index)
+            self._fail(f'the snapshot could not be restored: {describe_error(error)}')
+            if isinstance(error, KeyboardInterrupt):
+                raise
+            return None
+        self.checksums.begin(None, self.machine.changes)
+        self._commands = None  # not earlier: if a restore is cancelled, the batch goes on
+        self.applied_index = self.restored_index = snapshot.index
+        for part in self.parts:
+            part.was_restored(snapshot.index, self._sessions.by_id)
+        self._report_configuration(snapshot.configuration_index, snapshot.configuration)
+        self._run_between()
+        self._report_index()
+        return self.run()
+
+    def _cancel_restoring(self) -> None:
+        if self._restoring is not None:
+            self._restoring.cancel()
+        self._restoring = None
+
+    @property
+    def is_restoring(self) -> bool:
+        """True while the state is out of date and is about to be replaced by a snapshot."""
+        return self._restoring is not None
+
+    def measure_restoring(self) -> Optional[tuple[int, int]]:
+        """Return how many bytes of a snapshot are decoded, and its size; None without one."""
+        return None if self._restoring is None else self._restoring.progress
+
+    def call_between_commands(
+        self, call: Callable[[], Result], *, is_copy: bool = False
+    ) -> 'Future[Result]':
+        """Call a function while no command or snapshot is half applied; immediately if possible.
+
+        It also waits while `is_suspect`.
+
+        is_copy: the function copies the state at `applied_index`, so it waits for a whole batch.
+
+        The returned future receives the function's result or exception, or `NodeStopped` if the
+        node stops before the call.
+        """
+        future = self._between.add(call, is_copy=is_copy)
+        if not self._is_awaiting and not self.is_restoring:
+            self._run_between()
+            if self._loop is None:  # a batch that has begun goes on only after the next start
+                self._between.fail(NodeStopped('the node was stopped'))
+        return future
+
+    def _run_between(self) -> None:
+        if not self.is_suspect:
+            self._between.run(is_in_batch=self._commands is not None)
+
+    def trust(self) -> None:
+        """End `is_suspect`, and answer the calls that have waited."""
+        self.is_suspect = False
+        if not (self._is_awaiting or self.is_restoring):
+            self._run_between()
+        self._report_index()
+
+    @property
+    def _can_apply(self) -> bool:
+        """Whether there is something to apply, and no restore or copy of the state prevents it."""
+        if self._loop is None or self._restoring is not None or self.copies.is_pausing:
+            return False
+        return bool(self._backlog) or self._commands is not None
+
+    def run(self) -> None:
+        """Apply added entries for at most `MAX_LOOP_TIME`, and schedule the rest.
+
+        Does nothing while an asynchronous processor is awaited, a snapshot is restored, or the
+        state is copied on the event loop (`state_copies`). The entries are applied afterwards.
+        """
+        if self._drain_task is not None or not self._can_apply:
+            return
+        loop = cast(AbstractEventLoop, self._loop)
+        token = current_processor.set(self._processor_call)
+        try:
+            awaited = self._apply_slice(loop)
+        finally:
+            current_processor.reset(token)
+        if awaited is not None:
+            task = loop.create_task(self._drain(loop, *awaited))
+            self._drain_task = None if task.done() else task  # done with an eager task factory
+            task.add_done_callback(self._check_drained)
+        elif self._can_apply and not self._is_scheduled:
+            self._is_scheduled = True
+            loop.call_soon(self._continue)
+
+    def _continue(self) -> None:
+        self._is_scheduled = False
+        self.run()
+
+    def _apply_slice(self, loop: AbstractEventLoop) -> Optional[AwaitedEntry]:
+        """Apply entries until the time is up, or return a command that must be awaited."""
+        end = loop.time() + MAX_LOOP_TIME
+        awaited = None
+        while self._can_apply:
+            index = self.applied_index + 1
+            try:
+                awaited = self._apply(index, loop, end)
+            except UnknownAction as error:
+                self._loop = None
+                self._on_failure(error)  # no command is half applied, so the state is intact
+                return None
+            except Exception as error:  # skipping the entry would make the replicas differ
+                self._logger.exception('entry %d could not be applied', index)
+                self._fail(f'entry {index} could not be applied: {describe_error(error)}')
+                return None
+            except BaseException:  # such as Ctrl-C: the entry may be applied or not
+                self._fail_half_applied(index)
+                raise
+            if awaited is not None:
+                self._is_awaiting = True  # now, because the task that awaits it starts later
+            if awaited is not None or loop.time() > end:
+                break
+        self.checksums.end_slice(self.applied_count)
+        self._report_index()  # reads of earlier entries do not wait for an awaited command
+        return awaited
+
+    async def _drain(
+        self,
+        loop: AbstractEventLoop,
+        index: int,
+        content: Union[EntryCommands, Reconfiguration],
+        awaitable: Awaitable[Any],
+    ) -> None:
+        """Await one asynchronous processor after another until all entries are applied."""
+        end = loop.time() + MAX_LOOP_TIME
+        try:
+            while True:
+                self._end_awaited(index, content, await self._await(index, content, awaitable))
+                if self.is_restoring:
+                    return self._start_restoring()
+                self._run_between()
+                self._report_index()
+                if loop.time() > end:
+                    await sleep(0)
+                    end = loop.time() + MAX_LOOP_TIME
+                while (awaited := self._apply_slice(loop)) is None:
+                    if not self._can_apply:
+                        return
+                    await sleep(0)
+                index, content, awaitable = awaited
+        finally:
+            self._drain_task = None
+
+    def _end_awaited(
+        self, index: int, content: Union[EntryCommands, Reconfiguration], outcome: Outcome
+    ) -> None:
+        # If `reset` or `restore` was called meanwhile, report nothing: the outcome belongs to the
+        # state that is erased, or the snapshot contains it.
+        if self._is_reset_due:
+            self._reset_state_machine()
+        elif isinstance(content, EntryCommands):
+            content.add(outcome)
+            if not self.is_restoring:
+                self._report(index, content)
+        elif not self.is_restoring:
+            self._report_configuration(index, content)
+            self.applied_index = index
+
+    def _check_drained(self, task: 'Task[None]') -> None:
+        """Stop the node if the task was cancelled before `_drain` began, so that it did nothing."""
+        if self._drain_task is task:
+            self._drain_task, self._is_awaiting = None, False
+            self._fail_half_applied(self.applied_index + 1)
+
+    async def _await(
+        self, index: int, content: Union[EntryCommands, Reconfiguration], awaitable: Awaitable[Any]
+    ) -> Outcome:
+        """Await a processor and return the outcome of its command; see `is_interruption`."""
+        processor_call = ProcessorCall()
+        current_processor.set(processor_call)
+        processor_call.is_active = self._is_awaiting = True
+        try:
+            return Outcome(await awaitable)
+        except BaseException as error:
+            if is_interruption(error):
+                self._fail_half_applied(index)
+                raise
+            if isinstance(content, EntryCommands):
+                return failure_of(content.action, error)
+            text = 'the state could not be changed for the program that came into use'
+            self._fail(f'{text}: {describe_error(error)}')
+            return Outcome(None)
+        finally:
+            processor_call.is_active = self._is_awaiting = False
+            current_processor.set(self._processor_call)  # this task may apply further commands
+
+    def _fail_half_applied(self, index: int) -> None:
+        self._fail(f'the command was cancelled while entry {index} was being applied')
+
+    def _fail(self, text: str) -> None:
+        """Stop the node for good, because the state machine may be half changed."""
+        self._loop = None
+        self._on_failure(self.set_fatal_error(text))
+
+    def set_fatal_error(self, text: str) -> ConsensualError:
+        """Set and return `fatal_error`, so that no further run can use this state machine."""
+        self.fatal_error = InvariantViolated(
+            f'{text}; make a new Node with a new state machine and the same storage'
+        )
+        return self.fatal_error
+
+    def _apply(self, index: int, loop: AbstractEventLoop, end: float) -> Optional[AwaitedEntry]:
+        """Apply the next entry, or a part of it until the time `end`; see `AwaitedEntry`."""
+        if self._commands is None:
+            entry = self._backlog.popleft()
+            payload = entry.payload
+            if type(payload) is Command:
+                self._commands = self._begin_commands(index, entry, payload)
+            elif type(payload) is OpenSession:
+                self._sessions.open(index, self.session_limit)
+                for part in self.parts:
+                    part.session_opened(index, payload.request_id)
+            elif type(payload) is Reconfiguration:
+                changes, converting = self.machine.changes, self.machine.use(payload.program)
+                if changes != self.machine.changes:  # commands may return other results from now on
+                    self.checksums.begin(index, self.machine.changes)
+                self.checksums.is_watched = False  # so `divergence` also checks any new members
+                if converting is not None:
+                    return index, payload, converting
+                self._report_configuration(index, payload)
+        if (commands := self._commands) is None:
+            self.applied_index = index
+            return None
+        self._processor_call.changes = self.machine.changes
+        try:
+            awaitable = commands.run(self.handlers, self._processor_call, loop.time, end)
+        finally:  # if a command stops the node, the callers of earlier ones still get their results
+            self._report(index, commands)
+        if awaitable is not None:
+            return index, commands, awaitable
+        self._run_between()
+        return None
+
+    def _begin_commands(self, index: int, entry: Entry, batch: Command) -> Optional[EntryCommands]:
+        """Report the commands that their session rejects. Return the rest; None if none is left."""
+        session = self._sessions.find(batch)
+        if session is None or batch.sequence < session.lowest_pending:
+            for command in unpack(batch):
+                if (reason := self._sessions.rejection_of(command)) is not None:
+                    for part in self.parts:
+                        part.command_rejected(command, reason)
+        if session is None:
+            self._sessions.batched += payload_count(batch) - 1
+            return None
+        return EntryCommands(index, entry, batch, session, index + self.batched, self.checksums)
+
+    def _report(self, index: int, commands: EntryCommands) -> None:
+        """Report the new outcomes. After the entry's last command, mark the entry as applied."""
+        if (applied := commands.take_applied()).sequences:
+            for part in self.parts:
+                part.commands_applied(index, applied)
+        if commands.is_complete:
+            self.applied_index, self._commands = index, None
+            self._sessions.batched += commands.position - 1
+
+    def _report_configuration(self, index: int, applied: Reconfiguration) -> None:
+        for part in self.parts:
+            part.configuration_applied(index, applied)
+
+    def _report_index(self) -> None:
+        for part in self.parts:
+            part.index_advanced()

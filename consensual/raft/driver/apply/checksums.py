@@ -1,0 +1,218 @@
+"""Checksums of what commands returned, so that replicas which differ are noticed within seconds.
+
+Raft gives all nodes the same commands. If a command returns another result on one node, that
+node's state probably differs, too. `divergence` adds `@outcomes` entries, which no node applies
+(see `verification`). They divide the log into *intervals*, and carry the checksums. Example:
+
+    40  @outcomes  null          ends the interval that began at the last such entry, say 10
+    41  put                      belongs to the next interval
+    42  @outcomes  [10, 40, …]   the checksums of entries 10 to 40 on the node that wrote this
+
+Each node computes the same checksums while it applies the log, also after a restart. A node that
+has received a snapshot since entry 10 has no checksums of that interval, and compares none.
+
+This runs for every command, so it must be cheap. Numbers and None are only collected, and encoded
+many at a time. Any other result is encoded at once. The checksum must not depend on the order of
+sets and dicts, and sorting takes many times as long as encoding. So only a short result is sorted.
+Of a long one, the length and the sum of the bytes count.
+
+Protocol 2 sorts every result, and includes the class of an exception. Nodes must do the same while
+it is active, or their checksums would differ from those of release 2.
+"""
+
+from collections import defaultdict, deque
+from collections.abc import Callable
+from typing import Any, Optional
+from zlib import adler32, crc32
+
+from msgspec import Struct, json
+
+from consensual.raft.handlers import Outcome
+
+CONSTANTS = frozenset({type(None), bool, int, float})
+"""Types of results that cannot change later, and that need little memory."""
+
+COMMON_TYPES = frozenset({str, dict, list, tuple})
+"""Further frequent types of results. They are known not to be awaitable, which saves a check."""
+
+BATCH_SIZE = 256
+"""Number of commands after which the collected results are encoded."""
+
+INTERVALS_KEPT = 4
+"""Number of ended intervals that a node keeps, to compare them when another node's sums arrive."""
+
+SHORT = 1024
+"""Results of up to this many bytes are sorted."""
+
+_encode = json.Encoder().encode
+_encode_sorted = json.Encoder(order='deterministic').encode
+
+
+class Interval(Struct, frozen=True, array_like=True):
+    """The checksums of the outcomes in a part of the log.
+
+    start, end: the indexes of the entries that begin and end it.
+    sums: for each action (the name of a command), the CRC-32 of its outcomes.
+    """
+
+    start: int
+    end: int
+    sums: dict[str, int]
+
+    def has_range_of(self, other: 'Interval') -> bool:
+        """Return whether both cover the same entries."""
+        return (self.start, self.end) == (other.start, other.end)
+
+
+class OutcomeChecksums:
+    """The checksums of one node.
+
+    results: the results that are not in a checksum yet, by action. Callers may append a result
+        directly if its type is in `CONSTANTS`; they must call `add` for any other.
+    on_outcome: called once there are new results and `is_watched` is False, which then turns True.
+    on_process_error: called when a command raised an error that may be local, like `MemoryError`.
+    """
+
+    def __init__(self) -> None:
+        self.results: defaultdict[str, list[Any]] = defaultdict(list)
+        self.is_watched = True
+        self.on_outcome: Callable[[], None] = lambda: None
+        self.on_process_error: Callable[[], None] = lambda: None
+        self._sums: dict[str, int] = {}
+        self._batch_end = 0
+        self._is_protocol_2 = False
+        self._start: Optional[int] = None  # None if the node has not applied the whole interval
+        self._ended: deque[Interval] = deque(maxlen=INTERVALS_KEPT)
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether no command was applied in this interval."""
+        return not self._sums and not self.results
+
+    def add(self, action: str, outcome: Outcome) -> int:
+        """Add the outcome of a command that was applied just now.
+
+        Returns the length of the error text, or of the result as JSON. That is 0 for a number or
+        None, and for a result that JSON cannot represent.
+        """
+        if outcome.error is not None:
+            cause = outcome.error.__cause__ or outcome.error
+            self.results[action].append(type(cause).__name__ if self._is_protocol_2 else 'failed')
+            if _is_of_process(cause):
+                self.on_process_error()
+            return len(str(outcome.error))
+        if type(outcome.value) in CONSTANTS:
+            self.results[action].append(outcome.value)
+            return 0
+        try:  # now, because the value can change later
+            checksum, size = (_sum_sorted if self._is_protocol_2 else _sum)(outcome.value)
+        except Exception:  # noqa: BLE001 - the result is an object of the user; compare its type
+            checksum, size = crc32(type(outcome.value).__name__.encode()), 0
+        self.results[action].append(checksum)
+        return size
+
+    def end_slice(self, count: int) -> None:
+        """Call `on_outcome` if it is due, and encode the results if there are many.
+
+        count: `Applier.applied_count`. The applier calls this whenever it pauses or is done.
+        """
+        if not self.is_watched and self.results:
+            self.is_watched = True
+            self.on_outcome()
+        if count >= self._batch_end:
+            self._batch_end = count + BATCH_SIZE
+            self._end_batch()
+
+    def _end_batch(self) -> None:
+        for action, results in self.results.items():
+            try:
+                text = _encode(results)[1:-1]
+            except (ValueError, OverflowError):
+                text = b','.join(map(_encode_number, results))
+            # The sum does not depend on where batches end: it is that of '1,2,3,'.
+            self._sums[action] = crc32(b',', crc32(text, self._sums.get(action, 0)))
+        self.results.clear()
+
+    def begin(self, index: Optional[int], changes: frozenset[str]) -> None:
+        """Drop all checksums and begin an interval at `index`. With None, it is never compared.
+
+        changes: `Context.changes` from now on.
+        """
+        self._is_protocol_2 = 'consensual 2' in changes and 'consensual 3' not in changes
+        self._start, self._batch_end, self.is_watched = index, 0, False
+        self._sums, self.results = {}, defaultdict(list)
+        self._ended.clear()
+
+    def end_interval(self, index: int) -> None:
+        """End the interval at an entry, and begin the next one."""
+        self._end_batch()
+        start, self._start = self._start, index
+        sums, self._sums = self._sums, {}
+        if start is not None and sums:
+            self._ended.append(Interval(start, index, sums))
+
+    @property
+    def latest(self) -> Optional[Interval]:
+        """The last ended interval that has a command and that this node applied whole, or None.
+
+        Two nodes can end intervals at the same time. Then the second one is empty, and both nodes
+        write the checksums of the first one.
+        """
+        return self._ended[-1] if self._ended else None
+
+    @property
+    def ended(self) -> tuple[Interval, ...]:
+        """The latest ended intervals that have a command and that this node applied whole."""
+        return tuple(self._ended)
+
+    def compare(self, other: Interval) -> list[str]:
+        """Return the actions whose checksums differ in `other`; [] if this node lacks its range."""
+        for own in self._ended:
+            if own.has_range_of(other):
+                names = own.sums.keys() | other.sums.keys()
+                return sorted(name for name in names if own.sums.get(name) != other.sums.get(name))
+        return []
+
+
+def _sum(value: Any) -> tuple[int, int]:
+    """Return a checksum that is the same for equal values, and the size of the value as JSON."""
+    text = _encode(value)
+    if len(text) <= SHORT:
+        try:
+            return _sum_sorted(value)
+        except TypeError:  # it has keys or items that cannot be sorted
+            pass
+    # The low half of Adler-32 is the sum of the bytes, modulo 65521 (RFC 1950 §8.2).
+    return len(text) << 16 | adler32(text) & 0xFFFF, len(text)
+
+
+def _sum_sorted(value: Any) -> tuple[int, int]:
+    text = _encode_sorted(value)
+    return crc32(text), len(text)
+
+
+def _encode_number(number: Any) -> bytes:
+    try:
+        return _encode(number)
+    except (ValueError, OverflowError):  # it has thousands of digits
+        return b'%x' % hash(number)
+
+
+def _is_of_process(error: BaseException) -> bool:
+    """Return whether an exception was probably raised only in this process, and not on all nodes.
+
+    An `OSError` without `errno`, such as `PermissionError('no')`, comes from the processor's code.
+    """
+    if isinstance(error, OSError):
+        return error.errno is not None
+    return isinstance(error, MemoryError | RecursionError | SystemExit)
+
+
+def decode_interval(text: str) -> Optional[Interval]:
+    """Return the checksums in an entry; None if it only ends an interval."""
+    return json.decode(text, type=Optional[Interval])
+
+
+def encode_interval(interval: Optional[Interval]) -> str:
+    """Return the parameters of an `@outcomes` entry. With None, the entry only ends an interval."""
+    return json.encode(interval).decode()

@@ -1,0 +1,187 @@
+"""Runs the processors for the commands of one log entry: one command, or a batch of them."""
+
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any, Optional
+
+from msgspec import Struct
+
+from consensual.raft.core.command_batches import split
+from consensual.raft.core.log import Command, Entry, Reconfiguration
+from consensual.raft.core.sessions import Rejection, Session
+from consensual.raft.driver.apply.checksums import COMMON_TYPES, CONSTANTS, OutcomeChecksums
+from consensual.raft.errors import ConsensualError, InvariantViolated
+from consensual.raft.handlers import (
+    CommandHandler,
+    Outcome,
+    ProcessorCall,
+    failure_of,
+    missing_processor,
+    unknown_parameters,
+)
+from consensual.raft.interfaces import Context
+
+
+class AppliedCommands(Struct):
+    """Consecutive commands of one client session (see `core.sessions`) that have been applied.
+
+    sequences: their numbers in the session.
+    lowest_pending: the lowest number whose outcome the client still needs, from the log entry.
+    outcomes: all outcomes that the session keeps, also of other commands, by sequence number.
+    size: characters of the new outcomes as JSON, without those that are numbers or None.
+    """
+
+    session: int
+    sequences: range
+    lowest_pending: int
+    outcomes: Mapping[int, Outcome]
+    size: int
+
+
+class EntryCommands:
+    """The commands of an entry, and how many of them are applied.
+
+    Between two commands, the event loop can run, and the node can be stopped and started again.
+
+    index, entry: the log entry, whose payload is `command`.
+    session: the client session of the commands, in which their outcomes are stored.
+    first_number: `Context.index` of the first command.
+    position: how many commands are done: applied, or skipped as duplicates or as too old.
+    """
+
+    def __init__(
+        self,
+        index: int,
+        entry: Entry,
+        command: Command,
+        session: Session[Outcome],
+        first_number: int,
+        checksums: OutcomeChecksums,
+    ) -> None:
+        self._index, self._entry, self._command = index, entry, command
+        self._outcomes = session.outcomes
+        self._first_number = first_number
+        self._checksums = checksums
+        self._actions, self._texts = split(command)
+        self.position = self._reported = max(0, session.lowest_pending - command.sequence)
+        self._size = 0
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether all commands have their outcomes."""
+        return self.position == len(self._actions)
+
+    @property
+    def action(self) -> str:
+        """The action of the next command, or of the one that is being awaited."""
+        return self._actions[self.position]
+
+    def run(  # noqa: C901, PLR0912 - one loop without calls, as it runs for each command
+        self,
+        processors: Mapping[str, CommandHandler],
+        call: ProcessorCall,
+        clock: Callable[[], float],
+        end: float,
+    ) -> Optional[Awaitable[Any]]:
+        """Apply commands until all are applied, or the clock has passed `end`.
+
+        If a processor is asynchronous, return what must be awaited. Pass its outcome to `add`.
+
+        call: this method marks it as active while a processor runs. The caller sets its `changes`.
+
+        Raises `UnknownAction` before a command that this node cannot apply.
+        """
+        actions, texts, outcomes = self._actions, self._texts, self._outcomes
+        first_sequence, first_number = self._command.sequence, self._first_number
+        call.entry = entry = self._entry
+        for position in range(self.position, len(actions)):
+            self.position, action = position, actions[position]
+            if first_sequence + position in outcomes:
+                continue  # a copy that was sent again: it has an outcome, and is not applied twice
+            processor = processors.get(action)
+            if processor is None:
+                raise missing_processor(self._index, action)
+            try:
+                decoded = processor.decode(texts[position])
+            except ValueError as error:
+                raise unknown_parameters(self._index, action, error) from error
+            call.is_active, call.index = True, first_number + position
+            try:
+                if processor.takes_context:
+                    context = Context(call.index, entry.term, entry.time, call.changes)
+                    value = processor.function(decoded, context=context)
+                else:
+                    value = processor.function(decoded)
+            except (KeyboardInterrupt, InvariantViolated):
+                # The program is interrupted, or the state machine asks to stop this node.
+                raise
+            except BaseException as error:  # noqa: BLE001 - the command's outcome
+                outcome = failure_of(action, error)
+            else:
+                outcome = Outcome(value)
+            finally:
+                call.is_active = False
+            kind = type(outcome.value)
+            if kind in CONSTANTS and outcome.error is None:
+                self._checksums.results[action].append(value)
+            # Look for `__await__` on the type, as `await` does: a result's `__getattr__` can raise
+            # or accept any name. Common types skip the lookup, which is slower than the checksum.
+            elif kind not in COMMON_TYPES and hasattr(kind, '__await__'):
+                awaitable: Awaitable[Any] = value
+                return awaitable
+            else:
+                self._size += self._checksums.add(action, outcome)
+            outcomes[first_sequence + position] = outcome
+            if clock() > end:
+                self.position = position + 1
+                return None
+        self.position = len(actions)
+        return None
+
+    def add(self, outcome: Outcome) -> None:
+        """Store the outcome of the command that was awaited, and go on to the next one."""
+        self._outcomes[self._command.sequence + self.position] = outcome
+        self._size += self._checksums.add(self._actions[self.position], outcome)
+        self.position += 1
+
+    def take_applied(self) -> AppliedCommands:
+        """Return the commands that got their outcomes since the last call."""
+        command, size = self._command, self._size
+        sequences = range(command.sequence + self._reported, command.sequence + self.position)
+        self._reported, self._size = self.position, 0
+        return AppliedCommands(
+            command.session, sequences, command.lowest_pending, self._outcomes, size
+        )
+
+
+# `RunPart`: the base class of the parts of a running node; `RaftRuntime` and `Applier` call it.
+
+
+class RunPart:
+    """Hooks, called on all parts in the order in `lifecycle.Run`. Override those that you need."""
+
+    def before_step(self) -> None:
+        """Send waiting requests, or add events. Called whenever the core is about to run."""
+
+    def handle_stop(self, error: ConsensualError, /) -> None:
+        """Fail all waiting calls, and end all tasks, because the node stops with that error."""
+
+    def commands_applied(self, index: int, applied: AppliedCommands, /) -> None:
+        """Handle the outcomes of some or all commands in the entry at `index`."""
+
+    def command_rejected(self, command: Command, reason: Rejection, /) -> None:
+        """Handle a command that is not applied. Every marker in session 0 is such a command."""
+
+    def session_opened(self, index: int, request_id: str, /) -> None:
+        """Handle a new client session. Its id is `index`, the entry that opened it."""
+
+    def configuration_applied(self, index: int, applied: Reconfiguration, /) -> None:
+        """Handle a configuration that was applied, or restored with a snapshot."""
+
+    def was_reset(self) -> None:
+        """Handle a reset. Called before the state machine and all sessions are erased."""
+
+    def was_restored(self, index: int, sessions: Mapping[int, Session[Outcome]], /) -> None:
+        """Handle a snapshot, with these sessions, that has replaced the state up to that index."""
+
+    def index_advanced(self) -> None:
+        """Handle progress of `Applier.applied_index`, which may also be unchanged."""

@@ -1,0 +1,205 @@
+"""Resets, upgrades, reads and restores the user's state machine, by the interfaces in `ports`."""
+
+from asyncio import AbstractEventLoop, Future
+from collections.abc import Awaitable, Callable, Generator, Iterator
+from functools import partial
+from io import BytesIO
+from typing import Any, Optional
+
+from consensual._host.logs import describe_error
+from consensual._host.scheduling import run_in_slices
+from consensual._host.threads import own_threads
+from consensual.raft.chunks import is_deferred
+from consensual.raft.core.effects import Snapshot
+from consensual.raft.core.sessions import Sessions
+from consensual.raft.core.versions import Program, changes_of
+from consensual.raft.driver.apply.snapshot_codec import (
+    DecodedSnapshot,
+    decode,
+    encode_copy,
+    encode_in_batches,
+)
+from consensual.raft.errors import SnapshotFailed, SnapshotUnsupported
+from consensual.raft.handlers import Outcome
+from consensual.raft.interfaces import (
+    LendsState,
+    MachineHooks,
+    RestoresInSteps,
+    StateMachine,
+    SupportsSnapshot,
+    hooks_of,
+)
+
+
+class GuardedMachine:
+    """A node's state machine, and the program in use (`core.versions`) at the last applied entry.
+
+    state_machine: the user's state machine; None if the node has only processors.
+    can_snapshot: the state machine has `snapshot` and `restore`.
+    hooks: those of the state machine, or the defaults.
+    has_views: the state machine returns and accepts large values in parts; see `MachineHooks`.
+    changes: the names of the changes in behaviour that are in use; see `Context.changes`.
+    """
+
+    def __init__(self, state_machine: Optional[StateMachine]) -> None:
+        self.state_machine = state_machine
+        self.can_snapshot = isinstance(state_machine, SupportsSnapshot)
+        self.hooks = hooks_of(state_machine) or MachineHooks()
+        self.has_views = self.hooks.view is not None
+        self._program: Optional[Program] = None
+        self.changes = changes_of(None)
+
+    def reset(self) -> None:
+        """Return to the initial state. Raises the exceptions of the state machine."""
+        if self.state_machine is not None:
+            self.state_machine.reset()
+        self.use(None, is_restoring=True)
+
+    def use(
+        self, program: Optional[Program], *, is_restoring: bool = False
+    ) -> Optional[Awaitable[None]]:
+        """Tell the state machine which program is in use; return what must be awaited, if anything.
+
+        Raises the exceptions of the state machine. See `MachineHooks`.
+        """
+        if program == self._program and not is_restoring:
+            return None
+        self._program, self.changes = program, changes_of(program)
+        if self.hooks.use is not None:
+            return self.hooks.use(program, is_restoring=is_restoring)
+        return None
+
+    def read_state(self, *, can_fork: bool) -> tuple[Iterator[bytes], Iterator[bytes], bool]:
+        """Return the state as JSON lines (see `snapshot_codec`), in two iterators, and a flag.
+
+        The first iterator reads the live state, so it must be used up before the next command. The
+        second reads a copy. One of the two is empty. The flag says that one line can take long.
+
+        can_fork: a forked process will read a large state, so this method need not copy it.
+
+        Raises `SnapshotUnsupported`, and `SnapshotFailed`, now or while the lines are read.
+        """
+        machine = self.check_snapshot_support()
+        try:
+            if self.hooks.view is not None:
+                view = self.hooks.view()
+                return _explain(encode_in_batches(view)), iter(()), is_deferred(view)
+            if (
+                can_fork
+                and isinstance(machine, LendsState)
+                and not _replaces_only(type(machine), 'snapshot', 'lend_state')
+            ):
+                return encode_copy(machine.lend_state()), iter(()), False
+            return iter(()), encode_copy(machine.snapshot()), False
+        except Exception as error:
+            raise _failure(error) from error
+
+    def restore(self, state: Any, program: Optional[Program]) -> Generator[None, None, None]:
+        """Replace the state by that of a snapshot, in steps. Raises what the state machine raises.
+
+        program: the program that was in use at the snapshot's last entry.
+        """
+        before, machine = self._program, self.check_snapshot_support()
+        self.use(program, is_restoring=True)
+        if not isinstance(machine, RestoresInSteps) or _replaces_only(
+            type(machine), 'restore', 'restore_in_steps'
+        ):
+            return machine.restore(state)
+        try:
+            yield from machine.restore_in_steps(state)
+        except GeneratorExit:  # this node stops, or there is a newer snapshot
+            self.use(before, is_restoring=True)
+            raise
+
+    def check_snapshot_support(self) -> SupportsSnapshot:
+        """Return the state machine. Raises `SnapshotUnsupported` if it has no snapshots."""
+        if not isinstance(self.state_machine, SupportsSnapshot):
+            raise SnapshotUnsupported(
+                'snapshots need a state machine with snapshot() and restore(value): '
+                'pass one to Node.from_url(state_machine=…)'
+            )
+        return self.state_machine
+
+
+def _replaces_only(cls: type, method: str, variant: str) -> bool:
+    """Return whether a subclass overrides `method` but not `variant`, which would bypass it."""
+    return next(
+        (
+            method in vars(each) and variant not in vars(each)
+            for each in cls.__mro__
+            if {method, variant} & vars(each).keys()
+        ),
+        False,
+    )
+
+
+def _explain(lines: Iterator[bytes]) -> Iterator[bytes]:
+    try:
+        yield from lines
+    except Exception as error:
+        raise _failure(error) from error
+
+
+def _failure(error: Exception) -> SnapshotFailed:
+    return SnapshotFailed(f'snapshot() of the state machine raised {describe_error(error)}')
+
+
+# Restores a state machine from a snapshot without blocking the event loop for long.
+
+
+class PendingRestore:
+    """A snapshot that will replace the state once no command is being applied.
+
+    lines: the snapshot's data. Their read position shows how much is restored.
+    """
+
+    def __init__(self, snapshot: Snapshot) -> None:
+        self.snapshot = snapshot
+        self.lines = BytesIO(snapshot.data)
+        self._decoding: Optional[Future[DecodedSnapshot]] = None
+        self._steps: Optional[Generator[None, None, Sessions[Outcome]]] = None
+
+    @property
+    def progress(self) -> tuple[int, int]:
+        """How many bytes are restored, and the size of the data."""
+        return self.lines.tell(), len(self.snapshot.data)
+
+    def start(
+        self,
+        loop: AbstractEventLoop,
+        machine: GuardedMachine,
+        on_end: Callable[['PendingRestore', 'Future[Sessions[Outcome]]'], None],
+    ) -> None:
+        """Begin to replace the state. `on_end` gets a future with the client sessions or an error.
+
+        The data are decoded in another thread. Then the state machine restores them; see `slices`.
+        """
+
+        def replace(image: DecodedSnapshot) -> Generator[None, None, Sessions[Outcome]]:
+            yield from machine.restore(image.state, self.snapshot.configuration.program)
+            return image.sessions
+
+        def end_decoding(decoding: 'Future[DecodedSnapshot]') -> None:
+            if decoding.cancelled():
+                return
+            if (error := decoding.exception()) is not None:
+                replacing: Future[Sessions[Outcome]] = loop.create_future()
+                replacing.set_exception(error)
+            else:
+                self._steps = replace(decoding.result())
+                replacing = run_in_slices(loop, self._steps)
+            if replacing.done():  # a small state need not wait for the next iteration of the loop
+                on_end(self, replacing)
+            else:
+                replacing.add_done_callback(partial(on_end, self))
+
+        decode_all = partial(decode, self.lines, is_divided=machine.has_views)
+        self._decoding = loop.run_in_executor(own_threads, decode_all)
+        self._decoding.add_done_callback(end_decoding)
+
+    def cancel(self) -> None:
+        """Do not replace the state, because of a newer snapshot, a reset, or a stop of the node."""
+        if self._decoding is not None:
+            self._decoding.cancel()
+        if self._steps is not None:
+            self._steps.close()

@@ -1,0 +1,345 @@
+"""Encodes a snapshot's data: the state machine's state and the client sessions, as JSON.
+
+The sessions contain the outcomes of commands, so that a retry is not applied again; see
+`core.sessions`.
+
+The JSON encoder holds the GIL, so a large value would block the event loop, even from a worker
+thread. Therefore the text is encoded and decoded in short lines, between which the loop can run.
+For example, `{'b': [0, 1, …, 599]}` becomes:
+
+    {
+    "b":
+    [
+    0,1,…,255
+    ,256,…,511
+    ,512,…,599
+    ]
+    }
+
+All lines together are one valid JSON text.
+"""
+
+import re
+from collections.abc import Iterable, Iterator
+from io import BytesIO
+from itertools import chain, islice
+from operator import length_hint
+from typing import Any, Optional
+
+import msgspec
+from msgspec import Struct
+
+from consensual.raft import parameters
+from consensual.raft.chunks import SIZE as BATCH_SIZE
+from consensual.raft.chunks import STEP, Batches, Deferred, Divided
+from consensual.raft.core.messages import SNAPSHOT_LIMIT
+from consensual.raft.core.sessions import Sessions
+from consensual.raft.errors import OutcomeUnknown, ProcessorFailed, SnapshotFailed
+from consensual.raft.handlers import Outcome
+
+OPENING, MIDDLE, END = b'{"sessions":[', b'],"state":', b'}'
+"""The lines before the sessions, between the sessions and the state, and after the state."""
+
+_BATCHED = re.compile(rb'\{"batched":([0-9]{1,19}),"sessions":\[')
+"""Replaces `OPENING` once commands have shared a log entry. The number is `Sessions.batched`."""
+
+LINE_SIZE = 1 << 20
+"""Characters that several values may have in one line. They take a few milliseconds to encode."""
+
+ITEM_SIZE = 16
+"""Characters that take about as long to encode as one more item of a dict or list."""
+
+MAX_LEVELS = 16
+"""How many levels of nesting count for the size of a line. A cyclic value has no last one."""
+
+_SCALARS = frozenset([str, int, float, bool, type(None)])
+
+_encode = msgspec.json.Encoder().encode
+_decode = msgspec.json.Decoder().decode
+_decode_object = msgspec.json.Decoder(dict[str, Any]).decode
+_decode_array = msgspec.json.Decoder(list[Any]).decode
+
+
+class StoredOutcome(Struct, frozen=True, omit_defaults=True):
+    """The outcome of a command: its result as JSON, or the text of its error.
+
+    sequence: the number of the command in its session.
+    is_unavailable: the command was applied, but JSON cannot represent its result.
+    """
+
+    sequence: int
+    value: msgspec.Raw = msgspec.Raw(b'null')
+    error: Optional[str] = None
+    is_unavailable: bool = msgspec.field(default=False, name='is_lost')  # its name in snapshots
+
+
+class StoredSession(Struct, frozen=True):
+    """A client session. See `Session`; `lowest` is its `lowest_pending`."""
+
+    id: int
+    lowest: int
+    outcomes: list[StoredOutcome]
+
+
+_decode_session = msgspec.json.Decoder(StoredSession).decode
+
+
+def session_lines(sessions: Sessions[Outcome]) -> Iterator[bytes]:
+    """Yield the lines before the state. They encode the kept results, which callers may change."""
+    yield b'{"batched":%d,%b' % (sessions.batched, OPENING[1:]) if sessions.batched else OPENING
+    for number, (session_id, session) in enumerate(sessions.by_id.items()):
+        outcomes = [_to_stored(sequence, it) for sequence, it in session.outcomes.items()]
+        stored = StoredSession(session_id, session.lowest_pending, outcomes)
+        yield (b',' if number else b'') + _encode(stored)
+    yield MIDDLE
+
+
+def join_lines(lines: Iterable[bytes]) -> Iterator[bytes]:
+    """Yield the data of a snapshot in pieces. Raises `SnapshotFailed` if they are too large.
+
+    lines: the lines of `session_lines`, followed by the lines of the state.
+    """
+    size = 0
+    for line in lines:
+        piece = b'\n' + line if size else line
+        size += len(piece)
+        if size > SNAPSHOT_LIMIT:
+            break
+        yield piece
+    size += len(END) + 1
+    if size > SNAPSHOT_LIMIT:
+        raise SnapshotFailed(
+            f'the snapshot is too large: more than {SNAPSHOT_LIMIT} bytes, which is the limit'
+        )
+    yield b'\n' + END
+
+
+def read_batched(data: bytes) -> int:
+    """Return `Sessions.batched` from the data of a snapshot, without decoding them."""
+    found = _BATCHED.match(data)
+    return int(found[1]) if found else 0
+
+
+class DecodedSnapshot(Struct, frozen=True):
+    """The decoded data of a snapshot."""
+
+    state: Any
+    sessions: Sessions[Outcome]
+
+
+def decode(lines: BytesIO, *, is_divided: bool = False) -> DecodedSnapshot:
+    """Decode the data of a snapshot. Raises `msgspec.MsgspecError` if they are not valid.
+
+    lines: the data. The caller can read their position to see the progress. They are not `bytes`,
+        because `bytes.split` would hold the GIL until it has copied all lines.
+    is_divided: return the state as a `Divided` dict, whose large values are not decoded yet.
+    """
+    sessions: Sessions[Outcome] = Sessions()
+    line = _next_line(lines)
+    if found := _BATCHED.fullmatch(line):
+        sessions.batched = int(found[1])
+    else:
+        _expect(OPENING, line)
+    while (line := _next_line(lines)) != MIDDLE:
+        stored = _decode_session(line.removeprefix(b','))
+        outcomes = {outcome.sequence: _to_outcome(outcome) for outcome in stored.outcomes}
+        sessions.restore(stored.id, stored.lowest, outcomes)
+    state = _read_value(lines, is_divided=is_divided)
+    _expect(END, _next_line(lines))
+    return DecodedSnapshot(state, sessions)
+
+
+def _expect(expected: bytes, line: bytes) -> None:
+    if line != expected:
+        raise msgspec.DecodeError(
+            f'invalid snapshot data: expected {expected!r}, but found {line[:40]!r}'
+        )
+
+
+def _to_stored(sequence: int, outcome: Outcome) -> StoredOutcome:
+    if isinstance(outcome.error, ProcessorFailed):
+        return StoredOutcome(sequence, error=str(outcome.error))
+    if outcome.error is not None:  # the result was unavailable in an earlier snapshot already
+        return StoredOutcome(sequence, is_unavailable=True)
+    try:
+        return StoredOutcome(sequence, msgspec.Raw(_encode_checked(outcome.value)))
+    except Exception:  # noqa: BLE001 - user objects may raise anything, even when compared
+        return StoredOutcome(sequence, is_unavailable=True)
+
+
+def _to_outcome(stored: StoredOutcome) -> Outcome:
+    if stored.error is not None:
+        return Outcome(None, ProcessorFailed(stored.error))
+    if stored.is_unavailable:
+        return Outcome(
+            None,
+            OutcomeUnknown(
+                'the command was applied, but its result is not available on this node: it was '
+                'restored from a snapshot, and JSON cannot represent the result'
+            ),
+        )
+    return Outcome(_decode(stored.value))
+
+
+def _encode_checked(value: Any, path: str = 'it') -> bytes:
+    """Return the value as JSON text. Raises if the text would decode to a different value.
+
+    path: where the value is in the state, for an error such as "it['users'][0] is …".
+    """
+    data = _encode(value)
+    decoded = _decode(data)
+    if decoded != value:  # a tuple comes back as a list, but `check_round_trip` accepts that
+        parameters.check_round_trip(value, decoded, path)
+    return data
+
+
+def encode_copy(state: Any) -> Iterator[bytes]:
+    """Yield the lines of what `snapshot` of a state machine returned. Raises `SnapshotFailed`."""
+    try:
+        yield from encode_in_batches(state)
+    except Exception as error:
+        raise SnapshotFailed(
+            f'JSON cannot represent what snapshot() of the state machine returned: {error}'
+        ) from error
+
+
+def encode_in_batches(value: Any, depth: int = 4, path: str = 'it') -> Iterator[bytes]:
+    """Yield the JSON text of a value in short lines. Only the outer `depth` levels are split.
+
+    value: JSON types, or a `Divided` dict. Only with the latter, a line can be `STEP`; see
+        `without_steps`.
+    path: see `_encode_checked`.
+    """
+    if isinstance(value, Deferred | Batches):
+        return (yield from _encode_large(value))
+    comma = b''  # what separates the next line's first item from the item before it
+    if (depth > 0 or isinstance(value, Divided)) and isinstance(value, dict) and value:
+        yield b'{'
+        items = iter(value.items())
+        while batch := dict(islice(items, BATCH_SIZE)):
+            if isinstance(value, Divided) or not _fits_one_line(batch):
+                for key, item in batch.items():
+                    yield comma + _encode_checked({key: None}, path)[1:-5]  # only '"key":'
+                    yield from encode_in_batches(item, depth - 1, f'{path}[{key!r}]')
+                    comma = b','
+            else:
+                yield comma + _encode_checked(batch, path)[1:-1]
+            comma = b','
+        yield b'}'
+    elif depth > 0 and isinstance(value, (list, tuple)) and value:
+        yield b'['
+        for start in range(0, len(value), BATCH_SIZE):
+            part = value[start : start + BATCH_SIZE]
+            if not _fits_one_line(part):
+                for position, item in enumerate(part, start):
+                    # This line has no value, so `_read_value` reads the item from the next lines.
+                    yield comma
+                    yield from encode_in_batches(item, depth - 1, f'{path}[{position}]')
+                    comma = b','
+            else:
+                yield comma + _encode_checked(part, f'{path}[{start}:]' if start else path)[1:-1]
+            comma = b','
+        yield b']'
+    else:
+        yield _encode_checked(value, path)
+
+
+def without_steps(lines: Iterable[bytes]) -> Iterator[bytes]:
+    """Return the lines of `encode_in_batches` that are output."""
+    return (line for line in lines if line is not STEP)
+
+
+def _encode_large(value: Deferred | Batches) -> Iterator[bytes]:
+    if isinstance(value, Deferred):
+        return (yield from encode_in_batches(value.make()))
+    yield b'{' if value.is_dict else b'['
+    comma = b''
+    for text in value.texts:
+        if text is STEP:
+            yield STEP
+            continue
+        if isinstance(text, bytes):
+            yield comma + text[1:-1]
+        else:
+            yield comma + text.key
+            yield from encode_in_batches(text.value)
+        comma = b','
+    yield b'}' if value.is_dict else b']'
+
+
+def _fits_one_line(value: Any) -> bool:
+    """Return whether a dict or list is short enough for one line. Quick even for a huge one."""
+    containers, size = [value], 0
+    for _ in range(MAX_LEVELS):
+        lengths = [*map(len, containers)]
+        size += ITEM_SIZE * sum(lengths)
+        if size > LINE_SIZE or max(lengths, default=0) > BATCH_SIZE:
+            return False
+        dicts = [each.values() for each in containers if isinstance(each, dict)]
+        items = [*chain(*containers, *dicts)]  # with the keys of the dicts
+        size += sum(map(length_hint, items))  # 0 for a number
+        if _SCALARS.issuperset(map(type, items)):
+            break
+        containers = [each for each in items if isinstance(each, (dict, list, tuple))]
+    return size <= LINE_SIZE
+
+
+def _next_line(lines: BytesIO) -> bytes:
+    if line := lines.readline():
+        return line.removesuffix(b'\n')
+    raise msgspec.DecodeError('invalid snapshot data: unexpected end')
+
+
+def _read_value(lines: BytesIO, *, is_divided: bool) -> Any:
+    """Read the next value, which `encode_in_batches` wrote.
+
+    is_divided: return large dicts and lists as `Batches`.
+    """
+    match _next_line(lines):
+        case b'{' | b'[' as opening if is_divided and (batches := _find_batches(opening, lines)):
+            return batches
+        case b'{':
+            members: dict[str, Any] = {}
+            while (line := _next_line(lines)) != b'}':
+                text = line.removeprefix(b',')
+                if text.endswith(b':'):  # a key alone: its value has lines of its own
+                    members[_decode(text[:-1])] = _read_value(lines, is_divided=is_divided)
+                else:
+                    members.update(_decode_object(b'{%b}' % text))
+            return Divided(members) if is_divided else members
+        case b'[':
+            items: list[Any] = []
+            while (line := _next_line(lines)) != b']':
+                if text := line.removeprefix(b','):
+                    items += _decode_array(b'[%b]' % text)
+                else:
+                    items.append(_read_value(lines, is_divided=False))
+            return items
+        case line:
+            return _decode(line)
+
+
+def _find_batches(opening: bytes, lines: BytesIO) -> Optional[Batches]:
+    """Skip the dict or list after `opening`, and return it as `Batches` that read its lines later.
+
+    Skip nothing and return None if it has only one line of items, or an item has lines of its own.
+    """
+    begin, places = lines.tell(), list[tuple[int, int]]()
+    end = b'}' if opening == b'{' else b']'
+    while (line := _next_line(lines)) != end:
+        if line.endswith(b':') or line in (b'', b','):
+            places.clear()
+            break
+        places.append((lines.tell() - len(line) - 1, len(line)))
+    if len(places) < 2:
+        lines.seek(begin)
+        return None
+    return Batches(_read_texts(opening, lines, places, end), is_dict=opening == b'{')
+
+
+def _read_texts(
+    opening: bytes, lines: BytesIO, places: Iterable[tuple[int, int]], end: bytes
+) -> Iterator[bytes]:
+    for position, length in places:
+        lines.seek(position)
+        yield opening + lines.read(length).removeprefix(b',') + end

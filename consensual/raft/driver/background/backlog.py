@@ -1,0 +1,143 @@
+"""Logs what a node waits for, and what it still has to load, to receive, to restore or to apply.
+
+For example:
+
+    127.0.0.1:8000 has been loading its data for 5 s (434 MB)
+    127.0.0.1:8000 receives a snapshot: 105.0 of 432.8 MB, about 15 s left
+    127.0.0.1:8000 is restoring a snapshot: 216.4 of 432.8 MB, about 5 s left
+    127.0.0.1:8000 has applied 400000 of 1000000 entries, about 8 s left
+    127.0.0.1:8000 has caught up
+    127.0.0.1:8000 waits for the other nodes: 127.0.0.1:8001 does not reply (…)
+"""
+
+from functools import partial
+from typing import Optional
+
+from consensual._host.scheduling import Timer
+from consensual.raft.core.bootstrap import reason_for_silence
+from consensual.raft.core.configuration import Member, NodeId
+from consensual.raft.core.messages import GetReport, Reply, Request
+from consensual.raft.core.quorum import has_quorum
+from consensual.raft.driver.runtime import RaftRuntime
+
+INTERVAL = 5.0
+"""Seconds between two messages, and before the first one."""
+
+MEGABYTE = 1e6
+
+
+class BacklogReporter:
+    """Logs every few seconds while a node is loading its data, or is far behind.
+
+    A node is far behind while it receives or restores a snapshot, or has not applied an entry that
+    was committed `INTERVAL` ago. After `INTERVAL` without a leader, it warns of silent voters.
+    """
+
+    def __init__(self, runtime: RaftRuntime) -> None:
+        self._runtime = runtime
+        self._applier = runtime.applier
+        self._logger = runtime.logger
+        self._timer = Timer(runtime.loop, self._report)
+        self._began_at = runtime.loop.time()
+        self._is_loaded = False
+        self._is_behind = False
+        # The commit index and the result of `_measure` at the last report.
+        self._last_commit_index = 0
+        self._last_text, self._last_done = '', 0.0
+        self._had_leader = False  # at the last report
+        self._silent: set[NodeId] = set()  # the voters in the last warning; a leader clears it
+
+    def begin(self) -> None:
+        """Begin to report that the node is loading its data."""
+        self._schedule()
+
+    def handle_loaded(self) -> None:
+        """Report from now on what the node restores and applies."""
+        self._is_loaded = True
+        # The loaded entries count as a backlog as soon as a leader says that they are committed.
+        self._last_commit_index = self._runtime.recovered_index
+        self._last_text, self._last_done, _ = self._measure()
+        self._schedule()
+
+    def end(self) -> None:
+        """Report nothing more, because the node stops."""
+        self._timer.set(None)
+
+    def _schedule(self) -> None:
+        self._timer.set(self._runtime.loop.time() + INTERVAL)
+
+    def _report(self) -> None:
+        self._schedule()
+        name = self._runtime.address.id
+        if not self._is_loaded:
+            used, _ = self._runtime.measure_disk() or (0, 0)
+            size = f' ({used / MEGABYTE:.0f} MB)' if used else ''
+            seconds = self._runtime.loop.time() - self._began_at
+            self._logger.info('%s has been loading its data for %.0f s%s', name, seconds, size)
+            return
+        self._check_leader()
+        state = self._runtime.state
+        was_behind, commit_index = self._is_behind, state.commit_index
+        # After a start or a reset, the commit index can be lower than `_last_commit_index`.
+        due_index = min(self._last_commit_index, commit_index)
+        incoming = state.incoming_snapshot
+        is_changing_state = incoming is not None or self._applier.is_restoring
+        self._is_behind = is_changing_state or self._applier.applied_index < due_index
+        text, done, total = self._measure()
+        if self._is_behind:
+            is_unchanged = (text, done) == (self._last_text, self._last_done)
+            if incoming is not None and (is_unchanged or incoming.term < state.current_term):
+                return  # the transfer has stopped, perhaps for ever: its leader may be gone
+            left = ''
+            if text == self._last_text and done > self._last_done:
+                seconds = INTERVAL * (total - done) / (done - self._last_done)
+                left = f', about {seconds:.0f} s left'
+            self._logger.info('%s %s%s', name, text.format(done, total), left)
+        elif was_behind and 0 < commit_index >= self._last_commit_index:  # otherwise it was reset
+            self._logger.info('%s has caught up', name)
+        self._last_commit_index, self._last_text, self._last_done = commit_index, text, done
+
+    def _check_leader(self) -> None:
+        """If there is still no leader, ask the voters for a reply. Warn if a majority is silent.
+
+        While a cluster forms, `founding` reports what the nodes wait for.
+        """
+        state = self._runtime.state
+        had_leader, self._had_leader = self._had_leader, state.leader is not None
+        if self._had_leader:
+            self._silent = set()
+        if self._had_leader or had_leader or not (state.is_attached and state.is_open):
+            return
+        others = [member for member in state.configuration.all_voters if member != state.me]
+        replies_left, replying = len(others), {state.me}
+
+        def handle_reply(member: Member, _: Request, reply: Optional[Reply]) -> None:
+            nonlocal replies_left
+            replies_left -= 1
+            if reply is not None:
+                replying.add(member)
+            if replies_left or state.leader is not None or has_quorum(state.voter_groups, replying):
+                return
+            silent = {it.id for it in others if it not in replying}
+            if silent != self._silent:
+                obstacles = '; '.join(
+                    f'{node_id} does not reply{reason_for_silence(state, node_id)}'
+                    for node_id in sorted(silent)
+                )
+                self._logger.warning('%s waits for the other nodes: %s', state.id, obstacles)
+            self._silent = silent
+
+        for member in others:
+            self._runtime.send_to_member(member, GetReport, partial(handle_reply, member))
+
+    def _measure(self) -> tuple[str, float, float]:
+        """Return a format string for the present work, the amount that is done, and the total."""
+        if (incoming := self._runtime.state.incoming_snapshot) is not None:
+            text = 'receives a snapshot: {:.1f} of {:.1f} MB'
+            return text, incoming.received / MEGABYTE, incoming.first.size / MEGABYTE
+        if (restoring := self._applier.measure_restoring()) is not None:
+            done, total = restoring
+            text = 'is restoring a snapshot: {:.1f} of {:.1f} MB'
+            return text, done / MEGABYTE, total / MEGABYTE
+        commit_index = self._runtime.state.commit_index
+        return 'has applied {} of {} entries', self._applier.applied_index, commit_index

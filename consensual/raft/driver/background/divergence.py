@@ -1,0 +1,329 @@
+"""Notices that a node differs from the others, and stops it (docs/design.md, "Equal copies").
+
+While commands are applied, the leader writes the checksums of their outcomes every few seconds; see
+`outcome_checksums`. A node whose own checksums differ compares the states of all members:
+
+- If a majority of the voters has one state, the log gets the digest of that state. Each node that
+  has another digest and had other outcomes stops. The digest alone is not enough: a new version of
+  the user's code may write an equal state in another format.
+- If no state has a majority, nothing stops. Logging, the web page and the metrics name the nodes.
+- If all states are equal, only the results of a command differ. A warning names the command.
+
+A node that finds itself named in the log, for example after a restart, is *suspect*. It answers
+nothing from its state until a comparison shows that a majority has the same one.
+"""
+
+from asyncio import Future, Task, wait
+from collections.abc import Collection, Mapping
+from math import inf
+from typing import Optional
+
+from msgspec import Struct, json
+from msgspec.structs import replace
+from yarl import URL
+
+from consensual.raft.core.log import Command
+from consensual.raft.core.sessions import Rejection
+from consensual.raft.driver.apply.checksums import (
+    INTERVALS_KEPT,
+    Interval,
+    decode_interval,
+    encode_interval,
+)
+from consensual.raft.driver.apply.entries import RunPart
+from consensual.raft.driver.background.snapshots import Snapshotter
+from consensual.raft.driver.background.verification import Verifier
+from consensual.raft.driver.reports import (
+    MemberReport,
+    MemberReports,
+    StateDigest,
+    Verification,
+)
+from consensual.raft.driver.runtime import RaftRuntime
+from consensual.raft.errors import ConsensualError, InvariantViolated, SnapshotUnsupported
+from consensual.raft.validation import VERIFICATION_TIMEOUT, id_of
+
+OUTCOMES, RIGHT_STATE = '@outcomes', '@right state'
+"""The names of two commands that only carry data, and are never applied; see `verification`."""
+
+INTERVAL = 3.0
+"""Seconds between two rounds of checksums or comparisons; also the timeout to add an entry."""
+
+PAUSE = 60.0
+"""Seconds until the states are compared again because of the same command, if they differ."""
+
+IN_USE = 'consensual 2'
+"""The release that must be in use (`core.versions`) for all nodes to compute the same checksums."""
+
+
+class RightState(Struct, frozen=True, array_like=True):
+    """The state that a majority of the voters has.
+
+    index: the log entry after which the states were compared.
+    digest: see `digest`.
+    right, wrong: the ids of the members that have this state, and of those that must stop.
+    """
+
+    index: int
+    digest: str
+    right: list[str]
+    wrong: list[str]
+
+
+class Divergence(RunPart):
+    """Writes and compares the checksums, in a task that ends when nothing is left to compare."""
+
+    def __init__(
+        self,
+        runtime: RaftRuntime,
+        reports: MemberReports,
+        verifier: Verifier,
+        snapshotter: Snapshotter,
+    ) -> None:
+        self._runtime = runtime
+        self._applier = runtime.applier
+        self._logger = runtime.logger
+        self._reports = reports
+        self._verifier = verifier
+        self._snapshotter = snapshotter
+        self._checksums = checksums = runtime.applier.checksums
+        self._task: Optional[Task[None]] = None
+        self._urgent: Optional[Future[None]] = None  # ends the pause of the task
+        self._early_at = -inf  # when the checksums were last written without a pause
+        self._suspects: set[str] = set()  # commands whose outcomes differ
+        # For each former suspect, the earliest time at which it may cause another comparison.
+        self._compared: dict[str, float] = {}
+        self._disputed: list[Interval] = []  # the checksums in the log that differ from this node's
+        self._has_read_log = False
+        # When a suspect node compares its state next, and how long it waits after that.
+        self._recheck_at, self._recheck_delay = -inf, INTERVAL
+        checksums.on_outcome, checksums.on_process_error = self._begin, self._hurry
+        checksums.is_watched = False
+        self._is_stopped = False
+
+    def before_step(self) -> None:
+        """Find out whether the stored log names this node, before any of it is applied."""
+        state = self._runtime.state
+        if not self._has_read_log:
+            self._has_read_log = True
+            first = max(state.snapshot_index, self._applier.applied_index) + 1
+            self._applier.is_suspect |= any(
+                state.id in json.decode(command.parameters, type=RightState).wrong
+                for entry in state.log.entries(first, state.log.last_index)
+                if type(command := entry.payload) is Command
+                and not command.session
+                and command.action == RIGHT_STATE
+            )
+        if not self._applier.is_suspect:
+            return
+        if state.is_attached and state.configuration.members == (state.me,):
+            self._trust()  # an operator has chosen this copy, for example by `solo`
+        else:
+            self._begin()
+
+    def _trust(self) -> None:
+        if self._applier.is_suspect:
+            self._applier.trust()
+            self._snapshotter.request()  # then the next start does not read the entry that names it
+
+    def command_rejected(self, command: Command, _reason: Rejection) -> None:
+        """Handle the checksums, or the right state, that a node has written to the log."""
+        if command.session == 0 and command.action == OUTCOMES:
+            self._handle_outcomes(command.parameters)
+        elif command.session == 0 and command.action == RIGHT_STATE:
+            self._handle_right_state(command.parameters)
+
+    def _begin(self) -> None:
+        if self._task is not None or self._is_stopped or not self._is_in_use:
+            return
+        self._urgent = self._runtime.loop.create_future()
+        task = self._runtime.loop.create_task(self._watch(self._urgent))
+        task.add_done_callback(self._log_error)
+        self._task = None if task.done() else task  # done with an eager task factory
+
+    @property
+    def _is_in_use(self) -> bool:
+        state = self._runtime.state
+        has_others = state.is_attached and len(state.configuration.members) > 1
+        return has_others and IN_USE in self._applier.machine.changes
+
+    def _wake(self) -> None:
+        """Compare the states without a pause."""
+        self._begin()
+        if self._urgent is not None and not self._urgent.done():
+            self._urgent.set_result(None)
+
+    def _hurry(self) -> None:
+        """Write the checksums now: a command raised an error like `MemoryError`, perhaps only here.
+
+        All nodes may raise that error for every command, so do this at most once per `INTERVAL`.
+        """
+        now = self._runtime.loop.time()
+        if now >= self._early_at + INTERVAL:
+            self._early_at = now
+            self._wake()
+
+    def _log_error(self, task: 'Task[None]') -> None:
+        if not task.cancelled() and (error := task.exception()) is not None:
+            self._logger.error('outcomes are not compared: %r', error)
+
+    def handle_stop(self, _error: ConsensualError) -> None:
+        """End the task. Commands that are still applied must not start it again."""
+        self._is_stopped = True
+        if self._task is not None:
+            self._task.cancel()
+
+    async def _watch(self, urgent: 'Future[None]') -> None:
+        """Write checksums and compare states until nothing is left to compare."""
+        applier, checksums = self._applier, self._checksums
+        try:
+            while self._is_in_use and (
+                self._suspects or applier.is_suspect or not checksums.is_empty
+            ):
+                # Before the pause: a leader may end the interval, and fail to write its sums.
+                has_outcomes = not checksums.is_empty
+                await wait([urgent], timeout=INTERVAL)
+                if is_urgent := urgent.done():
+                    urgent = self._urgent = self._runtime.loop.create_future()
+                state, now = self._runtime.state, self._runtime.loop.time()
+                try:
+                    if self._suspects or (applier.is_suspect and now >= self._recheck_at):
+                        await self._find_wrong_states()
+                    elif is_urgent or (state.leader == state.id and has_outcomes):
+                        await self._write_checksums()
+                except ConsensualError as error:  # try again after a pause
+                    self._logger.info('outcomes were not compared yet: %s', error)
+        finally:
+            self._task, checksums.is_watched = None, False
+
+    async def _write_checksums(self) -> None:
+        """Add an entry that ends the current interval of the log, then one with its checksums."""
+        await self._verifier.add_entry(OUTCOMES, encode_interval(None), INTERVAL)
+        if (interval := self._checksums.latest) is not None:
+            await self._verifier.add_entry(OUTCOMES, encode_interval(interval), INTERVAL)
+
+    def _handle_outcomes(self, text: str) -> None:
+        """End the current interval if the entry has no checksums; else compare them with ours."""
+        interval = decode_interval(text)
+        if interval is None:
+            return self._checksums.end_interval(self._applier.applied_index + 1)
+        now = self._runtime.loop.time()
+        differing = {
+            name
+            for name in self._checksums.compare(interval)
+            if now >= self._compared.get(name, now)
+        }
+        if differing:
+            self._suspects |= differing
+            self._disputed = [*self._disputed[-INTERVALS_KEPT:], interval]
+            self._wake()
+        return None
+
+    async def _find_wrong_states(self) -> None:
+        """Compare the states, because outcomes differ or this node is suspect."""
+        suspects, disputed, next_time = sorted(self._suspects), self._disputed, inf
+        try:
+            verification, reports = await self._verifier.compare_states(VERIFICATION_TIMEOUT)
+        except SnapshotUnsupported as error:
+            self._warn(suspects, f'The states cannot be compared: {error}.')
+        else:
+            agreeing = {id_of(url) for url in verification.agreeing}
+            if self._runtime.state.id in agreeing and self._is_majority(agreeing):
+                self._trust()
+            if not verification.differing:
+                self._warn(suspects, 'The states are equal.')
+            else:  # without a majority now, there can be one when other nodes are back
+                next_time = self._runtime.loop.time() + PAUSE
+                if (right := self._find_right_state(verification, reports, disputed)) is not None:
+                    text = json.encode(right).decode()
+                    await self._verifier.add_entry(RIGHT_STATE, text, INTERVAL)
+        self._compared.update(dict.fromkeys(suspects, next_time))
+        self._suspects.difference_update(suspects)
+        if self._disputed is disputed:
+            self._disputed = []
+        # A comparison delays the commands of all members, so repeat it less and less often.
+        self._recheck_at = self._runtime.loop.time() + self._recheck_delay
+        self._recheck_delay = min(2 * self._recheck_delay, PAUSE)
+
+    def _warn(self, suspects: Collection[str], text: str) -> None:
+        if suspects:
+            self._logger.warning(
+                '%s: the result of %s was not the same on all nodes. %s The command is not '
+                'deterministic: see docs/how-to/state-machine.md#rules-for-processors',
+                self._runtime.state.id,
+                ', '.join(map(repr, suspects)),
+                text,
+            )
+
+    def _find_right_state(
+        self,
+        verification: Verification,
+        reports: Mapping[URL, MemberReport],
+        disputed: Collection[Interval],
+    ) -> Optional[RightState]:
+        """Return the state that all nodes must have; None if no node may be stopped.
+
+        While nodes run different programs, states may differ for that reason.
+
+        disputed: checksums in the log that differ from those of this node.
+        """
+        index, right = verification.index, {id_of(url) for url in verification.agreeing}
+        compared = [reports[url] for url in verification.agreeing + verification.differing]
+        if not self._is_majority(right) or any(
+            _code_of(report) != _code_of(compared[0]) for report in compared
+        ):
+            return None
+        expected = [
+            each for url in verification.agreeing for each in reports[url].digests[index].outcomes
+        ]
+        # If this node is far behind, the majority has dropped these intervals, and the log counts.
+        is_known_wrong = self._applier.is_suspect or any(
+            not any(map(each.has_range_of, expected)) for each in disputed
+        )
+        wrong = sorted(
+            id_of(url)
+            for url in verification.differing
+            if (is_known_wrong and id_of(url) == self._runtime.state.id)
+            or any(
+                own.has_range_of(other) and own != other
+                for own in reports[url].digests[index].outcomes
+                for other in expected
+            )
+        )
+        digest = compared[0].digests[index].text
+        return RightState(index, digest, sorted(right), wrong) if wrong else None
+
+    def _is_majority(self, ids: Collection[str]) -> bool:
+        return all(
+            2 * sum(member.id in ids for member in group) > len(group)
+            for group in self._runtime.state.configuration.voter_groups
+        )
+
+    def _handle_right_state(self, text: str) -> None:
+        """Stop this node if it has another state than a majority."""
+        right, state = json.decode(text, type=RightState), self._runtime.state
+        if state.id not in right.wrong:
+            return
+        own = self._reports.digests.get(right.index, StateDigest()).text
+        is_current = bool(own) and right.index > self._applier.restored_index
+        if is_current and own == right.digest:
+            return
+        self._applier.is_suspect = True
+        if not is_current or not self._is_majority(right.right):
+            # A restart or a snapshot may have corrected this node's state since, so compare again.
+            self._recheck_at, self._recheck_delay = -inf, INTERVAL
+            self._wake()
+        else:
+            error = InvariantViolated(
+                f'the state of {state.id} after log entry {right.index} differs from that of a '
+                f'majority: {", ".join(right.right)}. So this node does not answer any more. Keep '
+                'its files. To get the state from the other nodes, see '
+                'docs/how-to/repair.md#a-node-that-stopped-because-its-state-differs'
+            )
+            self._applier.fatal_error = error  # nothing can be applied to this state any more
+            self._runtime.fail(error)
+
+
+def _code_of(report: MemberReport) -> object:
+    """Return what is equal for members that run the same code."""
+    return report.version, report.program and replace(report.program, environment='')

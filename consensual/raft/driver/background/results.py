@@ -1,0 +1,212 @@
+"""Limits the memory that the stored results of commands take on all nodes.
+
+Every node keeps the result of a command until its client acknowledges it, which the client's next
+command does; see `core.sessions`. So the last results of clients that have left would stay, also in
+all snapshots. If they need too much memory, the leader acknowledges some in place of the clients.
+Example, with the session 10::
+
+    40  command 7 of session 10            its result is kept
+    95  command 7, lowest pending is 8     this is not applied, and all nodes drop the result
+
+If the command is sent again after that, it is not applied, and its caller gets `OutcomeUnknown`.
+Command 6 is not applied any more either, if 7 has overtaken it; see `CommandRequests`.
+Nodes of any release obey such an entry. It is not sent until release 2 is in use (`core.versions`).
+"""
+
+from collections import OrderedDict
+from collections.abc import Mapping
+from math import inf
+from typing import Optional
+
+from msgspec import json
+
+from consensual.raft.core.log import Command, OpenSession
+from consensual.raft.core.messages import Propose
+from consensual.raft.core.sessions import Rejection, Session, acknowledge
+from consensual.raft.core.versions import changes_of
+from consensual.raft.driver.apply.checksums import CONSTANTS
+from consensual.raft.driver.apply.entries import AppliedCommands, RunPart
+from consensual.raft.driver.runtime import RaftRuntime
+from consensual.raft.handlers import Outcome
+
+OVERHEAD = 64
+"""Characters that a result needs in addition to its text."""
+
+SMALL = 1024
+"""When a client leaves, results of up to this many characters are not worth a log entry to drop."""
+
+COUNTED_SIZE = 1
+"""Counting of a session begins with results of this many characters. Numbers and None have 0."""
+
+RETRY_DELAY = 1.0
+"""Seconds after which acknowledgements that were not applied are sent again."""
+
+_encode = json.Encoder().encode
+
+
+class KeptSize:
+    """An estimate of the size of one session's results. It is never too small.
+
+    Tracking each result would need more time and memory. Instead the results form an older and a
+    newer group, and a group is subtracted only when all its results are acknowledged.
+
+    size: characters of the results in both groups.
+    newest: the highest sequence number of a command that was counted.
+    """
+
+    __slots__ = '_boundary', '_newer', 'newest', 'size'
+
+    def __init__(self) -> None:
+        self.size = self._newer = 0
+        self.newest = self._boundary = -1  # the newer group has all numbers above `_boundary`
+
+    def add(self, sequence: int, lowest: int, size: int) -> int:
+        """Call `forget_below(lowest)`, add results up to `sequence`; return the change of size."""
+        change = size + (self.forget_below(lowest) if lowest > self._boundary else 0)
+        self.size += size
+        self._newer += size
+        self.newest = max(self.newest, sequence)
+        return change
+
+    def forget_below(self, lowest: int) -> int:
+        """Drop groups with only results below number `lowest`. Return the change of size (<= 0)."""
+        if lowest <= self._boundary:
+            return 0
+        before, self.size = self.size, 0 if lowest > self.newest else self._newer
+        self._newer, self._boundary = 0, self.newest
+        return self.size - before
+
+
+class RetainedResults(RunPart):
+    """Estimates the size of the results in the session table, and acknowledges the excess.
+
+    A node that is started again in the same process does not count the results from its earlier
+    run. They stay until their sessions are used again or evicted, or until another node leads.
+    """
+
+    def __init__(self, runtime: RaftRuntime) -> None:
+        self._runtime = runtime
+        # By session id, the least recently used first. A session that the session table has evicted
+        # is still counted here, until this dict also exceeds `Settings.session_limit`.
+        self._sessions: OrderedDict[int, KeptSize] = OrderedDict()
+        self._size = 0
+        self._closed: set[int] = set()  # sessions whose clients have ended
+        self._sent_at = -inf  # in the time of the event loop
+
+    # What was applied.
+
+    def commands_applied(self, _index: int, applied: AppliedCommands) -> None:
+        """Count the results of commands that were applied."""
+        kept = self._sessions.get(applied.session)
+        if kept is None:
+            if applied.size < COUNTED_SIZE:
+                return
+            kept = self._sessions[applied.session] = KeptSize()
+            if len(self._sessions) > self._runtime.settings.session_limit:
+                evicted, results = self._sessions.popitem(last=False)
+                self._size -= results.size
+                self._closed.discard(evicted)
+        else:
+            self._sessions.move_to_end(applied.session)
+        size = OVERHEAD * len(applied.sequences) + applied.size
+        self._size += kept.add(applied.sequences[-1], applied.lowest_pending, size)
+
+    def command_rejected(self, command: Command, _reason: Rejection) -> None:
+        """Handle a command that was not applied: it can be an acknowledgement."""
+        if (kept := self._sessions.get(command.session)) is not None:
+            self._size += kept.forget_below(command.lowest_pending)
+            self._closed.discard(command.session)
+            self._sent_at = -inf
+
+    def was_reset(self) -> None:
+        """Count nothing, because all sessions are erased."""
+        self.was_restored(0, {})
+
+    def was_restored(self, index: int, sessions: Mapping[int, Session[Outcome]]) -> None:
+        """Count the results of these sessions, which have replaced all others."""
+        self._sessions.clear()
+        self._closed &= sessions.keys()
+        self._size = 0
+        for number, session in sessions.items():
+            for sequence, outcome in session.outcomes.items():
+                one, size = range(sequence, sequence + 1), _measure(outcome)
+                applied = AppliedCommands(number, one, session.lowest_pending, {}, size)
+                self.commands_applied(index, applied)
+
+    # What the nodes no longer keep.
+
+    def before_step(self) -> None:
+        """Acknowledge the results of ended clients. Above the limit, the leader does more."""
+        state, limit = self._runtime.state, self._runtime.settings.result_limit
+        is_full = self._size > limit and state.leader == state.id
+        if not self._closed and not is_full:
+            return
+        now = self._runtime.loop.time()
+        if now >= self._sent_at + RETRY_DELAY:
+            self._sent_at = now
+            self._send(self._find_excess(limit if is_full else inf))
+
+    def close(self, session: int) -> None:
+        """Let all nodes drop the results of a session that its client does not use any more."""
+        kept = self._sessions.get(session)
+        if kept is not None and kept.size > SMALL:
+            self._closed.add(session)
+            self._sent_at = -inf
+            self._runtime.schedule()
+
+    def _find_excess(self, limit: float) -> list[Command | OpenSession]:
+        """Return acknowledgements for ended clients, and for others until the limit is respected.
+
+        The least recently used sessions come first. A session within its share of the limit keeps
+        its results: if all sessions were within their shares, the limit would not be exceeded.
+        """
+        excess: list[Command | OpenSession] = []
+        size, capacity = self._size, self._runtime.settings.session_limit
+        for number, kept in self._sessions.items():
+            if number in self._closed or (size > limit and kept.size > limit // capacity):
+                newest = self._find_newest_to_drop(number, kept)
+                if newest is not None:
+                    excess.append(acknowledge(number, newest))
+                if newest == kept.newest:
+                    size -= kept.size
+        return excess
+
+    def _find_newest_to_drop(self, number: int, kept: KeptSize) -> Optional[int]:
+        """Return up to which command the results of a session may be dropped; None for none.
+
+        A node of release 2 takes the rejection of an overtaken command for an eviction, and applies
+        its other pending commands twice. While such a node may be a member, stop before a gap.
+        """
+        session = self._runtime.applier.sessions.get(number)
+        if session is None or number in self._closed or 'consensual 3' in self._changes:
+            return kept.newest
+        gap = session.find_gap()
+        if gap > kept.newest:
+            return kept.newest
+        return gap - 1 if gap > session.lowest_pending else None
+
+    @property
+    def _changes(self) -> frozenset[str]:
+        return changes_of(self._runtime.state.committed_configuration.change.program)
+
+    def _send(self, acknowledgements: list[Command | OpenSession]) -> None:
+        leader = self._runtime.find_leader()
+        if acknowledgements and leader is not None and 'consensual 2' in self._changes:
+            self._runtime.send_to_member(
+                leader, lambda route: Propose(route, acknowledgements), lambda *_: None
+            )
+
+
+def _measure(outcome: Outcome) -> int:
+    """Return the length of an outcome's error text, or of its result as JSON.
+
+    Returns 0 for numbers and None, and for a result that JSON cannot represent: snapshots omit it.
+    """
+    if outcome.error is not None:
+        return len(str(outcome.error))
+    if type(outcome.value) in CONSTANTS:
+        return 0
+    try:
+        return len(_encode(outcome.value))
+    except Exception:  # noqa: BLE001 - the result is an object of the user, which may raise anything
+        return 0

@@ -1,0 +1,198 @@
+"""Takes snapshots of the state machine, so that the log can be compacted (§7).
+
+The core decides when a snapshot is due and which log entries are dropped. A snapshot is copied from
+the state machine between two commands (see `state_copies`), stored, and passed to the core.
+
+A backup is made in the same way, but returned to the caller, and the log is not compacted.
+"""
+
+from asyncio import Future, Task, sleep, wait
+from collections.abc import Mapping
+from functools import partial
+from secrets import token_hex
+from typing import Optional
+
+from msgspec.structs import replace
+
+from consensual._host.logs import MESSAGE_LIMIT, describe_error, shorten
+from consensual.raft.core import routing, snapshots
+from consensual.raft.core.configuration import Incarnation
+from consensual.raft.core.effects import Stored
+from consensual.raft.core.events import SnapshotTaken
+from consensual.raft.driver.apply.capture import Copy
+from consensual.raft.driver.apply.entries import RunPart
+from consensual.raft.driver.apply.snapshot_codec import join_lines
+from consensual.raft.driver.runtime import RaftRuntime
+from consensual.raft.errors import ConsensualError, NotMember, SnapshotFailed
+from consensual.raft.interfaces import has_succeeded
+
+Begun = Optional[tuple[int, Incarnation, Future[Copy]]]
+"""A snapshot's last index, the node's incarnation, and the future data; None if none is needed."""
+
+
+class Snapshotter(RunPart):
+    """Takes the snapshots of a node, one at a time, from its start to its stop."""
+
+    def __init__(self, runtime: RaftRuntime) -> None:
+        self._runtime = runtime
+        self._applier = runtime.applier
+        self._taking: Optional[Task[None]] = None  # the snapshot in progress
+        self._retry_at_count = 0  # after a failure, wait for this `Applier.applied_count`
+        self._generation = 0  # how often the state was erased or replaced
+        self._is_requested = False
+        self._has_warned = False  # about a state machine without snapshots
+
+    def before_step(self) -> None:
+        """Start a snapshot if the log has grown enough since the last one."""
+        applied_index, state = self._applier.applied_index, self._runtime.state
+        if (
+            self._taking is None
+            and self._applier.applied_count >= self._retry_at_count
+            and (
+                self._is_requested or snapshots.is_due(state, applied_index, self._applier.batched)
+            )
+            and not self._applier.copies.has_forked
+        ):
+            self._is_requested = False
+            if self._applier.machine.can_snapshot:
+                self._begin()
+            elif not self._has_warned:
+                self._has_warned = True
+                self._runtime.logger.warning(
+                    '%s cannot compact its log, which will keep growing: its state machine has no '
+                    'snapshot() and restore()',
+                    state.id,
+                )
+
+    def request(self) -> None:
+        """Take a snapshot soon, although the log has not grown enough."""
+        self._is_requested = True
+        self._runtime.schedule()
+
+    async def take(self) -> None:
+        """Take a snapshot now; return when it is durable.
+
+        Does nothing if no entry was applied since the last snapshot.
+
+        Raises `SnapshotUnsupported` and `SnapshotFailed`. If the node stops before the snapshot is
+        durable, raises the error that stopped it.
+        """
+        self._runtime.raise_if_stopped()
+        # A snapshot in progress may lack the caller's last commands: wait, then take another.
+        if self._taking is not None:
+            await self._wait_for(self._taking)
+        await self._applier.copies.until_free()
+        state = self._runtime.state
+        if self._applier.applied_index > state.commit_index:
+            raise SnapshotFailed(
+                f'{state.id} has just started, and does not know yet which entries are committed: '
+                'try again'
+            )
+        # Another caller that has waited, too, may have begun one by now: share that.
+        await self._wait_for(self._taking or self._begin())
+        await self._runtime.until_durable()
+
+    async def back_up(self) -> Stored:
+        """Return the present state as the contents of a storage: a snapshot, and no log entries.
+
+        Raises `SnapshotUnsupported`, `SnapshotFailed`, and `NotMember` if the data of the node are
+        being erased.
+        """
+        self._runtime.raise_if_stopped()
+        await self._applier.copies.until_free()
+        copying, backup = await self._applier.call_between_commands(
+            self._begin_backup, is_copy=True
+        )
+        data, checksum = await _result_of(copying)
+        snapshot = backup.snapshot and replace(backup.snapshot, data=data, checksum=checksum)
+        return replace(backup, snapshot=snapshot)
+
+    def _begin_backup(self) -> 'tuple[Future[Copy], Stored]':
+        """Begin to copy the state. Also return the backup without the data.
+
+        Term and time of the last entry are read now, because the log may drop it at any time.
+        """
+        state, index = self._runtime.state, self._applier.applied_index
+        if not state.log.base_index <= index <= state.commit_index or not index:
+            raise NotMember(f'{state.id} has left its cluster, so its state cannot be backed up')
+        # A new incarnation (the random id of a node's data): a node that starts with a copy of this
+        # backup must not vote as this node.
+        hard_state = routing.assign_to_node(state.hard_state, state.id, token_hex(8))
+        snapshot = snapshots.make_snapshot(state, index, b'', 0)
+        copying = self._applier.copy(join_lines, has_sessions=True)
+        return copying, Stored(hard_state, (), snapshot, index + 1)
+
+    async def _wait_for(self, taking: 'Task[None]') -> None:
+        await wait([taking])  # does not cancel the snapshot if the caller is cancelled
+        self._runtime.raise_if_stopped()
+        taking.result()
+
+    def _begin(self) -> 'Task[None]':
+        began_at = self._runtime.loop.time()
+        beginning = self._applier.call_between_commands(self._begin_copy, is_copy=True)
+        self._taking = self._runtime.loop.create_task(self._take(began_at, beginning))
+        self._taking.add_done_callback(partial(self._end, beginning, self._generation))
+        return self._taking
+
+    def _begin_copy(self) -> Begun:
+        self._applier.machine.check_snapshot_support()
+        state, index = self._runtime.state, self._applier.applied_index
+        if not state.snapshot_index < index <= state.commit_index:
+            return None  # nothing new to compact, or the core has just been reset
+        # A reset changes the incarnation, so the core can tell that the snapshot is out of date.
+        return index, state.incarnation, self._applier.copy(join_lines, has_sessions=True)
+
+    async def _take(self, began_at: float, beginning: Future[Begun]) -> None:
+        runtime = self._runtime
+        if (begun := await beginning) is None:
+            return
+        index, incarnation, copying = begun
+        data, checksum = await _result_of(copying)
+        await runtime.stage_snapshot(data)
+        runtime.metrics_reporter.record_snapshot(len(data), runtime.loop.time() - began_at)
+        runtime.add_event(SnapshotTaken(incarnation, index, data, checksum))
+        self._applier.copies.snapshot_failure = None
+        await sleep(0)  # the core processes the event in the next iteration of the event loop
+
+    def _end(self, beginning: Future[Begun], generation: int, taking: 'Task[None]') -> None:
+        self._taking = None
+        if taking.cancelled():
+            # A task that is cancelled before its first step has awaited neither future. Cancel
+            # them, or asyncio logs their errors as never retrieved.
+            beginning.cancel()
+            if has_succeeded(beginning) and (begun := beginning.result()) is not None:
+                _, _, copying = begun
+                copying.cancel()
+        elif (error := taking.exception()) is not None:
+            self._runtime.logger.error('snapshot failed, so the log was not compacted: %s', error)
+            if generation == self._generation and self._applier.machine.can_snapshot:
+                # Keep the log, and retry after another `snapshot_every` entries.
+                settings = self._runtime.settings
+                self._retry_at_count = self._applier.applied_count + settings.snapshot_every
+                text = shorten(describe_error(error, str), MESSAGE_LIMIT)
+                self._applier.copies.snapshot_failure = text or type(error).__name__
+
+    def was_reset(self) -> None:
+        """Forget a failed snapshot, because the state that caused it is gone."""
+        self._generation += 1
+        self._retry_at_count = 0
+        self._applier.copies.snapshot_failure = None
+
+    def was_restored(self, _index: int, _sessions: Mapping[int, object]) -> None:
+        """Forget a failed snapshot, because another one has replaced the state and the log."""
+        self.was_reset()
+
+    def handle_stop(self, _error: ConsensualError) -> None:
+        """Cancel the snapshot in progress, because the node stops."""
+        if self._taking is not None:
+            self._taking.cancel()
+
+
+async def _result_of(copying: 'Future[Copy]') -> Copy:
+    """Await a copy. Raises `SnapshotFailed`, also if the system refuses a thread or memory."""
+    try:
+        return await copying
+    except ConsensualError:
+        raise
+    except Exception as error:
+        raise SnapshotFailed(f'the state could not be encoded: {describe_error(error)}') from error

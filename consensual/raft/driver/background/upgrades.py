@@ -1,0 +1,149 @@
+"""Asks the members for their programs, as long as this node's program is not completely in use.
+
+`core.versions` explains "in use". The leader's core decides from the answers; see `core.upgrades`.
+Other nodes ask, too, so that errors can name the member that lacks a command; see `admission`.
+"""
+
+from asyncio import Task
+from typing import Optional
+
+from consensual._host.scheduling import Timer
+from consensual.raft.core.events import MemberProgram, ProgramsReported
+from consensual.raft.core.state import ConfigurationEntry
+from consensual.raft.core.upgrades import choose_program, describe
+from consensual.raft.core.versions import Program, has_all, smallest
+from consensual.raft.driver.apply.entries import RunPart
+from consensual.raft.driver.background.verification import Verifier
+from consensual.raft.driver.reports import MemberReports
+from consensual.raft.driver.requests.membership import MembershipRequests
+from consensual.raft.driver.runtime import RaftRuntime
+from consensual.raft.errors import ConsensualError, NodeUnreachable, NotInUse
+from consensual.raft.schema.compatibility import commands_of
+from consensual.raft.validation import VERIFICATION_TIMEOUT
+
+INTERVAL = 1.0
+"""Seconds between two questions to the members."""
+
+
+class Upgrades(RunPart):
+    """Reports the members' programs to the core, and carries out an operator's `upgrade`."""
+
+    def __init__(
+        self,
+        runtime: RaftRuntime,
+        reports: MemberReports,
+        verifier: Verifier,
+        membership_requests: MembershipRequests,
+    ) -> None:
+        self._runtime = runtime
+        self._member_reports = reports
+        self._verifier = verifier
+        self._membership_requests = membership_requests
+        self._timer = Timer(runtime.loop, runtime.schedule)
+        self._asking: Optional[Task[None]] = None
+        self._complete: Optional[ConfigurationEntry] = None  # the last one for which `has_all` held
+        self._missing: frozenset[str] = frozenset()  # the commands of the last warning
+
+    def before_step(self) -> None:
+        """Ask the members every second, unless this node's own program is in use."""
+        state = self._runtime.state
+        latest = state.latest_configuration
+        if self._asking is not None or self._timer.time is not None or latest is self._complete:
+            return
+        if not state.is_attached or not latest.index:
+            return
+        self._warn_of_missing_commands(latest.change.program)
+        if has_all(latest.change.program, state.settings.program):
+            self._complete = latest
+            return
+        self._asking = self._runtime.loop.create_task(self._ask())
+        self._asking.add_done_callback(self._end)
+
+    def _warn_of_missing_commands(self, used: Optional[Program]) -> None:
+        if used is None:
+            return
+        missing = commands_of(used.shape).difference(self._runtime.applier.handlers)
+        if missing - self._missing:
+            self._runtime.logger.warning(
+                '%s lacks commands that its cluster has: %s. It stops if the log has one of them. '
+                'If one was ever called, start a version that has it',
+                self._runtime.state.id,
+                ', '.join(map(repr, sorted(missing))),
+            )
+        self._missing = missing
+
+    async def _ask(self) -> None:
+        state = self._runtime.state
+        index = state.latest_configuration.index
+        reports = await self._member_reports.collect_by_member()
+        programs = {
+            member.incarnation: MemberProgram(report.program, report.age, report.is_held)
+            for member, report in reports.items()
+            if not report.error
+        }
+        used = state.latest_configuration.change.program
+        chosen = choose_program(used, programs.values(), None) if programs else None
+        is_new_release = chosen is not None and chosen.release > (used.release if used else 1)
+        if is_new_release and state.leader == state.id and not await self._has_equal_copies():
+            return
+        self._runtime.add_event(ProgramsReported(index, programs))
+
+    async def _has_equal_copies(self) -> bool:
+        """Return whether the members have the same state, so that a release can come into use.
+
+        A release cannot be undone, and a difference found after it would be harder to explain.
+        """
+        if not self._runtime.applier.machine.can_snapshot:
+            return True
+        try:
+            return not (await self._verifier.verify(VERIFICATION_TIMEOUT)).differing
+        except ConsensualError as error:
+            self._runtime.logger.info('no new release comes into use yet: %s', error)
+            return False
+
+    def _end(self, asking: 'Task[None]') -> None:
+        self._asking = None
+        self._runtime.schedule()  # calls may wait for the reports
+        self._timer.set(self._runtime.loop.time() + INTERVAL)
+        if not asking.cancelled() and (error := asking.exception()) is not None:
+            self._runtime.logger.warning('the programs of the members are not known: %s', error)
+
+    async def upgrade(self, timeout: float) -> str:
+        """Bring what all members understand into use now; return a description of it.
+
+        Raises `NodeUnreachable` if a member does not reply, `NotInUse` if the programs or the
+        states of the members do not fit together, and the errors of `MembershipRequests`.
+        """
+        reports = await self._member_reports.collect_by_member()
+        for member, report in reports.items():
+            if report.error:
+                raise NodeUnreachable(
+                    f'nothing was changed, because {member.id} does not report its program '
+                    f'({report.error}): start it, or detach it, then try again'
+                )
+            if report.program is None:
+                raise NotInUse(
+                    f'nothing was changed, because {member.id} runs an earlier release: upgrade it '
+                    'first'
+                )
+        programs = [report.program for report in reports.values() if report.program is not None]
+        used = self._runtime.state.latest_configuration.change.program
+        own = self._runtime.settings.program or Program()
+        if (target := smallest(programs, used, own.environment)) is None:
+            raise NotInUse(
+                'nothing was changed, because no program of a member has all that the others need: '
+                'start the same version on all'
+            )
+        if target != used:
+            if self._runtime.applier.machine.can_snapshot:
+                verification = await self._verifier.verify(VERIFICATION_TIMEOUT)
+                if verification.differing:
+                    raise NotInUse(f'nothing was changed: {verification} {verification.advice}')
+            await self._membership_requests.bring_into_use(target, timeout)
+        return describe(target)
+
+    def handle_stop(self, _error: ConsensualError) -> None:
+        """Ask no more, because the node stops."""
+        self._timer.set(None)
+        if self._asking is not None:
+            self._asking.cancel()

@@ -1,0 +1,219 @@
+"""Finds out whether all members have the same state, by digests at one position of the log.
+
+The copies differ if a command is not deterministic, for example because it uses `random` or the
+order of a set. Raft cannot notice that: the logs are the same.
+
+The node that verifies adds a *marker* to the log. Every member that reaches it copies its state,
+see `state_copies`, and computes the digest. The digests are part of the members' reports, which the
+node collects. Example: the marker is entry 41, so the digests are those of the state after entry
+40.
+
+The marker is a command in session 0. That session never exists, so the marker is not applied, and
+changes no state. That is also true for members with an earlier version of this library, which know
+no markers.
+"""
+
+from asyncio import Future, sleep
+from collections import Counter
+from collections.abc import Mapping
+from functools import partial
+from typing import Optional
+
+from yarl import URL
+
+from consensual._host.logs import describe_error
+from consensual.raft.core.log import Command
+from consensual.raft.core.sessions import Rejection
+from consensual.raft.driver.apply.capture import Copy
+from consensual.raft.driver.apply.checksums import Interval
+from consensual.raft.driver.apply.entries import RunPart
+from consensual.raft.driver.background.digest import write_digest
+from consensual.raft.driver.reports import (
+    MemberReport,
+    MemberReports,
+    StateDigest,
+    Unverified,
+    Verification,
+)
+from consensual.raft.driver.requests.commands import CommandRequests
+from consensual.raft.driver.runtime import RaftRuntime
+from consensual.raft.errors import ConsensualError, NoLeader, OutcomeUnknown, SessionLost
+
+MARKER = '@verify'
+"""The name of the command. No processor is called, so a processor can have the same name."""
+
+ANY_STATE, SMALL_STATE = 'null', '"small"'
+"""The marker's possible parameters: compare a state of any size, or only a small one."""
+
+MAX_DIGESTS = 4
+"""How many of the latest digests a node keeps, and computes at once (one for a large state)."""
+
+PATIENCE = 5.0
+"""Seconds to wait for members that do not reply at all, when all others have answered."""
+
+
+class Verifier(RunPart):
+    """Computes this node's digests, and compares the digests of all members."""
+
+    def __init__(
+        self, runtime: RaftRuntime, commands: CommandRequests, reports: MemberReports
+    ) -> None:
+        self._runtime = runtime
+        self._applier = runtime.applier
+        self._commands = commands
+        self._reports = reports
+        # For each marker of this node, by number: the index whose state is compared, once known.
+        self._indexes: dict[int, Optional[int]] = {}
+
+    def command_rejected(self, command: Command, _reason: Rejection) -> None:
+        """Begin to compute the digest of the state, if the log has a marker here."""
+        if command.session != 0 or command.action != MARKER:
+            return
+        index, digests = self._applier.applied_index, self._reports.digests
+        if command.sequence in self._indexes:
+            # The log can contain the marker twice: the first one counts.
+            self._indexes[command.sequence] = self._indexes[command.sequence] or index
+        else:
+            self._reports.verification = None  # another node has begun a newer verification
+        # After a restart the log is applied again, and no node waits for the digests in it. A node
+        # that catches up with many markers must not copy its state for each of them.
+        is_old = index < self._runtime.recovered_index
+        limit = 1 if self._applier.copies.is_state_large else MAX_DIGESTS
+        is_busy = sum(digest.is_pending for digest in digests.values()) >= limit
+        if is_old or is_busy or index in digests:
+            return
+        try:
+            computing = self._applier.copy(
+                write_digest, has_sessions=False, only_small=command.parameters == SMALL_STATE
+            )
+        except ConsensualError as error:
+            self._add(index, StateDigest(error=str(error)))
+            return
+        self._add(index, StateDigest())
+        computing.add_done_callback(partial(self._end, index, self._applier.checksums.ended))
+
+    def _add(self, index: int, digest: StateDigest) -> None:
+        digests = self._reports.digests
+        digests[index] = digest
+        while len(digests) > MAX_DIGESTS:
+            del digests[min(digests)]
+
+    def _end(self, index: int, outcomes: tuple[Interval, ...], computing: 'Future[Copy]') -> None:
+        if computing.cancelled() or index not in self._reports.digests:
+            return
+        error = computing.exception()
+        self._reports.digests[index] = (
+            StateDigest(computing.result().data.decode(), outcomes=outcomes)
+            if error is None
+            else StateDigest(error=f'its state cannot be encoded: {describe_error(error)}')
+        )
+
+    def was_reset(self) -> None:
+        """Forget the digests, because the node was reset and its log begins again."""
+        self._reports.digests.clear()
+        self._reports.verification = None
+
+    async def verify(self, timeout: float, *, only_small: bool = False) -> Verification:
+        """Compare the states of all members. See `Operations.verify`."""
+        result, _ = await self.compare_states(timeout, only_small=only_small)
+        return result
+
+    async def compare_states(
+        self, timeout: float, *, only_small: bool = False
+    ) -> tuple[Verification, Mapping[URL, MemberReport]]:
+        """Compare the states of all members. Also return their reports."""
+        self._applier.machine.check_snapshot_support()
+        # Collecting the reports once can take two election timeouts.
+        pause = 2 * self._runtime.settings.election_timeout
+        deadline = self._runtime.loop.time() + timeout - pause
+        number = self._runtime.random.getrandbits(62)
+        self._indexes[number] = None
+        try:
+            await self.add_entry(MARKER, SMALL_STATE if only_small else ANY_STATE, timeout, number)
+        except OutcomeUnknown as error:
+            raise NoLeader(f'the states were not compared: {error}') from error
+        finally:
+            index = self._indexes.pop(number)
+        if index is None:
+            raise NoLeader(
+                'the states were not compared, because this node is catching up: try again'
+            )
+        reports = await self._collect(index, deadline)
+        result = compare(index, reports)
+        if only_small and not result.agreeing and not result.differing:
+            return result, reports
+        self._reports.verification = result
+        if result.differing:
+            self._runtime.logger.error('%s %s', result, result.advice)
+        else:
+            self._runtime.logger.info('%s', result)
+        return result, reports
+
+    async def add_entry(
+        self, action: str, parameters: str, timeout: float, number: Optional[int] = None
+    ) -> None:
+        """Add a command in session 0, which no node applies; wait until this node reaches it."""
+        number = self._runtime.random.getrandbits(62) if number is None else number
+        command = Command(0, number, 0, action, parameters)
+        call = self._commands.submit_numbered(command, timeout)
+        try:
+            await call.future
+        except SessionLost:  # expected: session 0 does not exist
+            return
+        finally:
+            self._commands.abandon(call)  # this does not use the event loop, which may be closed
+
+    async def _collect(self, index: int, deadline: float) -> dict[URL, MemberReport]:
+        """Return the reports of all members, once they have the digest or cannot have it."""
+        loop, answered = self._runtime.loop, dict[URL, MemberReport]()
+        silence_deadline = min(loop.time() + PATIENCE, deadline)
+        while True:
+            reports = await self._reports.collect()
+            answered |= {url: it for url, it in reports.items() if _has_answered(it, index)}
+            reports = {url: answered.get(url, report) for url, report in reports.items()}
+            waiting = [report for url, report in reports.items() if url not in answered]
+            is_silent = all(report.error for report in waiting)
+            if not waiting or loop.time() >= (silence_deadline if is_silent else deadline):
+                return reports
+            await sleep(self._runtime.settings.heartbeat)
+            self._runtime.raise_if_stopped()
+
+
+def _has_answered(report: MemberReport, index: int) -> bool:
+    """Return whether a member has the digest of the state at that index, or will never have it."""
+    digest = report.digests.get(index)
+    if digest is None:
+        return not report.error and report.status['applied_index'] > index
+    return not digest.is_pending
+
+
+def compare(index: int, reports: dict[URL, MemberReport]) -> Verification:
+    """Return which members have the same state after that log entry."""
+    digests = {url: report.digests.get(index, StateDigest()) for url, report in reports.items()}
+    texts = {url: digest.text for url, digest in digests.items() if digest.text}
+    counts = Counter(texts.values())
+    right = next(
+        (text for text, count in counts.items() if len(counts) == 1 or count > len(reports) // 2),
+        None,
+    )
+    return Verification(
+        index,
+        tuple(url for url, text in texts.items() if text == right),
+        tuple(url for url, text in texts.items() if text != right),
+        tuple(
+            Unverified(url, _explain(reports[url], digest, index))
+            for url, digest in digests.items()
+            if not digest.text
+        ),
+    )
+
+
+def _explain(report: MemberReport, digest: StateDigest, index: int) -> str:
+    """Return why a member has no digest."""
+    if report.error or digest.error:
+        return report.error or digest.error
+    if index in report.digests:
+        return 'it is still computing the digest of its state'
+    if report.status['applied_index'] > index:
+        return 'it was restarted or busy, received a snapshot, or has an earlier version: try again'
+    return 'it has not applied all entries yet'

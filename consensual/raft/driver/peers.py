@@ -1,0 +1,292 @@
+"""Sends requests to peers through the Sender. Does not interpret requests or replies.
+
+Each request has its own timeout. Its callback is called once, with the reply or None, unless the
+node stops before that.
+"""
+
+import logging
+from asyncio import AbstractEventLoop, CancelledError, Task, TimerHandle, wait
+from collections import defaultdict
+from collections.abc import Callable, Mapping
+from functools import partial
+from math import ceil
+from typing import Any, Optional
+
+from msgspec import Struct
+from yarl import URL
+
+from consensual.raft.core.configuration import NodeId
+from consensual.raft.core.log import payload_size
+from consensual.raft.core.message_codec import (
+    decode_reply,
+    decode_reply_from_msgpack,
+    encode,
+    to_msgpack,
+)
+from consensual.raft.core.messages import (
+    AppendEntries,
+    Discover,
+    InstallSnapshot,
+    Propose,
+    Reply,
+    Request,
+    RequestPreVote,
+)
+from consensual.raft.core.progress import SLOWEST_LINK
+from consensual.raft.core.state import Settings
+from consensual.raft.errors import ConsensualError, InvalidMessage
+from consensual.raft.interfaces import DirectSender, Sender, is_being_cancelled
+from consensual.raft.validation import url_of
+
+# Warns about peers whose replies arrive only after the timeout.
+#
+# Such a peer looks like one that does not reply. The reason may be a long distance, which needs a
+# longer heartbeat.
+
+
+WARNING_INTERVAL = 60.0
+"""Seconds until a warning about the same peer is repeated."""
+
+WATCH_LIMIT = 10
+"""Number of timeouts after which a reply is not expected any more."""
+
+
+class LateReplies:
+    """Measures how late the replies of each peer are.
+
+    timeout: seconds after which a call fails.
+
+    For each peer, one call that has timed out is not cancelled. If two such calls get a reply, and
+    no reply in between was in time, a warning says which heartbeat is long enough. One late reply
+    would prove nothing: that call may have waited for a connection.
+    """
+
+    def __init__(self, timeout: float, loop: AbstractEventLoop, logger: logging.Logger) -> None:
+        self._timeout = timeout
+        self._loop = loop
+        self._logger = logger
+        self._watched: dict[NodeId, _Watched] = {}
+        self._delays: dict[NodeId, float] = {}  # of the last late reply, if none was in time since
+        self._warned_at: dict[NodeId, float] = {}
+
+    def watch(self, peer: NodeId, call: object, cancel: Callable[[], object]) -> None:
+        """Keep a call that has timed out; cancel it if a recent one to that peer is still kept."""
+        now, watched = self._loop.time(), self._watched.get(peer)
+        if watched is not None and now - watched.timed_out_at < WATCH_LIMIT * self._timeout:
+            cancel()
+            return
+        if watched is not None:
+            watched.cancel()
+        self._watched[peer] = _Watched(call, cancel, now)
+
+    def handle_reply(self, peer: NodeId, call: object) -> None:
+        """Record a reply, which may be late."""
+        watched = self._watched.get(peer)
+        if watched is None or watched.call is not call:
+            self._delays.pop(peer, None)
+            if watched is not None:  # this reply was in time, so the other call is lost
+                del self._watched[peer]
+                watched.cancel()
+            return
+        del self._watched[peer]
+        now = self._loop.time()
+        delay = self._timeout + now - watched.timed_out_at
+        previous = self._delays.get(peer)
+        self._delays[peer] = delay
+        is_due = now - self._warned_at.get(peer, -WARNING_INTERVAL) >= WARNING_INTERVAL
+        if previous is None or not is_due:
+            return
+        self._warned_at[peer], delay = now, min(delay, previous)
+        # The default election timeout, of 5 heartbeats, is then three times as long as the delay.
+        heartbeat = ceil(6 * delay) / 10
+        self._logger.warning(
+            'the replies of %s arrive after %.2g s, which is too late: this node waits for %g s. '
+            'If the nodes are far apart, restart all of them with a heartbeat of %g s (serve '
+            '--heartbeat %g, or heartbeat=%g of Cluster and Node.from_url)',
+            *(peer, delay, self._timeout, heartbeat, heartbeat, heartbeat),
+        )
+
+
+class _Watched(Struct):
+    """A call that has timed out, and the function that cancels it."""
+
+    call: object
+    cancel: Callable[[], object]
+    timed_out_at: float
+
+
+# Sends requests to peers through the Sender. Does not interpret requests or replies.
+
+
+MAX_CALLS_PER_PEER = 256
+"""Maximum number of concurrent calls of `Sender.send` to one peer; not of `DirectSender.post`.
+
+Calls that timed out count until the Sender returns, so a Sender that ignores cancellation cannot
+accumulate tasks without limit."""
+
+LATENESS = 8
+"""For how many further election timeouts the reply to an AppendEntries is awaited.
+
+The leader's core still uses a late reply, and decides by itself when it sends entries again."""
+
+OnReply = Callable[[Request, Optional[Reply]], None]
+"""Called with a request and its reply, or None if there is no reply."""
+
+
+class PeerClient:
+    """Sends requests to the peers whose URLs it knows, and keeps the calls in progress.
+
+    own_url: the URL of this node; see `url_of`.
+    settings: has the election timeout, after which a call fails; `_lateness_of` can extend it.
+    failures: why the last call to each peer failed. Kept until the peer replies.
+    """
+
+    def __init__(
+        self,
+        sender: Sender,
+        own_url: URL,
+        settings: Settings,
+        loop: AbstractEventLoop,
+        logger: logging.Logger,
+    ) -> None:
+        self._sender = sender
+        self._own_url = own_url
+        self._timeout = settings.election_timeout
+        self._chunks_in_flight = settings.chunks_in_flight
+        self._loop = loop
+        self._logger = logger
+        self._urls: dict[NodeId, URL] = {}
+        self._tasks: defaultdict[NodeId, set[Task[None]]] = defaultdict(set)
+        self._post = sender.post if isinstance(sender, DirectSender) else None
+        self._is_stopped = False
+        self.failures: dict[NodeId, str] = {}
+        self._late_replies = LateReplies(self._timeout, loop, logger)
+
+    def knows(self, node_id: NodeId) -> bool:
+        """Return whether the node's URL is known."""
+        return node_id in self._urls
+
+    def set_urls(self, urls: Mapping[NodeId, str]) -> None:
+        """Replace the peers' URLs, and assign them to the Sender."""
+        new = {node_id: url_of(url, self._own_url) for node_id, url in urls.items()}
+        if new != self._urls:
+            self._urls = new
+            self._sender.urls = frozenset(new.values())
+
+    def call(self, request: Request, on_reply: OnReply) -> None:
+        """Send a request. Call `on_reply` once, later, with the reply or None."""
+        url = self._urls.get(request.route.receiver)
+        tasks = self._tasks[request.route.receiver]
+        if url is None or len(tasks) >= MAX_CALLS_PER_PEER:
+            self._loop.call_soon(on_reply, request, None)  # not before this method returns
+            return
+        call = _Call(request, url, on_reply)
+        cancel: Callable[[], object]
+        if self._post is not None:
+            cancel = self._post(
+                kind=request.kind,
+                data=to_msgpack(request),
+                url=url,
+                on_reply=partial(self._handle_reply, call, decode_reply_from_msgpack),
+            )
+        else:
+            task = self._loop.create_task(self._exchange(call))
+            tasks.add(task)
+            task.add_done_callback(tasks.discard)
+            cancel = task.cancel
+        call.timer = self._loop.call_later(self._timeout, self._expire, call, cancel)
+
+    async def stop(self) -> None:
+        """Cancel the calls in progress, without calling their callbacks."""
+        self._is_stopped = True
+        tasks = [task for tasks in self._tasks.values() for task in tasks]
+        for task in tasks:
+            task.cancel()
+        if tasks:
+            _, pending = await wait(tasks, timeout=self._timeout)
+            if pending:
+                self._logger.warning(
+                    'the sender ignored the cancellation of %d calls', len(pending)
+                )
+
+    def _expire(self, call: '_Call', cancel: Callable[[], object]) -> None:
+        """Extend a call's timeout once, or fail the call without waiting for its cancellation."""
+        if not call.is_late and (seconds := self._lateness_of(call.request)):
+            call.is_late = True
+            call.timer = self._loop.call_later(seconds, self._expire, call, cancel)
+            return
+        if isinstance(call.request, (Discover, RequestPreVote)):  # small, and answered at once
+            self._late_replies.watch(call.request.route.receiver, call, cancel)
+        else:
+            cancel()
+        self._answer(call, None)
+
+    def _lateness_of(self, request: Request) -> float:
+        """Return how many seconds after the timeout the reply to a request is still awaited.
+
+        A slow link needs that long for a large message. If the message was sent again instead, the
+        link would be busy with copies of it.
+        """
+        match request:
+            case AppendEntries(entries=entries):
+                size = sum(payload_size(entry.payload) for entry in entries)
+                return LATENESS * self._timeout + size / SLOWEST_LINK
+            case InstallSnapshot(data=data):  # it waits for the chunks that were sent before it
+                return self._chunks_in_flight * len(data) / SLOWEST_LINK
+            case Propose(payloads=payloads):
+                return sum(map(payload_size, payloads)) / SLOWEST_LINK
+        return 0.0
+
+    async def _exchange(self, call: '_Call') -> None:
+        """Send a request with `Sender.send`, and handle the reply."""
+        try:
+            reply = await self._sender.send(
+                kind=call.request.kind, message=encode(call.request), url=call.url
+            )
+        except ConsensualError as error:
+            reply = error
+        except (Exception, CancelledError) as error:
+            if isinstance(error, CancelledError) and is_being_cancelled():
+                raise
+            # A bug in a transport must not stop the node: there is just no reply.
+            self._logger.exception('the sender failed to send a message to %s', call.url)
+            return self._answer(call, None)
+        return self._handle_reply(call, decode_reply, reply)
+
+    def _handle_reply(
+        self, call: '_Call', decode: Callable[[Request, Any], Reply], data: Any
+    ) -> None:
+        """Decode a reply and pass it on. `data` is an error instead if there was no reply."""
+        reply: Optional[Reply] = None
+        if isinstance(data, ConsensualError):
+            self._logger.debug('no reply from %s: %s', call.url, data)
+            self.failures[call.request.route.receiver] = str(data)
+        else:
+            try:
+                reply = decode(call.request, data)
+                self._late_replies.handle_reply(call.request.route.receiver, call)
+                self.failures.pop(call.request.route.receiver, None)
+            except InvalidMessage as error:
+                self._logger.warning('invalid reply from %s: %s', call.url, error)
+        self._answer(call, reply)
+
+    def _answer(self, call: '_Call', reply: Optional[Reply]) -> None:
+        """Call the callback, unless it was called already or the node stops."""
+        if call.timer is not None:
+            call.timer.cancel()
+        on_reply, call.on_reply = call.on_reply, None
+        if on_reply is not None and not self._is_stopped:
+            on_reply(call.request, reply)
+
+
+class _Call(Struct):
+    """A request that was sent, the callback for its reply, and the timer of its timeout.
+
+    is_late: the reply did not arrive within the election timeout, and is still awaited.
+    """
+
+    request: Request
+    url: URL
+    on_reply: Optional[OnReply]
+    timer: Optional[TimerHandle] = None
+    is_late: bool = False

@@ -1,0 +1,320 @@
+"""What each member of a cluster reports about itself. Any member can collect the reports.
+
+They show an operator the whole cluster. No rule of Raft depends on them.
+"""
+
+from asyncio import AbstractEventLoop, Future, wait
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Any, Optional
+
+from msgspec import MsgspecError, Struct, field, json, to_builtins
+from msgspec.structs import replace
+from yarl import URL
+
+from consensual import __version__
+from consensual._host.resources import measure_memory
+from consensual.raft.core.configuration import Member
+from consensual.raft.core.messages import GetReport, Refused, Reply, ReportReply, Request
+from consensual.raft.core.versions import Program
+from consensual.raft.driver.apply.checksums import Interval
+from consensual.raft.driver.metrics import measure_node
+from consensual.raft.driver.runtime import RaftRuntime
+from consensual.raft.driver.status import make_status
+from consensual.raft.interfaces import Observer
+
+# Counts the commands and commits of a node for its `MemberReport`, while reports are requested.
+
+
+IDLE_TIME = 15.0
+"""Seconds without a call of `read` after which nothing is counted any more."""
+
+
+class Activity(Struct, frozen=True):
+    """Running totals of what a node has done while it was counted. Use the difference of two.
+
+    commands: number of commands that the node has applied.
+    commits: number of log entries that the node has committed as the leader.
+    commit_seconds: the sum of the times that these entries took from the append to the commit.
+    """
+
+    commands: int = 0
+    commits: int = 0
+    commit_seconds: float = 0.0
+
+
+class ActivityCounter:
+    """An `Observer` that counts only while `read` is called regularly.
+
+    loop: the event loop of the node.
+    observe: registers an observer, and returns a function that unregisters it.
+    """
+
+    def __init__(
+        self, loop: AbstractEventLoop, observe: Callable[[Observer], Callable[[], None]]
+    ) -> None:
+        self._loop = loop
+        self._observe = observe
+        self._unregister: Optional[Callable[[], None]] = None
+        self._read_at = 0.0
+        self._commands = self._commits = 0
+        self._commit_seconds = 0.0
+
+    def read(self) -> Activity:
+        """Return the counts. Begin to count if this is the first call for some time."""
+        self._read_at = self._loop.time()
+        if self._unregister is None:
+            self._unregister = self._observe(self)
+            self._loop.call_later(IDLE_TIME, self._stop_if_idle)
+        return Activity(self._commands, self._commits, self._commit_seconds)
+
+    def _stop_if_idle(self) -> None:
+        remaining = self._read_at + IDLE_TIME - self._loop.time()
+        if remaining > 0:
+            self._loop.call_later(remaining, self._stop_if_idle)
+        elif self._unregister is not None:
+            self._unregister()
+            self._unregister = None
+
+    def election_begun(self) -> None:
+        """Do nothing: the status shows elections."""
+
+    def entries_committed(self, count: int, seconds: float) -> None:
+        """Count entries that were committed. Each took that many seconds."""
+        self._commits += count
+        self._commit_seconds += count * seconds
+
+    def commands_applied(self, count: int, seconds: float) -> None:  # noqa: ARG002 - of `Observer`
+        """Count commands that were applied."""
+        self._commands += count
+
+    def written(self, seconds: float) -> None:
+        """Do nothing: writes are not counted."""
+
+    def snapshot_taken(self, size: int, seconds: float) -> None:
+        """Do nothing: the status shows snapshots."""
+
+
+# What each member of a cluster reports about itself. Any member can collect the reports.
+
+
+class StateDigest(Struct, frozen=True):
+    """The digest of a member's state, or why there is none. Both are '' while it is computed.
+
+    outcomes: the member's latest checksums of outcomes at that entry; see `divergence`.
+    """
+
+    text: str = ''
+    error: str = ''
+    outcomes: tuple[Interval, ...] = ()
+
+    @property
+    def is_pending(self) -> bool:
+        """True while the digest is being computed."""
+        return not self.text and not self.error
+
+
+class Unverified(Struct, frozen=True):
+    """A member whose state could not be compared, and why."""
+
+    url: URL
+    reason: str
+
+
+class Verification(Struct, frozen=True):
+    """What a comparison of the members' states has found.
+
+    index: the states after this log entry were compared.
+    agreeing: the members with the state that a majority of all members has. If all members that
+        have answered have the same state, these members, even if they are not a majority.
+    differing: the members with another state. If states differ and none has a majority, all members
+        that have answered: then it is not known which copy is right.
+    unverified: the members that have not answered.
+    """
+
+    index: int
+    agreeing: tuple[URL, ...] = ()
+    differing: tuple[URL, ...] = ()
+    unverified: tuple[Unverified, ...] = ()
+
+    def __str__(self) -> str:
+        """Return the sentences as one text."""
+        return ' '.join(self.sentences)
+
+    @property
+    def sentences(self) -> list[str]:
+        """The result in sentences: one on the states, and one for each unverified member."""
+        agreeing, differing = _join(self.agreeing), _join(self.differing)
+        if differing and agreeing:
+            text = (
+                f'The state of {differing} after log entry {self.index} differs from that of the '
+                f'majority: {agreeing}.'
+            )
+        elif differing:
+            text = (
+                f'The states of {differing} after log entry {self.index} differ, and no state has '
+                'a majority.'
+            )
+        elif agreeing:
+            text = f'The state after log entry {self.index} is the same on {agreeing}.'
+        else:
+            text = 'No states could be compared.'
+        missing = [f'{_join((it.url,))} was not compared: {it.reason}.' for it in self.unverified]
+        return [text, *missing]
+
+    @property
+    def advice(self) -> str:
+        """What to do if states differ; '' if they do not."""
+        if not self.differing:
+            return ''
+        cause = 'A command is not deterministic. Correct it first, or the states will differ again.'
+        if not self.agreeing:
+            return f'{cause} Then choose one copy, and restore it on all members: see {_GUIDE}'
+        return (
+            f'{cause} Then replace the copy of {_join(self.differing)}, one member after the '
+            f'other, and never one of the majority: see {_GUIDE}'
+        )
+
+
+_GUIDE = 'docs/how-to/repair.md#members-with-different-states'
+
+
+def _join(urls: tuple[URL, ...]) -> str:
+    return ', '.join(str(url).removesuffix('/') for url in urls)
+
+
+class MemberReport(Struct, frozen=True):
+    """What a member reports about itself, as JSON types.
+
+    error: the reason if the member sent no report; the other fields are then empty.
+    version: the version of this library on that node.
+    status, metrics: the fields of its `NodeStatus` and `NodeMetrics`.
+    digests: digests of its state after some log entries, by index; see the module `verification`.
+    verification: the fields of the latest `Verification`, if this member has started it.
+    activity: the fields of its `Activity`: running totals, to be compared with an earlier report.
+    memory: bytes of memory that its process uses; None if the system does not tell (not Linux).
+    program: its release, commands and state; see `core.versions`. None for release 1 of consensual.
+    age: seconds since it was started.
+    is_held: it was started with `hold`: a new program comes into use only at an operator's request.
+    disk_used, disk_free: bytes that its storage uses, and that are free on the same disk; None if
+        the storage does not tell.
+    """
+
+    error: str = ''
+    version: str = ''
+    status: dict[str, Any] = field(default_factory=dict)
+    metrics: dict[str, Any] = field(default_factory=dict)
+    digests: dict[int, StateDigest] = field(default_factory=dict)
+    verification: Optional[dict[str, Any]] = None
+    activity: dict[str, Any] = field(default_factory=dict)
+    memory: Optional[int] = None
+    disk_used: Optional[int] = None
+    disk_free: Optional[int] = None
+    program: Optional[Program] = None
+    age: float = 0.0
+    is_held: bool = False
+
+
+def for_users(report: MemberReport) -> MemberReport:
+    """Return a member's report with the indexes of `NodeStatus`, instead of those of entries."""
+    status = {**report.status}
+    for name in 'last', 'commit', 'applied', 'snapshot':
+        if f'{name}_count' in status:  # release 1 has no batches, and no counts
+            status[f'{name}_index'] = status[f'{name}_count']
+    status.pop('snapshot_count', None)
+    return replace(report, status=status)
+
+
+class MemberReports:
+    """Makes this node's own report, and collects the reports of all members.
+
+    digests, verification: parts of this node's own report, which `Verifier` sets.
+    latest, rounds: the reports that were collected last, and the number of collections so far.
+    """
+
+    def __init__(self, runtime: RaftRuntime) -> None:
+        self._runtime = runtime
+        self.digests: dict[int, StateDigest] = {}
+        self.verification: Optional[Verification] = None
+        self.latest: Mapping[Member, MemberReport] = {}
+        self.rounds = 0
+        self._started_at = runtime.loop.time()
+        self._activity = ActivityCounter(
+            runtime.loop, lambda it: runtime.metrics_reporter.add(it, runtime.state)
+        )
+
+    def encode(self) -> str:
+        """Return this node's own report as JSON text."""
+        return json.encode(self.make(), enc_hook=str).decode()
+
+    def make(self) -> MemberReport:
+        """Return this node's own report."""
+        runtime, state = self._runtime, self._runtime.state
+        status = make_status(URL(runtime.address.url), state.id, state, runtime.applier, None)
+        metrics = measure_node(state, runtime.settings.election_timeout, runtime.loop.time())
+        # Between nodes, the indexes are those of entries, as earlier releases expect.
+        entry_indexes = {
+            'last_index': state.log.last_index,
+            'commit_index': state.commit_index,
+            'applied_index': runtime.applier.applied_index,
+            'snapshot_index': state.snapshot_index,
+        }
+        disk_used, disk_free = runtime.measure_disk() or (None, None)
+        return MemberReport(
+            version=__version__,
+            status=_to_json(status) | entry_indexes | {'snapshot_count': status.snapshot_index},
+            metrics=_to_json(metrics),
+            digests={**self.digests},
+            verification=None if self.verification is None else _to_json(self.verification),
+            activity=_to_json(self._activity.read()),
+            memory=measure_memory(),
+            disk_used=disk_used,
+            disk_free=disk_free,
+            program=runtime.settings.program,
+            age=runtime.loop.time() - self._started_at,
+            is_held=runtime.settings.is_held,
+        )
+
+    async def collect(self) -> dict[URL, MemberReport]:
+        """Return the reports of all members by URL. Takes two election timeouts at most."""
+        reports = await self.collect_by_member()
+        return {URL(member.url): report for member, report in reports.items()}
+
+    async def collect_by_member(self) -> Mapping[Member, MemberReport]:
+        """Do the same as `collect`, but return the reports by `Member`."""
+        runtime, me = self._runtime, self._runtime.state.me
+        members = runtime.state.configuration.members
+        # A new learner does not know the members until it has received the log or a snapshot.
+        if not runtime.state.is_attached or not members:
+            return {me: self.make()}
+        replies = {member: runtime.loop.create_future() for member in members}
+        for member, reply in replies.items():
+            runtime.send_to_member(member, GetReport, partial(_set_reply, reply))
+        # A node that stops does not call back, so do not wait without a limit.
+        await wait(replies.values(), timeout=2 * runtime.settings.election_timeout)
+        self.latest = {member: _read_reply(reply) for member, reply in replies.items()}
+        self.rounds += 1
+        return self.latest
+
+
+def _set_reply(future: 'Future[Optional[Reply]]', _: Request, reply: Optional[Reply]) -> None:
+    if not future.done():
+        future.set_result(reply)
+
+
+def _read_reply(future: 'Future[Optional[Reply]]') -> MemberReport:
+    reply = future.result() if future.done() else None
+    match reply:
+        case ReportReply(report=report):
+            try:
+                return json.decode(report, type=MemberReport)
+            except MsgspecError as error:
+                return MemberReport(f'invalid report: {error}')
+        case Refused(reason=reason, detail=detail):
+            return MemberReport(f'refused: {reason} {detail}'.rstrip())
+    return MemberReport('no reply')
+
+
+def _to_json(record: Struct) -> dict[str, Any]:
+    fields: dict[str, Any] = to_builtins(record, enc_hook=str)  # URLs become text
+    return fields

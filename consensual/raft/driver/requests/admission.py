@@ -1,0 +1,136 @@
+"""Checks whether the cluster understands a command before it is sent (docs/design.md §4).
+
+A command must not enter the log before the programs of all members have it: a member without it
+would stop. The log records what all of them have: the *program in use*; see `core.versions`.
+"""
+
+from typing import Optional
+
+from consensual.raft.core.events import MemberProgram
+from consensual.raft.core.state import ConfigurationEntry
+from consensual.raft.core.upgrades import choose_program
+from consensual.raft.core.versions import Program, changes_of, find_missing, has_all
+from consensual.raft.driver.reports import MemberReports
+from consensual.raft.driver.runtime import RaftRuntime
+from consensual.raft.errors import NotInUse
+from consensual.raft.schema import compatibility
+
+
+class CommandCheck:
+    """Adapts commands to the program in use, or refuses them, from a node's start to its stop."""
+
+    def __init__(self, runtime: RaftRuntime, reports: MemberReports) -> None:
+        self._runtime = runtime
+        self._reports = reports
+        self._handlers = runtime.applier.handlers
+        self._configuration: Optional[ConfigurationEntry] = None  # for which `_unchanged` holds
+        self._unchanged = frozenset[str](), frozenset[str]()
+
+    @property
+    def unchanged(self) -> tuple[frozenset[str], frozenset[str]]:
+        """The commands that `fit` leaves as they are: always, and if they have all defaults."""
+        # The latest configuration may be rolled back, and then a command would reach members that
+        # do not understand it.
+        committed = self._runtime.state.committed_configuration
+        if committed is not self._configuration:
+            self._configuration = committed
+            names = self._find_unchanged(committed.change.program) if committed.index else ()
+            plain = (name for name in names if self._handlers[name].complete is None)
+            self._unchanged = frozenset(plain), frozenset(names)
+        return self._unchanged
+
+    def _find_unchanged(self, used: Optional[Program]) -> list[str]:
+        own, release = self._runtime.settings.program, 1 if used is None else used.release
+        names = [name for name, each in self._handlers.items() if each.release <= release]
+        if used is None or own is None:
+            return names
+        # A shape describes only the user's commands, so a built-in command is never among these.
+        active = compatibility.commands_of(used.shape)
+        inactive = compatibility.commands_of(own.shape) - active
+        shape = compatibility.keep_commands(own.shape, active)
+        has_all_types = has_all(used, Program(used.release, shape, used.changes))
+        return [
+            name
+            for name in names
+            if name not in inactive and (has_all_types or self._handlers[name].narrow is None)
+        ]
+
+    @property
+    def has_batches(self) -> bool:
+        """Whether all members understand batches; see `core.command_batches`."""
+        used = self._runtime.state.committed_configuration.change.program
+        return 'consensual 2' in changes_of(used)
+
+    def fit(self, action: str, text: str) -> str:
+        """Return `text`, the parameters as JSON, in a form that all members understand.
+
+        Raises `NotInUse` if there is no such form, as far as this node knows; see `is_certain`.
+        Raises `ValueError` if the parameters do not fit their types.
+        """
+        committed = self._runtime.state.committed_configuration
+        used = committed.change.program
+        handler = self._handlers.get(action)
+        if handler is None:  # such as the marker of `verification`, which is not applied
+            return text
+        if used is not None and handler.complete is not None:
+            text = handler.complete(text)  # adds the defaults, or each node would compute its own
+        if action in self.unchanged[1]:
+            return text
+        if not committed.index or used is None or handler.release > used.release:
+            raise NotInUse(f'consensual {handler.release}')
+        if handler.narrow is None:
+            raise NotInUse(f'the command {action!r}')
+        return handler.narrow(text, used.shape)
+
+    @property
+    def rounds(self) -> int:
+        """How many times this node has collected the members' reports; for `is_certain`."""
+        return self._reports.rounds
+
+    def is_certain(self, since: int) -> bool:
+        """Return whether this node knows the latest program in use.
+
+        After a start, it does not know yet what the leader has committed meanwhile.
+
+        since: `rounds` when the call arrived.
+        """
+        state, leader = self._runtime.state, self._runtime.find_leader()
+        if self._reports.rounds <= since or leader is None or leader not in self._reports.latest:
+            return False
+        report = self._reports.latest[leader]
+        return not report.error and state.commit_index >= report.status['commit_index']
+
+    def is_coming(self) -> bool:
+        """Return whether the leader is about to bring more of the user's program into use.
+
+        All members must have it, none with `hold`. A new release does not count: it can take a day.
+        """
+        used = self._runtime.state.committed_configuration.change.program
+        reports = [
+            MemberProgram(report.program, is_held=report.is_held)
+            for report in self._reports.latest.values()
+        ]
+        return choose_program(used, reports, None) is not None
+
+    def explain(self, action: str, missing: NotInUse) -> NotInUse:
+        """Return the error for the caller, which names the members that lack something."""
+        own = self._runtime.settings.program or Program()
+        used = self._runtime.state.committed_configuration.change.program
+        needed = Program(
+            max(self._handlers[action].release, 2 if used is None else used.release),
+            compatibility.keep_commands(own.shape, [action]),
+            own.changes,
+        )
+        behind = [
+            member.id
+            for member, report in self._reports.latest.items()
+            if report.error or find_missing(report.program, needed)
+        ]
+        reason = (
+            f'start the newest version on {", ".join(sorted(behind))}'
+            if behind
+            else 'all members have it, and `consensual upgrade` brings it into use'
+        )
+        return NotInUse(
+            f'{action!r} was not applied, because {missing} is not in use yet: {reason}'
+        )

@@ -1,0 +1,226 @@
+"""What commands, reads and membership changes have in common: they wait for the leader.
+
+A call on this node is sent to the leader. Until its outcome is known here, it is sent again:
+
+- after a heartbeat, if the leader refused it or did not reply;
+- immediately, if there is another leader or term: the old leader may not have replicated it.
+
+A call fails at its deadline, which moves by the time for which a capture of the state pauses this
+node (see `capture`). It fails earlier if this node can no longer learn the outcome, because
+the node stops, left its cluster, or joined another one. The subclasses decide what is sent, and
+when a call is complete.
+
+Calls are sent at the start of a *turn*, in which `runtime` passes the events of one iteration of
+the event loop to the Raft core. A *run* of a node lasts from a start to the next stop.
+"""
+
+from abc import ABC, abstractmethod
+from asyncio import Future
+from collections.abc import Callable, Iterable
+from typing import Any, ClassVar, Generic, Optional, TypeVar
+
+from msgspec import Struct
+
+from consensual._host.scheduling import OpenCalls, Timer
+from consensual.raft.core import bootstrap
+from consensual.raft.core.configuration import Member, NodeId
+from consensual.raft.core.messages import Reply, Request, Route
+from consensual.raft.core.state import State
+from consensual.raft.driver.apply.entries import RunPart
+from consensual.raft.driver.runtime import RaftRuntime
+from consensual.raft.errors import ClusterForming, ConsensualError, NotMember
+
+
+class LeaderCall(Struct, eq=False):
+    """A call that waits for the leader; `future` receives its result or error.
+
+    timeout: seconds.
+    deadline: the time of the event loop at which the call fails.
+    cluster_id: the cluster that the call is for; '' while no cluster accepts it yet.
+    waits_for_entry: it is complete when an entry is applied here, so a capture delays it.
+    """
+
+    waits_for_entry: ClassVar[bool] = True
+
+    future: Future[Any]
+    timeout: float
+    deadline: float
+    cluster_id: str
+
+
+AnyCall = TypeVar('AnyCall', bound=LeaderCall)
+
+
+class LeaderRequests(RunPart, ABC, Generic[AnyCall]):
+    """The calls of one kind that wait for the leader during one run of a node.
+
+    _cluster: the id of the cluster that the calls are sent to, and whether it accepts calls yet.
+    _leader: term and id of the leader that the calls are sent to.
+    _attempt: increases when all calls must be sent again. Replies to earlier requests are ignored.
+    _pause: a timer that is started when a request was refused or got no reply. Nothing is sent
+        until it ends.
+    """
+
+    def __init__(self, runtime: RaftRuntime) -> None:
+        self._runtime = runtime
+        self._calls: OpenCalls[AnyCall] = OpenCalls(
+            runtime.loop, self._expire, runtime.applier.copies.paused_time
+        )
+        self._pause = Timer(runtime.loop, runtime.schedule)
+        self._cluster = '', True
+        self._leader: Optional[tuple[int, NodeId]] = None
+        self._attempt = 0
+
+    # What the subclasses decide.
+
+    @abstractmethod
+    def _send(self, leader: Member) -> None:
+        """Send the calls that have not been sent, or must be sent again, to the leader.
+
+        Called in every turn in which calls wait and a leader is known, except during a pause.
+        """
+
+    @abstractmethod
+    def _requeue(self) -> None:
+        """Mark all calls as not sent, because there is another leader or term."""
+
+    @abstractmethod
+    def _timeout_error(self, call: AnyCall) -> ConsensualError:
+        """Return the error for a call that was not complete at its deadline."""
+
+    @abstractmethod
+    def _interruption_error(self, call: AnyCall, error: ConsensualError) -> ConsensualError:
+        """Return the error for a call whose outcome this node can no longer learn.
+
+        error: the reason. Return it unchanged only if the call cannot have had any effect.
+        """
+
+    # The life of a call.
+
+    def _begin(self, timeout: float) -> tuple[Future[Any], float, float, str]:
+        """Return the fields of a new `LeaderCall`. Raises the error that has stopped the node."""
+        self._runtime.raise_if_stopped()
+        loop, state = self._runtime.loop, self._runtime.state
+        cluster_id = state.cluster_id if state.is_open else ''
+        return loop.create_future(), timeout, loop.time() + timeout, cluster_id
+
+    def _add(self, call: AnyCall) -> None:
+        """Add a call, to be sent in the next turn. If its caller stops waiting, call `abandon`."""
+        if not self._calls:
+            self._pause.set(None)  # a pause that an earlier call caused must not delay this call
+        self._calls.add(call, can_pause=call.waits_for_entry)
+        self._runtime.schedule()
+
+    async def _wait_for(self, call: AnyCall) -> None:
+        """Add a call, and wait until it is complete."""
+        self._add(call)
+        try:
+            await call.future
+        finally:
+            self.abandon(call)
+
+    def abandon(self, call: AnyCall) -> None:
+        """Stop tracking a call. What it requested may still happen."""
+        self._calls.pop(call, None)
+
+    def _expire(self, call: AnyCall) -> None:
+        """Fail a call whose deadline has passed."""
+        error = self._timeout_error(call)
+        self.abandon(call)
+        call.future.set_exception(error)
+
+    def _interrupt(self, calls: Iterable[AnyCall], error: ConsensualError) -> None:
+        """Fail calls whose outcome this node can no longer learn. `error` is the reason."""
+        for call in list(calls):
+            self.abandon(call)
+            if not call.future.done():
+                call.future.set_exception(self._interruption_error(call, error))
+
+    def _not_open_error(self, name: str) -> Optional[ClusterForming]:
+        """Return the error for a call that the cluster does not accept yet; None if it does.
+
+        name: the beginning of the error's text, such as "'put' was not applied".
+        """
+        obstacles = '; '.join(bootstrap.find_obstacles(self._runtime.state))
+        if not obstacles:
+            return None
+        return ClusterForming(f'{name}: the cluster does not accept calls yet: {obstacles}')
+
+    def handle_stop(self, error: ConsensualError) -> None:
+        """Fail all calls, because the node stops with that error."""
+        self._pause.set(None)
+        self._interrupt(self._calls, error)
+        self._calls.end()
+
+    # In every turn.
+
+    def before_step(self) -> None:
+        """Send calls to the leader, and fail those whose outcome this node cannot learn."""
+        if not self._calls:
+            return None
+        state = self._runtime.state
+        if not state.is_attached:
+            self._leader = None
+            if bootstrap.is_discovering(state) and not state.discovery.refusal:
+                return None  # this node is about to found or join a cluster
+            return self._interrupt(self._calls, _not_a_member(state))
+        cluster = state.cluster_id, state.is_open
+        if cluster != self._cluster:  # no call may go to another cluster
+            self._cluster, self._leader = cluster, None
+            others = [call for call in self._calls if call.cluster_id not in ('', state.cluster_id)]
+            error = NotMember(f'{state.id} joined another cluster during the call')
+            self._interrupt(others, error)
+            # Bind the calls to the cluster only once it accepts calls (`is_open`). While it is
+            # being founded, another cluster can replace it, and the calls then go to that cluster.
+            for call in self._calls if state.is_open else ():
+                call.cluster_id = state.cluster_id
+        leader = self._runtime.find_leader()
+        if leader is None:
+            return None
+        if self._leader != (state.current_term, leader.id):
+            self._leader = state.current_term, leader.id
+            self._attempt += 1
+            self._pause.set(None)
+            self._requeue()
+        if self._pause.time is None:
+            self._send(leader)
+        return None
+
+    def _request(
+        self,
+        leader: Member,
+        make_request: Callable[[Route], Request],
+        on_reply: Callable[[Optional[Reply]], None],
+    ) -> None:
+        """Send a request to the leader, and call `on_reply` with its reply, or None.
+
+        The reply is ignored if there is another leader or term meanwhile: `_requeue` has marked the
+        calls as not sent, so they are sent again anyway.
+        """
+        attempt = self._attempt
+
+        def handle_reply(_: Request, reply: Optional[Reply]) -> None:
+            if self._attempt == attempt:
+                on_reply(reply)
+
+        self._runtime.send_to_member(leader, make_request, handle_reply)
+
+    def _retry_later(self) -> None:
+        """Send nothing until a heartbeat has passed, or there is another leader or term."""
+        if self._pause.time is None:
+            self._pause.set(self._runtime.loop.time() + self._runtime.settings.heartbeat)
+
+
+def _not_a_member(state: State) -> NotMember:
+    """Return the error for a call that only a member of a cluster can serve."""
+    if bootstrap.is_discovering(state):
+        return NotMember(state.discovery.refusal)
+    if state.awaits_readmission:
+        return NotMember(
+            f'{state.id} does not serve requests because its data are out of date. Use another '
+            f'member; {state.id} joins again once a majority of voters runs, not counting it'
+        )
+    return NotMember(
+        f'{state.id} is not a member of a cluster: use a member instead. To attach a new node, '
+        'call attach_nodes() on a member. Call solo() only on the first node of a new cluster'
+    )

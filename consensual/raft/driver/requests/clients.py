@@ -1,0 +1,136 @@
+"""Commands of clients in other processes, which have sessions of their own (thesis §6.3).
+
+In a session, a client numbers its commands, and every node stores their outcomes by these numbers.
+So the session belongs to the cluster, not to one node. If a node fails, the client sends the
+commands whose outcomes it has not received to another node, with the same numbers. A command that
+was applied already is not applied again: the client receives the stored outcome.
+"""
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Optional
+
+from consensual.raft import parameters
+from consensual.raft.core.log import Command
+from consensual.raft.driver.requests.commands import PendingCommand
+from consensual.raft.errors import InvalidParameters, NodeStopped, NotMember
+from consensual.raft.handlers import admit, forbid_in_processor
+from consensual.raft.validation import check_timeout
+
+if TYPE_CHECKING:
+    from consensual.raft.driver.apply.applier import Applier
+    from consensual.raft.driver.lifecycle import Lifecycle, Run
+
+MAX_COUNTER = 2**63 - 1
+"""The highest session id and sequence number that a log entry can contain; see `core.log`."""
+
+
+class ClientSessions:
+    """The part of a node that a server for clients uses, such as the HTTP server.
+
+    Clients choose the sequence numbers of their commands. `open_session` and `execute` do not wait:
+    the `future` of the call that they return receives the result.
+    """
+
+    def __init__(self, node_id: str, lifecycle: 'Lifecycle', applier: 'Applier') -> None:
+        self._node_id = node_id
+        self._lifecycle = lifecycle
+        self._applier = applier
+
+    @property
+    def leader(self) -> Optional[str]:
+        """The URL of the current leader; None if no leader is known."""
+        run = self._lifecycle.run
+        leader = run.runtime.find_leader() if run is not None else None
+        return leader.url if leader is not None else None
+
+    @property
+    def cluster_id(self) -> str:
+        """The cluster in which the sessions are valid; '' if the node is not a member of one."""
+        state = self._lifecycle.state
+        return state.cluster_id if state is not None and state.is_attached else ''
+
+    def open_session(self, timeout: float) -> PendingCommand:
+        """Open a session within `timeout` seconds. The future receives the session's id.
+
+        Raises `InvalidParameters`, `Overloaded` and `NodeStopped`. The future receives the errors
+        of `Node.execute`.
+        """
+        return self._running().command_requests.open_session(check_timeout(timeout))
+
+    def execute(
+        self,
+        action: str,
+        text: str,
+        *,
+        session: int,
+        sequence: int,
+        lowest: int,
+        timeout: float,
+    ) -> PendingCommand:
+        """Apply a command once, even if it is sent several times. The future receives its result.
+
+        action: the name of a processor.
+        text: the parameters, as JSON text.
+        session: the id of a session that was opened on any member.
+        sequence: the number of the command in its session. Use each number for one command only.
+        lowest: the lowest number whose outcome the client still needs. Commands below it are not
+            applied any more, and their outcomes are dropped.
+        timeout: seconds for which the command is retried, even if the leader changes.
+
+        Raises `UnknownAction`, `InvalidParameters`, `Overloaded` and `NodeStopped`. The future
+        receives the errors of `Node.execute`, and `SessionLost` if this copy of the command was not
+        applied: the session is unknown or evicted, another command had a higher `lowest`, or the
+        leader has dropped the session's results up to this command or a later one.
+        """
+        run = self._running()
+        text = admit(action, text, self._applier.handlers, self._node_id, parameters.check)
+        if not 0 <= lowest <= sequence <= MAX_COUNTER or not 0 <= session <= MAX_COUNTER:
+            raise InvalidParameters(
+                f'invalid numbers for {action!r}: session {session}, sequence {sequence}, lowest '
+                f'{lowest}; use 0 <= lowest <= sequence, and none above {MAX_COUNTER}'
+            )
+        command = Command(session, sequence, lowest, action, text)
+        return run.command_requests.submit_numbered(command, check_timeout(timeout))
+
+    def close_session(self, session: int) -> None:
+        """Let all nodes drop the results of a session, because its client has ended.
+
+        The request to the leader may be lost. The results then stay until they need too much
+        memory; see `RetainedResults`.
+        """
+        if (run := self._lifecycle.run) is not None:
+            run.retained_results.close(session)
+
+    async def begin_read(self, timeout: float) -> int:
+        """Wait as `Node.ensure_linearizable` does. Return `resets` for `between_commands`."""
+        run = await self._lifecycle.running()
+        forbid_in_processor('ensure_linearizable')
+        return await run.read_requests.ensure_linearizable(check_timeout(timeout))
+
+    async def between_commands(self, call: Callable[[], Any], resets: int) -> Any:
+        """Call a function while no command or snapshot is half applied; return its result.
+
+        resets: the result of `begin_read`: how often the node's data had been erased by then.
+
+        Raises the function's exception, `NodeStopped` if the node stops before the call, and
+        `NotMember` if its data are erased before the call.
+        """
+
+        def call_unless_reset() -> Any:
+            if self._applier.resets != resets:
+                raise NotMember(f'{self._node_id} was reset before it could read its state')
+            return call()
+
+        return await self._applier.call_between_commands(call_unless_reset)
+
+    def _running(self) -> 'Run':
+        """Return the current run of the node; raise the reason if the node is not running."""
+        run = self._lifecycle.run
+        if run is None:
+            failure = self._lifecycle.failure
+            raise (
+                failure.with_traceback(None)
+                if failure is not None
+                else NodeStopped(f'{self._node_id} is not running: call start() first')
+            )
+        return run

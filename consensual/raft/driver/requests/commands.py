@@ -1,0 +1,478 @@
+"""Sends the commands of callers to the leader until they are applied (thesis §6.3).
+
+This node opens a session in the cluster, and numbers its commands in it; see `core.sessions`.
+A command is sent again when it may be lost (see `leader_requests`), with the same session and
+sequence number. So the log can contain it twice, say in entries 12 and 15. Entry 12 is applied. For
+entry 15 every node finds the outcome in its session table, and does not apply the command again.
+Clients in other processes open sessions of their own and number their commands themselves.
+"""
+
+from collections import OrderedDict, deque
+from collections.abc import Mapping
+from typing import Optional, Union
+
+from msgspec.structs import replace
+
+from consensual.raft.core.command_batches import pack
+from consensual.raft.core.configuration import Member
+from consensual.raft.core.log import Command, OpenSession
+from consensual.raft.core.messages import Accepted, Propose, Reply
+from consensual.raft.core.sessions import Rejection, Session
+from consensual.raft.driver.apply.entries import AppliedCommands
+from consensual.raft.driver.requests.admission import CommandCheck
+from consensual.raft.driver.requests.base import LeaderCall, LeaderRequests
+from consensual.raft.driver.runtime import RaftRuntime
+from consensual.raft.errors import (
+    ConsensualError,
+    InvalidParameters,
+    NoLeader,
+    NotInUse,
+    OutcomeUnknown,
+    Overloaded,
+    SessionLost,
+)
+from consensual.raft.handlers import Outcome, summarise_failure
+
+MAX_WAITING_SIZE = 1 << 26
+"""Maximum size of all commands that callers wait for: characters plus `COMMAND_OVERHEAD` for each.
+
+Further commands are refused with `Overloaded`."""
+
+COMMAND_OVERHEAD = 256
+"""Approximate bytes of memory that a command needs in addition to its text."""
+
+Payload = Union[Command, OpenSession]
+Key = Union[tuple[int, int], str]
+"""Session and sequence number of a command, or the id of a request for a new session."""
+
+
+class PendingCommand(LeaderCall):
+    """One command, or request for a new session, that a caller waits for.
+
+    owner: sends the command, and completes the call.
+    size: the number of characters in its log entry, approximately.
+    is_complete: `text`, the parameters as JSON, needs no defaults filled in; see `CheckedText`.
+    payload: the content of its log entry; None until the command has a sequence number.
+    key: identifies the payload; None while `payload` is None.
+    is_proposed: it was sent to a leader, so it may have been applied.
+    unfit_since: `CommandCheck.rounds` when this node first found that not all members may
+        understand the command; None if it has not found that.
+    """
+
+    owner: 'CommandRequests'
+    action: str
+    text: str
+    size: int
+    is_complete: bool = False
+    payload: Optional[Payload] = None
+    key: Optional[Key] = None
+    is_proposed: bool = False
+    unfit_since: Optional[int] = None
+
+    def __repr__(self) -> str:  # without the parameters, which may be secret
+        return f'PendingCommand({self.action!r}, {self.size} characters)'
+
+    def abandon(self) -> bool:
+        """Cancel the call. Return whether it was sent to a leader, so that it may be applied."""
+        self.future.cancel()
+        if self.future.cancelled():
+            self.owner.abandon(self)
+        return self.is_proposed
+
+
+class CommandRequests(LeaderRequests[PendingCommand]):
+    """The commands that callers wait for during one run of a node (from a start to the next stop).
+
+    A new command is in `_backlog`, or in `_awaiting_session` while this node has no session. Then
+    it is in `_pending` until it is applied. `_unsent` has the pending commands that have to be
+    sent, or sent again. `_duplicates` are further calls for a command that is pending.
+
+    A command of this node gets a new number only if no copy with the old one was applied, or ever
+    will be. No copy of a pending command was applied so far: that would have completed the call.
+    What can still be applied depends on the `Rejection`. Examples, with this node's session 10:
+
+    - Entry 40 opens another session, which evicts 10. Entry 50 has command 7, and is rejected. All
+      pending commands are sent again in a new session.
+    - A leader accepts command 7 and loses it. The request with 8 is late, and reaches the same node
+      when it leads again. The leader drops the large result of 8, which finishes 7, too; see
+      `results`. Entry 50 has 7 and 9: 7 is rejected, and 9 is applied. So only 7 gets a
+      new number.
+
+    If a snapshot replaces the entries before 50, it does not show whether one of them has applied
+    command 7. So the call fails with `OutcomeUnknown`.
+    """
+
+    def __init__(self, runtime: RaftRuntime, check: CommandCheck) -> None:
+        super().__init__(runtime)
+        self._check = check
+        # With a random part, because earlier runs of this node have requested sessions, too.
+        self._session_request_id = f'{runtime.address.id} {runtime.random.getrandbits(64):016x}'
+        self._session: Optional[int] = None  # the id of this node's own session
+        self._next_sequence = 0
+        self._lowest = 0  # every command of this node with a lower sequence number is complete
+        self._client_session_requests = 0
+        self._backlog: OrderedDict[PendingCommand, None] = OrderedDict()
+        self._awaiting_session: OrderedDict[PendingCommand, None] = OrderedDict()
+        self._pending: dict[Optional[Key], PendingCommand] = {}
+        self._duplicates: dict[Optional[Key], list[PendingCommand]] = {}
+        self._pending_size = self._waiting_size = 0
+        self._unsent: deque[PendingCommand] = deque()
+        self._withheld: list[tuple[PendingCommand, Outcome]] = []  # see `Applier.is_suspect`
+        self._is_session_requested = False
+        self._is_proposing = False
+
+    def submit(self, action: str, text: str, timeout: float) -> PendingCommand:
+        """Add a command. The future of the returned object receives the result or error.
+
+        If the caller stops waiting, it must call `abandon`.
+        """
+        size = len(action) + len(text)
+        future, timeout, deadline, cluster_id = self._begin(timeout)
+        call = PendingCommand(future, timeout, deadline, cluster_id, self, action, text, size)
+        if self._waiting_size + call.size + COMMAND_OVERHEAD > MAX_WAITING_SIZE:
+            raise Overloaded(
+                f'{action!r} was not applied: too many commands are waiting on this node '
+                f'({self._waiting_size >> 20} of {MAX_WAITING_SIZE >> 20} MiB); retry later'
+            )
+        self._waiting_size += size + COMMAND_OVERHEAD
+        self._backlog[call] = None
+        self._add(call)
+        return call
+
+    def submit_numbered(self, command: Command, timeout: float) -> PendingCommand:
+        """Add a command that a client has numbered, and may have sent to any node before.
+
+        The future receives `SessionLost` if the command is rejected; see `Rejection`.
+        """
+        call = self.submit(command.action, command.parameters, timeout)
+        call.payload, call.key = command, (command.session, command.sequence)
+        return call
+
+    def open_session(self, timeout: float) -> PendingCommand:
+        """Open a session for a client. The future of the returned object receives its id."""
+        self._client_session_requests += 1
+        request_id = f'{self._session_request_id} for client {self._client_session_requests}'
+        call = self.submit('opening a session', '', timeout)
+        call.payload, call.key = OpenSession(request_id), request_id
+        return call
+
+    # Sending.
+
+    def _requeue(self) -> None:
+        self._is_session_requested = self._is_proposing = False
+        self._unsent = deque(self._pending.values())
+
+    def _send(self, leader: Member) -> None:
+        if not self._runtime.state.is_open:  # the cluster is still being founded
+            return
+        self._admit_backlog()
+        if self._awaiting_session and not self._is_session_requested:
+            self._is_session_requested = True
+            payload = OpenSession(self._session_request_id)
+            self._request(leader, lambda route: Propose(route, [payload]), self._handle_opening)
+        if self._unsent and not self._is_proposing:
+            self._propose(leader)
+
+    def _handle_opening(self, reply: Optional[Reply]) -> None:
+        if not isinstance(reply, Accepted):
+            self._is_session_requested = False
+            self._retry_later()
+
+    def _admit_backlog(self) -> None:
+        """Move commands from the backlog to the pending ones, as far as the limits allow.
+
+        A command without a number needs this node's session first. One that a client has numbered
+        may be pending already, as the client may send it twice.
+        """
+        if not self._backlog:
+            return
+        # Most commands need no `_fit`. Look up which ones only once, and not for each command.
+        as_they_are, if_complete = self._check.unchanged
+        unfit: list[PendingCommand] = []
+        # All nodes drop the outcomes of commands below the lowest pending one.
+        while self._lowest < self._next_sequence and (
+            (self._session, self._lowest) not in self._pending
+        ):
+            self._lowest += 1
+        settings = self._runtime.settings
+        max_count, max_size = settings.pending_limit, settings.pending_size_limit
+        while self._backlog and len(self._pending) < max_count and self._pending_size < max_size:
+            call, _ = self._backlog.popitem(last=False)
+            fits = call.action in as_they_are or (call.is_complete and call.action in if_complete)
+            text = call.text if fits else self._fit(call)
+            if text is None:
+                unfit.append(call)
+                continue
+            if call.key is None:
+                if self._session is None:
+                    self._awaiting_session[call] = None
+                    continue
+                # The numbers do not begin again at 0 when this node changes its session.
+                session, sequence = call.key = self._session, self._next_sequence
+                call.payload = Command(session, sequence, self._lowest, call.action, text)
+                self._next_sequence += 1
+            elif call.key in self._pending:
+                call.is_proposed = True  # its pending copy is sent, so it may be applied
+                self._duplicates.setdefault(call.key, []).append(call)
+                continue
+            self._pending[call.key] = call
+            self._pending_size += call.size
+            if text is not call.text and isinstance(call.payload, Command):
+                call.payload = replace(call.payload, parameters=text)
+            self._unsent.append(call)
+        if unfit:
+            waiting = [call for call in unfit if not call.future.done()]
+            self._backlog = OrderedDict.fromkeys([*waiting, *self._backlog])
+
+    def _fit(self, call: PendingCommand) -> Optional[str]:
+        """Return the parameters in a form that all members understand; see `CommandCheck.fit`.
+
+        Returns None if there is no such form. The call has then failed, unless it has to wait: this
+        node may not know the latest program in use (`core.versions`), or an upgrade is imminent.
+        """
+        if isinstance(call.payload, OpenSession):
+            return call.text
+        try:
+            return self._check.fit(call.action, call.text)
+        except NotInUse as missing:
+            if call.unfit_since is None:
+                call.unfit_since = self._check.rounds
+            elif self._check.is_certain(call.unfit_since) and not self._check.is_coming():
+                self._resolve(call, Outcome(None, self._check.explain(call.action, missing)))
+            return None
+        except ValueError as error:
+            text = f'invalid parameters of {call.action!r}: {error}'
+            self._resolve(call, Outcome(None, InvalidParameters(text)))
+            return None
+
+    def _propose(self, leader: Member) -> None:
+        """Send the next commands to the leader. A remote leader must reply before it gets more."""
+        # If this node is the leader, they are not sent in a message, so there is no limit.
+        is_local = leader == self._runtime.state.me
+        calls: list[PendingCommand] = []
+        payloads: list[Payload] = []
+        size, settings = 0, self._runtime.settings
+        while self._unsent and (is_local or size < settings.proposal_limit):
+            call = self._unsent.popleft()
+            # It may have completed or timed out since it was added.
+            if call.payload is not None and not call.future.done():
+                call.is_proposed = True
+                size += call.size
+                calls.append(call)
+                payloads.append(call.payload)
+        if not calls:
+            return
+
+        def handle_reply(reply: Optional[Reply]) -> None:
+            self._is_proposing = False
+            if isinstance(reply, Accepted):
+                if self._unsent:
+                    self._runtime.schedule()
+            else:
+                self._unsent.extendleft(reversed(calls))
+                self._retry_later()
+
+        if self._check.has_batches:
+            payloads = pack(payloads, settings.batch_length, settings.batch_size)
+        self._is_proposing = not is_local
+        self._request(leader, lambda route: Propose(route, payloads), handle_reply)
+
+    # What was applied.
+
+    def commands_applied(self, index: int, applied: AppliedCommands) -> None:
+        """Complete the calls that wait for these commands on this node."""
+        pending, session, outcomes = self._pending, applied.session, applied.outcomes
+        is_suspect = self._runtime.applier.is_suspect
+        for sequence in applied.sequences if pending else ():
+            if (call := pending.get((session, sequence))) is not None:
+                if is_suspect:
+                    self._withhold(call, outcomes[sequence])
+                    continue
+                self._resolve(call, outcome := outcomes[sequence])
+                # Log a failure only where a caller waits: not on other nodes, nor after a restart.
+                if outcome.error is not None:
+                    summary = summarise_failure(outcome.error)
+                    self._runtime.logger.info('entry %d: %s', index, summary)
+
+    def _withhold(self, call: PendingCommand, outcome: Outcome) -> None:
+        """Keep an outcome from its caller, because the state may be wrong."""
+        # It is applied, so it must not stay pending: a rejected copy would give it a new number.
+        del self._pending[call.key]
+        self._pending_size -= call.size
+        call.is_proposed = True
+        self._withheld.append((call, outcome))
+
+    def index_advanced(self) -> None:
+        """Complete the calls whose outcomes were withheld, once the state is known to be right."""
+        if self._withheld and not self._runtime.applier.is_suspect:
+            withheld, self._withheld = self._withheld, []
+            for call, outcome in withheld:
+                self._resolve(call, outcome)
+
+    def command_rejected(self, command: Command, reason: Rejection) -> None:
+        """Send a rejected command of this node again under a new number.
+
+        A client's command gets `SessionLost`: only the client knows whether it has sent it before.
+        """
+        call = self._pending.get((command.session, command.sequence))
+        if call is None:
+            return
+        if command.session != self._session:
+            self._resolve(call, Outcome(None, SessionLost(_LOST[reason])))
+        elif reason is Rejection.NO_SESSION:
+            self._leave_session(is_all_seen=True)
+        else:
+            self._withdraw(call)
+            self._backlog[call] = None
+            self._runtime.schedule()
+
+    def session_opened(self, index: int, request_id: str) -> None:
+        """Use the new session, if this node requested it for itself or for a client."""
+        if (call := self._pending.get(request_id)) is not None:
+            self._resolve(call, Outcome(index))
+        # With a fixed random seed, an earlier run of this node may have used the same request id.
+        # Do not use the session of that run: its first sequence numbers are taken.
+        is_new = index > self._runtime.recovered_index
+        if request_id == self._session_request_id and is_new and self._session is None:
+            self._session = index
+            self._backlog = self._awaiting_session | self._backlog
+            self._awaiting_session.clear()
+            self._runtime.schedule()
+
+    def was_reset(self) -> None:
+        """Leave the session, because the node was reset and all sessions were erased."""
+        self._withheld.clear()  # nobody will know whether they were right: the calls time out
+        self._leave_session(is_all_seen=False)
+
+    def was_restored(self, index: int, sessions: Mapping[int, Session[Outcome]]) -> None:
+        """Complete the calls whose outcome is in a snapshot that replaced the log up to `index`."""
+        self._runtime.schedule()
+        self._withheld.clear()  # as in `was_reset`
+        complete = self._withhold if self._runtime.applier.is_suspect else self._resolve
+        if self._session is None:
+            # The snapshot may have replaced the entry that opened the session: request another one.
+            self._is_session_requested = False
+        elif self._session not in sessions:
+            self._leave_session(is_all_seen=False)
+        for call in list(self._pending.values()):
+            # A session's id is the index of the entry that opens it. Example: the snapshot covers
+            # the entries up to 45. It lacks session 10, so that was evicted. It also lacks session
+            # 60, but that is opened later, and its commands can still be applied.
+            if isinstance(call.payload, Command) and call.payload.session <= index:
+                session = sessions.get(call.payload.session)
+                if session is None or call.payload.sequence < session.lowest_pending:
+                    if call.is_proposed:
+                        self._resolve(call, Outcome(None, OutcomeUnknown(_FORGOTTEN)))
+                elif (outcome := session.outcomes.get(call.payload.sequence)) is not None:
+                    complete(call, outcome)
+        # Send the remaining calls again. A client's request for a session needs that: the snapshot
+        # may have replaced the entry that opened the session, and does not contain the request id.
+        self._unsent = deque(self._pending.values())
+
+    def _leave_session(self, *, is_all_seen: bool) -> None:
+        """Leave the session, and send its pending commands again in a new one.
+
+        is_all_seen: this node has seen every command that was applied in the session. Otherwise a
+            command that was sent to a leader may have been applied, and must not be sent in another
+            session: it could be applied twice. Its call fails with `OutcomeUnknown`.
+        """
+        old_session, self._session = self._session, None
+        self._session_request_id += "'"  # the next request needs another id
+        self._is_session_requested = False
+        to_resend: OrderedDict[PendingCommand, None] = OrderedDict()
+        for call in list(self._pending.values()):
+            if isinstance(call.payload, Command) and call.payload.session == old_session:
+                if is_all_seen or not call.is_proposed:
+                    self._withdraw(call)
+                    to_resend[call] = None
+                else:
+                    self._resolve(call, Outcome(None, OutcomeUnknown(_FORGOTTEN)))
+        self._backlog = to_resend | self._backlog
+        self._unsent = deque(call for call in self._unsent if call.key is not None)
+        self._runtime.schedule()
+
+    def _withdraw(self, call: PendingCommand) -> None:
+        """Take the number from a pending command that was not applied under it, and cannot be."""
+        del self._pending[call.key]
+        self._pending_size -= call.size
+        call.payload = call.key = None
+        call.is_proposed = False
+
+    # Completed and failed calls.
+
+    def _resolve(self, call: PendingCommand, outcome: Outcome) -> None:
+        """Complete a call and its duplicates with the outcome."""
+        for one in (call, *self._duplicates.pop(call.key, ())):
+            self._forget(one)
+            if not one.future.done():
+                if outcome.error is None:
+                    one.future.set_result(outcome.value)
+                else:
+                    one.future.set_exception(outcome.error)
+        if self._backlog:
+            self._runtime.schedule()
+
+    def abandon(self, call: PendingCommand) -> None:
+        """Stop tracking a call. The command may still be applied."""
+        self._forget(call)
+        # Only one call for each command is sent. If it was this one, a duplicate replaces it.
+        for duplicate in self._duplicates.pop(call.key, ()):
+            if duplicate is not call and not duplicate.future.done():
+                self._backlog[duplicate] = None
+        self._runtime.schedule()
+
+    def _forget(self, call: PendingCommand) -> None:
+        """Remove a call from all collections but `_duplicates`. Does nothing the second time."""
+        if call not in self._calls:
+            return
+        del self._calls[call]
+        self._waiting_size -= call.size + COMMAND_OVERHEAD
+        if self._pending.get(call.key) is call:  # not a duplicate of it
+            del self._pending[call.key]
+            self._pending_size -= call.size
+        else:
+            self._backlog.pop(call, None)
+            self._awaiting_session.pop(call, None)
+
+    def _timeout_error(self, call: PendingCommand) -> ConsensualError:
+        if call.is_proposed:
+            return OutcomeUnknown(
+                f'{call.action!r} timed out after {call.timeout:g} s: it may have been applied, '
+                f'may be applied later or never; {_ADVICE}'
+            )
+        if error := self._not_open_error(f'{call.action!r} was not applied'):
+            return error
+        if self._runtime.find_leader() is None:
+            return NoLeader(
+                f'{call.action!r} was not applied: no leader was found within {call.timeout:g} s'
+            )
+        return Overloaded(
+            f'{call.action!r} timed out after {call.timeout:g} s: this node is overloaded or '
+            'behind the leader; the command was not applied, retry later'
+        )
+
+    def _interruption_error(self, call: PendingCommand, error: ConsensualError) -> ConsensualError:
+        if not call.is_proposed:
+            return error
+        return OutcomeUnknown(
+            f'{call.action!r} may have been applied, may be applied later or never; {_ADVICE}. '
+            f'The reason: {error}'
+        )
+
+
+# Do not advise callers to check the state first: the command can still be applied after the check.
+_ADVICE = 'repeat it only if applying it twice does no harm'
+_FORGOTTEN = (
+    'the command may or may not have been applied: its session was evicted or erased, or its '
+    f'result was dropped, before this node learned the outcome; {_ADVICE}'
+)
+_LOST = {
+    reason: (
+        f'this copy of the command was not applied, because {cause}; an earlier copy may have been '
+        'applied. Send it in a new session only if it was never sent before'
+    )
+    for reason, cause in {
+        Rejection.NO_SESSION: 'its session was evicted or is unknown',
+        Rejection.FINISHED: 'it is marked as finished, by the client or to drop large results',
+    }.items()
+}

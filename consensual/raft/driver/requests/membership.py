@@ -1,0 +1,351 @@
+"""Asks the leader for membership changes, upgrades and leadership transfers, and waits for them.
+
+A leader only replies that it has accepted a change. The change is complete when this node has
+applied the configuration that results from it, so a call also survives a change of leader. Until
+then the request is repeated every heartbeat. If the change has failed meanwhile, the leader refuses
+it with the reason.
+"""
+
+from typing import ClassVar, Optional
+
+from consensual.raft import errors
+from consensual.raft.core import bootstrap
+from consensual.raft.core.configuration import Address, Configuration, Member, NodeId
+from consensual.raft.core.log import Reconfiguration
+from consensual.raft.core.messages import (
+    Accepted,
+    ChangeMembership,
+    Refused,
+    Reply,
+    Request,
+    Route,
+    TransferLeadership,
+)
+from consensual.raft.core.state import State
+from consensual.raft.core.versions import Program, find_missing
+from consensual.raft.driver.requests.base import LeaderCall, LeaderRequests
+from consensual.raft.driver.runtime import RaftRuntime
+from consensual.raft.errors import (
+    AlreadyMember,
+    AttachFailed,
+    ConsensualError,
+    MembershipChangeInProgress,
+    NodeStopped,
+    NoLeader,
+    NotMember,
+    OutcomeUnknown,
+    TransferFailed,
+    UnknownMember,
+)
+
+Applied = tuple[int, Reconfiguration]
+"""The index and the content of the latest configuration entry that this node has applied."""
+
+
+class MembershipCall(LeaderCall, kw_only=True):
+    """A membership change or leadership transfer that a caller waits for.
+
+    state: the state of this node's Raft core.
+    is_in_flight: the current leader has not replied to the last request yet.
+    accepted_index: None until a leader has accepted the request. Then the index in its reply: the
+        configuration that shows the outcome is at this index of the log, or later.
+    unanswered: number of requests without a reply. Each of them may still take effect.
+    """
+
+    name: ClassVar[str]
+
+    state: State
+    is_in_flight: bool = False
+    accepted_index: Optional[int] = None
+    unanswered: int = 0
+
+    def make_request(self, route: Route) -> Request:
+        """Return the request to the leader."""
+        raise NotImplementedError
+
+    def update(self, applied: Applied) -> None:
+        """Complete or fail the call if its outcome can be seen."""
+        raise NotImplementedError
+
+    @property
+    def may_have_begun(self) -> bool:
+        """Whether a leader has begun to carry out the request, or may have."""
+        return self.accepted_index is not None or self.unanswered > 0
+
+    def refuse(self, refusal: Refused) -> None:
+        """Fail the call if the refusal is final. Otherwise the request can be repeated.
+
+        A refusal in `_MAY_BE_DONE` may mean success. Example: one leader attaches the node, and the
+        next leader refuses the repeated request with `AlreadyMember`. So these refusals are ignored
+        if a leader has accepted the request. If no leader has accepted it, but one did not reply,
+        they fail the call with `OutcomeUnknown`.
+        """
+        # A final refusal has the name of an error class as its reason. Others, such as 'busy', say
+        # that the request can be repeated; see `messages.Reason`.
+        error_type = getattr(errors, refusal.reason, None)
+        if not (isinstance(error_type, type) and issubclass(error_type, ConsensualError)):
+            return
+        error = error_type(refusal.detail)
+        if isinstance(error, _MAY_BE_DONE):
+            if self.accepted_index is not None:
+                return
+            error = self.interruption_error(error)
+        self.future.set_exception(error)
+
+    def interruption_error(self, error: ConsensualError) -> ConsensualError:
+        """Return the error for a caller that can no longer see the outcome. `error` is the reason.
+
+        If the change may have begun, that is `OutcomeUnknown`, with the reason in its text.
+        """
+        if not self.may_have_begun:
+            return error
+        return OutcomeUnknown(
+            f'{self.name} was requested and may or may not complete: {error}; check the status'
+        )
+
+    def timeout_error(self) -> ConsensualError:
+        """Return the error for a request that was not seen completed before the timeout."""
+        if self.may_have_begun:
+            return OutcomeUnknown(
+                f'{self.name} was requested, but not seen to complete within {self.timeout:g} s; '
+                'it may have completed, or may still complete: check the status'
+            )
+        return NoLeader(
+            f'{self.name} was not begun: no leader accepted it within {self.timeout:g} s'
+        )
+
+
+_MAY_BE_DONE = AlreadyMember, MembershipChangeInProgress, NotMember, UnknownMember
+"""Refusals that can be a consequence of the same request, sent to an earlier leader."""
+
+
+class PendingChange(MembershipCall):
+    """A membership change. Either `attach` or `detach` is empty.
+
+    request_id: the same in every repetition of the request, so that the change is begun only once.
+    was_added: an applied configuration has had the new nodes, but not yet all of them as voters.
+    """
+
+    name = 'the membership change'
+
+    attach: list[Address]
+    detach: list[NodeId]
+    request_id: str
+    was_added: bool = False
+
+    def make_request(self, route: Route) -> Request:
+        """See `MembershipCall`."""
+        # The leader must time out before the caller does, so that the leader's error still arrives.
+        margin = min(4 * self.state.settings.election_timeout, self.timeout / 4)
+        # Never 0, because that means no limit in the message.
+        remaining = max(self.deadline - margin - self.future.get_loop().time(), 0.001)
+        return ChangeMembership(route, self.request_id, self.attach, self.detach, remaining)
+
+    def update(self, applied: Applied) -> None:
+        """Complete or fail the change if the latest applied configuration shows its outcome.
+
+        Configurations before `accepted_index` do not count. Example: c was attached at index 5,
+        detached at 8, and is being attached again. A node that is only now applying entry 5 must
+        not report success.
+        """
+        index, change = applied
+        if self.future.done() or self.accepted_index is None or index < self.accepted_index:
+            return
+        configuration = change.configuration
+        if configuration.is_joint:  # the change is still in progress (§6)
+            return
+        attached = {address.id for address in self.attach}
+        members = {member.id for member in configuration.members}
+        voters = {member.id for member in configuration.voters}
+        if attached <= voters and members.isdisjoint(self.detach):
+            # A leader that removes itself still has to hand over leadership before it detaches.
+            if self.state.id not in self.detach or not self.state.is_attached:
+                self.future.set_result(None)
+        elif attached <= members:
+            self.was_added = True
+        elif self.was_added:
+            missing = ', '.join(sorted(attached - members))
+            text = change.failure or f'{missing} was detached before it had caught up'
+            if others := attached & members:
+                text += f'; still members: {", ".join(sorted(others))}'
+            self.future.set_exception(AttachFailed(text))
+
+
+class PendingUpgrade(MembershipCall):
+    """A request that the cluster begins to use a newer program; see `core.versions`."""
+
+    name = 'the upgrade'
+
+    program: Program
+    request_id: str
+
+    def make_request(self, route: Route) -> Request:
+        """See `MembershipCall`."""
+        return ChangeMembership(route, self.request_id, program=self.program)
+
+    def update(self, applied: Applied) -> None:
+        """Complete the upgrade if the latest applied configuration has the program."""
+        is_in_use = not find_missing(applied[1].program, self.program)
+        if is_in_use and not self.future.done():
+            self.future.set_result(None)
+
+
+class PendingTransfer(MembershipCall):
+    """A leadership transfer. It is complete when this node knows the new leader.
+
+    target: the new leader; '' to let the leader choose a voter.
+    """
+
+    name = 'the leadership transfer'
+    waits_for_entry = False
+
+    target: NodeId
+    old_leader: Optional[NodeId] = None
+    old_term: int = 0
+
+    def make_request(self, route: Route) -> Request:
+        """See `MembershipCall`."""
+        return TransferLeadership(route, self.target)
+
+    def update(self, _applied: Applied) -> None:
+        """Complete the transfer if the new leader is known.
+
+        Out-of-date information may name the target as the leader before the transfer has begun. So
+        a transfer to a target is complete only after a leader has also accepted the request.
+        """
+        if self.old_leader is None:
+            self.old_leader, self.old_term = self.state.leader, self.state.current_term
+        if self.target:
+            is_done = self.accepted_index is not None and self.state.leader == self.target
+        else:
+            is_done = self.state.leader not in (None, self.old_leader)
+        if is_done and not self.future.done():
+            self.future.set_result(None)
+
+    def timeout_error(self) -> ConsensualError:
+        """See `MembershipCall`."""
+        # A new leader needs a later term. So if the term is still the same, there is none.
+        if (
+            self.accepted_index is not None
+            and self.state.leader is not None
+            and self.state.current_term == self.old_term
+        ):
+            return TransferFailed(
+                f'{self.target or "the successor"} did not become leader within {self.timeout:g} s'
+            )
+        return super().timeout_error()
+
+
+class MembershipRequests(LeaderRequests[MembershipCall]):
+    """The changes, upgrades and transfers that callers wait for, until the node stops."""
+
+    def __init__(self, runtime: RaftRuntime) -> None:
+        super().__init__(runtime)
+        self._applied: Applied = (0, Reconfiguration(Configuration()))
+
+    async def change(self, attach: list[Address], detach: list[NodeId], timeout: float) -> None:
+        """Attach or detach nodes; return when this node has applied the new configuration (§6).
+
+        timeout: seconds.
+
+        Raises the error with which the leader refused the change, `NoLeader`, `NotMember`, or
+        `OutcomeUnknown` if the change may have begun but was not seen completed.
+        """
+        state, request_id = self._runtime.state, f'{self._runtime.random.getrandbits(64):016x}'
+        call = PendingChange(*self._begin(timeout), attach, detach, request_id, state=state)
+        await self._wait_for(call)
+
+    async def bring_into_use(self, program: Program, timeout: float) -> None:
+        """Bring a program into use that all members understand; return when that is applied.
+
+        timeout: seconds.
+
+        Raises `NotInUse` if a member does not understand it, `NoLeader`, `NotMember`, or
+        `OutcomeUnknown`.
+        """
+        state, request_id = self._runtime.state, f'{self._runtime.random.getrandbits(64):016x}'
+        await self._wait_for(
+            PendingUpgrade(*self._begin(timeout), program, request_id, state=state)
+        )
+
+    async def transfer(self, target: NodeId, timeout: float) -> None:
+        """Transfer leadership; return when this node knows the new leader (thesis §3.10).
+
+        target: the new leader; '' to let the leader choose a voter.
+        timeout: seconds.
+
+        Raises `TransferFailed`, `UnknownMember`, `NoLeader`, `NotMember` or `OutcomeUnknown`.
+        """
+        await self._wait_for(
+            PendingTransfer(*self._begin(timeout), target, state=self._runtime.state)
+        )
+
+    def configuration_applied(self, index: int, applied: Reconfiguration) -> None:
+        """Complete or fail the changes whose outcome this configuration shows."""
+        self._applied = index, applied
+        for call in self._calls:
+            call.update(self._applied)
+
+    def before_step(self) -> None:
+        """See `LeaderRequests`."""
+        if not self._calls:
+            return None
+        for call in self._calls:
+            call.update(self._applied)
+        state = self._runtime.state
+        if not state.is_attached and (
+            any(call.is_in_flight for call in self._calls)
+            or self._runtime.applier.applied_index < state.commit_index
+        ):
+            # A reply, or an entry that is not applied yet, may still show the outcome.
+            return self._retry_later()
+        if not (state.is_attached or state.awaits_readmission or bootstrap.is_discovering(state)):
+            # This node was removed, which completes a request to leave. Its own log may not show
+            # the removal, because it can also learn of it from a voter's message.
+            for call in self._calls:
+                is_leaving = isinstance(call, PendingChange) and call.detach == [state.id]
+                if is_leaving and not call.future.done():
+                    call.future.set_result(None)
+        return super().before_step()
+
+    def _requeue(self) -> None:
+        for call in self._calls:
+            call.is_in_flight = False
+
+    def _send(self, leader: Member) -> None:
+        for call in self._calls:
+            if not call.is_in_flight and not call.future.done():
+                self._send_call(leader, call)
+
+    def _send_call(self, leader: Member, call: MembershipCall) -> None:
+        attempt = self._attempt
+
+        def handle_reply(_: Request, reply: Optional[Reply]) -> None:
+            """Handle the reply, also that of a former leader, which may have begun the change."""
+            is_current = self._attempt == attempt
+            if is_current:
+                call.is_in_flight = False
+                self._retry_later()
+            if call.future.done():
+                return
+            if isinstance(reply, Accepted):
+                call.unanswered -= 1
+                call.accepted_index = reply.index
+                call.update(self._applied)
+            elif isinstance(reply, Refused) and reply.reason != NodeStopped.__name__:
+                call.unanswered -= 1
+                if is_current:  # otherwise the next leader may have begun the change already
+                    call.refuse(reply)
+
+        # Until there is a reply, the leader may have begun the change. A refusal proves that it
+        # has not, except `NodeStopped`: the leader may have begun it before it stopped.
+        call.is_in_flight = True
+        call.unanswered += 1
+        self._runtime.send_to_member(leader, call.make_request, handle_reply)
+
+    def _timeout_error(self, call: MembershipCall) -> ConsensualError:
+        error = None if call.may_have_begun else self._not_open_error(f'{call.name} was not begun')
+        return error or call.timeout_error()
+
+    def _interruption_error(self, call: MembershipCall, error: ConsensualError) -> ConsensualError:
+        return call.interruption_error(error)

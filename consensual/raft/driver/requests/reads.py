@@ -1,0 +1,168 @@
+"""Linearizable reads: ask the leader for a read index, then wait until that entry is applied.
+
+The read index is the index of a log entry. Once this node has applied it, its state contains every
+command that was completed before the read began; see `core.reads`.
+
+One request at a time is sent to the leader. Reads that arrive meanwhile are batched, and share the
+next request (thesis §6.4). They cannot share the current one. Example: the leader has replied with
+index 20, but the reply has not arrived yet. Meanwhile the command in entry 21 is completed, and
+after that another read begins here. It must see this command, so index 20 is too low for it.
+"""
+
+from collections import deque
+from math import inf
+from typing import Optional
+
+from consensual.raft.core.configuration import Member
+from consensual.raft.core.messages import ReadIndex, ReadIndexReply, Reply
+from consensual.raft.driver.requests.base import LeaderCall, LeaderRequests
+from consensual.raft.driver.runtime import RaftRuntime
+from consensual.raft.driver.status import SUSPECT
+from consensual.raft.errors import (
+    ConsensualError,
+    LeadershipLost,
+    NoLeader,
+    NotMember,
+    Overloaded,
+)
+
+
+class _Read(LeaderCall):
+    """A call that waits until this node has applied an entry.
+
+    index: the index of that entry; None until the leader has replied with it.
+    """
+
+    index: Optional[int] = None
+
+
+_Batch = dict[_Read, None]
+"""Reads that wait for the same index, in order of arrival. A dict, used as an ordered set."""
+
+
+class ReadRequests(LeaderRequests[_Read]):
+    """The linearizable reads of one run of a node (from a start to the next stop).
+
+    A read is first in `_new_reads`, then in `_requested_reads` while the leader is asked for an
+    index, then in `_applying` until this node has applied the entry with that index.
+
+    `_applying` has the batches in the order of the leader's replies. Their indexes ascend, because
+    a commit index never decreases, except after this node was reset and joined another cluster.
+    """
+
+    def __init__(self, runtime: RaftRuntime) -> None:
+        super().__init__(runtime)
+        self._applier = runtime.applier
+        self._new_reads: _Batch = {}
+        self._requested_reads: _Batch = {}
+        self._applying: deque[tuple[int, _Batch]] = deque()
+
+    async def ensure_linearizable(self, timeout: float) -> int:
+        """Wait until this node's state reflects every command completed before the call.
+
+        Return how often the state was erased so far (`Applier.resets`), to detect a later reset.
+
+        timeout: seconds. See `Node.ensure_linearizable` for the errors.
+        """
+        read = _Read(*self._begin(timeout))
+        self._new_reads[read] = None
+        await self._wait_for(read)
+        resets: int = read.future.result()
+        return resets
+
+    async def until_applied(self, index: int, timeout: float = inf) -> None:
+        """Wait until this node has applied the entry at that index, and its state is not suspect.
+
+        Raises `NotMember` if the node leaves its cluster before that. If the node stops before
+        that, raises the error that stopped it.
+        """
+        read = _Read(*self._begin(timeout))  # the index is known, so the leader is not asked
+        self._complete_when_applied(index, {read: None})
+        await self._wait_for(read)
+
+    def abandon(self, call: _Read) -> None:
+        """Stop tracking a read."""
+        super().abandon(call)
+        self._new_reads.pop(call, None)
+        self._requested_reads.pop(call, None)
+
+    # Asking the leader for a read index.
+
+    def _requeue(self) -> None:
+        self._new_reads = self._requested_reads | self._new_reads
+        self._requested_reads = {}
+
+    def _send(self, leader: Member) -> None:
+        is_open = self._runtime.state.is_open  # False while the cluster is being founded
+        if is_open and self._new_reads and not self._requested_reads:
+            self._requested_reads, self._new_reads = self._new_reads, {}
+            batch = self._requested_reads
+
+            def handle_reply(reply: Optional[Reply]) -> None:
+                # If the callers of all reads in a batch stop waiting, the next batch is requested
+                # although the reply for the first one has not arrived. The index in that late reply
+                # may be too low for the next batch.
+                if self._requested_reads is batch:
+                    self._handle_reply(reply)
+
+            self._request(leader, ReadIndex, handle_reply)
+
+    def _handle_reply(self, reply: Optional[Reply]) -> None:
+        if not isinstance(reply, ReadIndexReply):
+            self._requeue()
+            return self._retry_later()
+        batch, self._requested_reads = self._requested_reads, {}
+        self._complete_when_applied(reply.index, batch)
+        if self._new_reads:
+            self._runtime.schedule()  # the next turn requests an index for them
+        return None
+
+    # Waiting until the entry is applied.
+
+    def _complete_when_applied(self, index: int, batch: _Batch) -> None:
+        """Complete the reads later, when this node has applied the entry at that index."""
+        for read in batch:
+            read.index = index
+        # Drop batches whose reads have all failed. Example: they waited for entry 900, and then
+        # this node was reset and joined another cluster, whose log has 20 entries. The new reads
+        # are behind the failed ones in the queue, and would wait for entry 900, too.
+        while self._applying and all(read.future.done() for read in self._applying[0][1]):
+            self._applying.popleft()
+        self._applying.append((index, batch))
+        self.index_advanced()
+
+    def index_advanced(self) -> None:
+        """Complete the reads whose entry is applied."""
+        if self._applier.is_suspect:
+            return
+        while self._applying and self._applying[0][0] <= self._applier.applied_index:
+            for read in self._applying.popleft()[1]:
+                if not read.future.done():
+                    read.future.set_result(self._applier.resets)
+
+    # Errors.
+
+    def _timeout_error(self, call: _Read) -> ConsensualError:
+        # The texts avoid the word "read": sending a command can also begin with such a call.
+        seconds = f'{call.timeout:g} s'
+        if self._applier.is_suspect:
+            return Overloaded(f'timed out after {seconds}: {SUSPECT}; use another member')
+        if call.index is not None:
+            return Overloaded(
+                f'timed out after {seconds}: this node is behind the leader and has not applied '
+                f'entry {call.index} yet; retry later or use another member'
+            )
+        if error := self._not_open_error(f'timed out after {seconds}'):
+            return error
+        if self._runtime.find_leader() is None:
+            return NoLeader(f'timed out: no leader was found within {seconds}')
+        return LeadershipLost(
+            f'timed out: no leader confirmed within {seconds} that it is still the leader, so the '
+            'state of this node could be out of date; retry later'
+        )
+
+    def _interruption_error(self, call: _Read, error: ConsensualError) -> ConsensualError:
+        if call.index is not None and isinstance(error, NotMember):
+            node_id = self._runtime.state.id
+            return NotMember(f'{node_id} left its cluster before it had applied entry {call.index}')
+        return error

@@ -1,0 +1,317 @@
+"""Processors, the user's functions that apply commands, and their outcomes; see `Processor`."""
+
+import inspect
+from asyncio import CancelledError
+from collections.abc import Callable, Collection, Mapping
+from contextvars import ContextVar
+from dataclasses import KW_ONLY, dataclass
+from functools import cached_property, partial
+from pathlib import Path
+from typing import Any, Optional
+
+from msgspec import Raw, Struct
+
+from consensual._host.logs import describe_error, escape
+from consensual._host.signals import is_from_signal_handler
+from consensual.raft import parameters
+from consensual.raft.core.log import Entry
+from consensual.raft.core.versions import Program
+from consensual.raft.errors import (
+    ConsensualError,
+    InvalidParameters,
+    ProcessorFailed,
+    UnknownAction,
+    WaitingInsideProcessor,
+)
+from consensual.raft.interfaces import Processor, StateMachine, hooks_of, is_being_cancelled
+from consensual.raft.parameters import SIZE_LIMIT, CheckedText
+from consensual.raft.schema.compatibility import describe_names
+
+SUMMARY_LIMIT = 200
+"""Maximum number of characters of an exception's text that are logged."""
+
+
+def collect_processors(
+    processors: Optional[Mapping[str, Processor]], state_machine: Optional[StateMachine]
+) -> dict[str, Processor]:
+    """Return all processors by action name, including those of the state machine.
+
+    Raises `InvalidParameters` for anything that is not a processor, and for a name used twice.
+    """
+    if processors is not None and not isinstance(processors, Mapping):
+        raise InvalidParameters(
+            f'invalid processors {processors!r}: pass a dict of functions by action name. Pass an '
+            'object with `processors` and `reset()` as state_machine='
+        )
+    actions = {} if processors is None else dict(processors)
+    machine_actions = {} if state_machine is None else getattr(state_machine, 'processors', None)
+    if not isinstance(machine_actions, Mapping):
+        raise InvalidParameters(
+            f'invalid state machine {state_machine!r}: it needs `processors`, a dict of functions '
+            'by action name, and `reset()`'
+        )
+    for name, processor in machine_actions.items():
+        if name in actions:
+            raise InvalidParameters(
+                f'duplicate action {name!r}: it is both in processors= and in the state machine'
+            )
+        actions[name] = processor
+    for name, processor in actions.items():
+        if not isinstance(name, str) or not callable(processor):
+            raise InvalidParameters(
+                f'invalid processor {processor!r} for action {name!r}: pass functions by name'
+            )
+    return actions
+
+
+def describe(
+    processors: Optional[Mapping[str, Processor]],
+    state_machine: Optional[StateMachine],
+    changes: Collection[str],
+) -> Program:
+    """Return what a node with these processors understands; see `core.versions`.
+
+    Raises `InvalidParameters` unless `changes` contains only non-empty, unreserved strings.
+    """
+    if isinstance(changes, str) or not all(
+        isinstance(name, str) and name and not name.startswith('consensual ') for name in changes
+    ):
+        raise InvalidParameters(
+            f"invalid changes {changes!r}: pass a list of names, such as ['no overselling']. Those "
+            "that begin with 'consensual ' are reserved"
+        )
+    names = {*(processors or ())}
+    hooks = hooks_of(state_machine)
+    if hooks is None:  # a state machine that does not describe itself
+        names |= getattr(state_machine, 'processors', {}).keys()
+    shape = '' if hooks is None else hooks.shape
+    return Program(
+        shape=describe_names(names, shape) if names else shape, changes=tuple(sorted({*changes}))
+    )
+
+
+# Without slots: `functools.wraps` then copies the options to a function that wraps the handler.
+@dataclass(frozen=True, eq=False)
+class CommandHandler:
+    """A processor with options. Pass it wherever a `Processor` is expected.
+
+    function: applies the command.
+    decode: decodes the parameters from JSON text; raises `ValueError` if it cannot. The default
+        returns dicts, lists and so on.
+    check: called before the node accepts a command. Raises if it must not enter the log now.
+    empty: the JSON text that replaces `null` in the log, for callers without parameters.
+    size_limit: the maximum size of the command, in bytes.
+    release: the protocol version that added a built-in command.
+    complete: takes the parameters as JSON text, and returns them with all defaults filled in.
+    narrow: takes that text and the active schema. Returns the text as nodes with that schema read
+        it, or raises `NotInUse` if they cannot.
+    validate: takes new parameters as JSON text, and raises `ValueError` if they must not enter the
+        log. It must reject all that `decode` rejects, which is the default.
+
+    Attributes with these names, except `validate`, that are set on a plain function count, too. Of
+    any other callable, only `decode` counts.
+    """
+
+    function: Processor
+    _: KW_ONLY
+    decode: Callable[[str], Any] = parameters.decode
+    check: Optional[Callable[[], None]] = None
+    empty: str = 'null'
+    size_limit: int = SIZE_LIMIT
+    release: int = 1
+    complete: Optional[Callable[[str], str]] = None
+    narrow: Optional[Callable[[str, str], str]] = None
+    validate: Optional[Callable[[str], object]] = None
+
+    def __post_init__(self) -> None:
+        vars(self)['__wrapped__'] = self.function  # for `inspect.signature`
+
+    def __call__(self, *arguments: Any, **keywords: Any) -> Any:
+        """Call `function`."""
+        return self.function(*arguments, **keywords)
+
+    @cached_property
+    def takes_context(self) -> bool:
+        """Whether `function` has a keyword-only parameter `context`."""
+        return takes_context(self.function)
+
+    @cached_property
+    def takes_any_json(self) -> bool:
+        """Whether any JSON text can enter the log unchanged."""
+        is_plain = self.empty == 'null' and self.validate is None
+        return is_plain and self.decode in (parameters.decode, Raw)
+
+
+_OPTIONS = 'decode', 'check', 'empty', 'size_limit', 'release', 'complete', 'narrow'
+
+
+def handler_of(processor: Processor) -> CommandHandler:
+    """Return a processor with its options. The attributes of a user's object remain the user's."""
+    if isinstance(processor, CommandHandler):
+        return processor
+    is_plain = inspect.isfunction(processor) or inspect.ismethod(processor)
+    names = _OPTIONS if is_plain or type(processor) is partial else ('decode',)
+    options = {name: getattr(processor, name) for name in names if hasattr(processor, name)}
+    return CommandHandler(processor, **options)
+
+
+def missing_processor(index: int, action: str) -> UnknownAction:
+    """Return the error that stops a node without a processor for a committed command."""
+    return UnknownAction(
+        f'the node stopped at log entry {index}, because it has no processor for the command '
+        f'{action!r}, and skipping it would make the replicas differ. Start it again '
+        'with all the processors that the other members have'
+    )
+
+
+def unknown_parameters(index: int, action: str, error: ValueError) -> UnknownAction:
+    """Return the error that stops a node that cannot decode the parameters of a command."""
+    return UnknownAction(
+        f'the node stopped at log entry {index}, because its program cannot decode the '
+        f'parameters of {action!r}: {error}. Start it again with the newest version of '
+        'the program that runs on any member'
+    )
+
+
+def takes_context(processor: Processor) -> bool:
+    """Return whether a processor has a keyword-only parameter `context`."""
+    try:
+        parameter = inspect.signature(processor).parameters.get('context')
+    except (TypeError, ValueError):  # a builtin without a signature
+        return False
+    return parameter is not None and parameter.kind is inspect.Parameter.KEYWORD_ONLY
+
+
+def admit(
+    action: Any,
+    value: Any,
+    processors: Mapping[str, CommandHandler],
+    node_id: str,
+    encode: Callable[[str, Any, int], str] = parameters.encode,
+) -> str:
+    """Check a command, and return its parameters (`value`) as JSON text for the log.
+
+    encode: converts `value` to JSON text. Pass `parameters.check` if `value` is such text already.
+
+    Raises `UnknownAction` if the node has no processor for `action`. Also raises the errors of the
+    processor's `check`, of `encode` and of `text_for_log`.
+    """
+    processor = processors.get(action) if isinstance(action, str) else None
+    if processor is None:
+        raise UnknownAction(
+            f'unknown action {action!r} on {node_id}; available: {sorted(processors)}'
+        )
+    if processor.check is not None:
+        processor.check()
+    text = encode(action, value, processor.size_limit)
+    if processor.takes_any_json or type(value) is CheckedText:
+        return text
+    return text_for_log(action, text, processor)
+
+
+def text_for_log(action: str, text: str, processor: Processor) -> str:
+    """Check that the processor can decode the parameters, and return their JSON text for the log.
+
+    The processor's `empty` replaces `null`, which is what a caller without parameters sends.
+    Earlier releases refuse `null` for a command of `consensual.objects`.
+
+    Raises `InvalidParameters` if the processor cannot decode the parameters. In the log, they would
+    stop every node.
+    """
+    handler = handler_of(processor)
+    if text.strip() == 'null':
+        text = handler.empty
+    try:
+        (handler.validate or handler.decode)(text)
+    except ValueError as error:
+        raise InvalidParameters(f'invalid parameters of {action!r}: {error}') from error
+    return text
+
+
+class ProcessorCall:
+    """A call of a processor, during which `current_processor` is set to this object.
+
+    is_active: True until the processor returns. A task that the processor creates inherits
+        `current_processor`, but may call the node once the processor has returned.
+    entry: the log entry of the command.
+    index, changes: see `Context`.
+    """
+
+    __slots__ = 'changes', 'entry', 'index', 'is_active'
+
+    def __init__(self) -> None:
+        self.is_active = False
+        self.index = 0
+        self.entry: Optional[Entry] = None
+        self.changes: frozenset[str] = frozenset()
+
+
+current_processor: ContextVar[Optional[ProcessorCall]] = ContextVar(
+    'current_processor', default=None
+)
+"""The call of a processor that the running code belongs to; None outside processors."""
+
+
+def is_in_processor() -> bool:
+    """Return whether the running code belongs to a processor that has not returned yet."""
+    running = current_processor.get()
+    return running is not None and running.is_active
+
+
+def forbid_in_processor(call: str) -> None:
+    """Raise `WaitingInsideProcessor` if called from a processor, where the call would deadlock.
+
+    call: the name of the node's method that calls this, for the error text.
+    """
+    if (running := current_processor.get()) is not None and running.is_active:
+        raise WaitingInsideProcessor(
+            f'{call} inside a processor would wait for that processor to return: '
+            'make the call outside of the processors, after this command has returned'
+        )
+
+
+class Outcome(Struct):
+    """The outcome of a command: the processor's result, or the error to raise to the caller."""
+
+    value: Any
+    error: Optional[ConsensualError] = None
+
+
+def failure_of(action: str, error: BaseException) -> Outcome:
+    """Return the outcome of a command whose processor raised an exception.
+
+    Re-raises a `SystemExit` from a signal handler: it ends only this process, so is not an outcome.
+    """
+    if isinstance(error, SystemExit) and is_from_signal_handler(error):
+        raise error
+    failure = ProcessorFailed(f'processor {action!r} raised {describe_error(error)}')
+    failure.__cause__ = error
+    return Outcome(None, failure)
+
+
+def summarise_failure(failure: ConsensualError) -> str:
+    """Return one short line for the log: what a processor raised, and where."""
+    text = str(failure)
+    text = text if len(text) <= SUMMARY_LIMIT else f'{text[:SUMMARY_LIMIT]}…'
+    text = escape(text)  # `log_text.protect` cannot make every logger escape its messages
+    trace = None if failure.__cause__ is None else failure.__cause__.__traceback__
+    if trace is None:
+        return text
+    while trace.tb_next is not None:
+        trace = trace.tb_next
+    return f'{text} ({Path(trace.tb_frame.f_code.co_filename).name}, line {trace.tb_lineno})'
+
+
+def is_interruption(error: BaseException) -> bool:
+    """Return whether an exception in an asynchronous processor was not raised by the processor.
+
+    That is so if the task is cancelled, or the program is interrupted or ends.
+    Then the command is half applied, and the node must stop. Any other exception is the command's
+    outcome, because it is raised on every node. That includes `SystemExit`, unless a signal handler
+    has called `sys.exit`, which happens on one node only.
+    """
+    if isinstance(error, CancelledError):
+        return is_being_cancelled()
+    if isinstance(error, SystemExit):
+        return is_from_signal_handler(error)
+    return isinstance(error, KeyboardInterrupt | GeneratorExit)

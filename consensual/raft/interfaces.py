@@ -1,0 +1,379 @@
+"""Interfaces between a node and its surroundings: transport, storage, state machine, observer.
+
+Users can write their own implementations. So the driver must expect any exception from them, even a
+`CancelledError`: see `is_being_cancelled`.
+"""
+
+from abc import ABC, abstractmethod
+from asyncio import Future, current_task
+from collections.abc import Awaitable, Callable, Collection, Generator, Mapping
+from typing import Any, Optional, Protocol, TypeVar, Union, runtime_checkable
+
+from msgspec import Struct
+from yarl import URL
+
+from consensual.raft.core.effects import Stored, Write
+from consensual.raft.core.messages import PROTOCOL_VERSION, MessageKind
+from consensual.raft.errors import ConsensualError
+
+Result = TypeVar('Result')
+
+Processor = Callable[..., Any]
+"""A function that applies a command: it takes the parameters and returns the command's result.
+
+It may be async. If it has a keyword-only parameter `context`, it also receives a `Context`. It
+must be deterministic, because every node runs it for itself.
+
+An exception is the command's outcome. But `InvariantViolated` from a processor that is not async
+stops the node. To give a processor options, such as its own decoder, wrap it in a `CommandHandler`.
+"""
+
+
+class Context(Struct, frozen=True):
+    """The position and time of a command; the same on every node.
+
+    index: a number that is greater than that of all earlier commands. It is at least the index of
+        the command's log entry, which can have several commands.
+    term: the term of the log entry.
+    time: seconds of the cluster's own clock, which never goes backwards. It is not a wall clock.
+    changes: the names of the changes in behaviour that all members have agreed on at this entry:
+        those from `changes` of `Node.from_url`, and this library's own, such as 'consensual 2'.
+    """
+
+    index: int
+    term: int
+    time: float
+    changes: frozenset[str] = frozenset()
+
+
+class Sender(ABC):
+    """Sends a node's messages to other nodes.
+
+    The node does not close it: the program that created it does, after the node has stopped.
+
+    urls: the nodes that this one may send to. The node assigns a new collection whenever one is
+        added or removed.
+    """
+
+    urls: Collection[URL]
+
+    @abstractmethod
+    async def send(self, *, kind: MessageKind, message: Any, url: URL) -> Any:
+        """Send a message to another node and return the reply.
+
+        kind: the kind of the message, which must be transmitted with it.
+        message: a dict of JSON types. The reply is such a dict, too.
+        url: the node to send to.
+
+        Messages may be lost, delayed, duplicated and reordered. A message has at most 6.5 MiB as
+        JSON with escaped characters. The node cancels a call after one election timeout. It waits
+        nine for AppendEntries, and longer for large messages. It retries by itself where needed.
+
+        Raises `ReceiverUnavailable` if there is no reply.
+        """
+
+
+OnReply = Callable[[Union[bytes, ConsensualError]], None]
+"""Called once with the encoded reply to a message, or with the reason why there is none."""
+
+
+@runtime_checkable
+class DirectSender(Protocol):
+    """Optional part of a `Sender`: sends messages without a task for each one, which is faster."""
+
+    def post(
+        self, *, kind: MessageKind, data: bytes, url: URL, on_reply: OnReply
+    ) -> Callable[[], None]:
+        """Send a message now. Return a function that cancels the call.
+
+        data: the message as msgpack. The reply is msgpack, too.
+        on_reply: not called before this method has returned, nor after the call was cancelled.
+        """
+
+
+class Receiver(ABC):
+    """Receives messages for a node and passes them to `Node.receive`."""
+
+    @property
+    @abstractmethod
+    def is_running(self) -> bool:
+        """True between `start` and `stop`."""
+
+    @abstractmethod
+    def start(self) -> Optional[Awaitable[None]]:
+        """Start to receive messages. May return an awaitable.
+
+        Raises `RuntimeError` if it is running already, and `OSError` if another receiver uses the
+        address. That also applies to a transport without real ports, such as one in memory.
+        """
+
+    @abstractmethod
+    def stop(self) -> Optional[Awaitable[None]]:
+        """Stop receiving messages. May return an awaitable. Does nothing if already stopped."""
+
+
+class Storage(Protocol):
+    """Stores a node's log, term, vote and snapshot.
+
+    Each method may return None or a result when it is done, or return an awaitable. `load` and
+    `close` may block the event loop. `write` must not block it for more than 25 ms: meanwhile the
+    node sends no heartbeats. A disk can need seconds, so use a thread for it.
+
+    The node makes one call at a time, except for those of `SnapshotStaging`.
+    """
+
+    def load(self) -> Union[Optional[Stored], Awaitable[Optional[Stored]]]:
+        """Lock the storage and return its contents, or None if it is empty.
+
+        Raises `StorageLocked` if another node uses it.
+        """
+
+    def write(self, write: Write) -> Optional[Awaitable[None]]:
+        """Store a write durably and atomically, after all earlier writes.
+
+        The node considers the write durable as soon as this returns None, or as soon as the
+        returned awaitable is done: call fsync before that. After any exception, the node stops.
+        The first write to an empty storage always has a hard state.
+        """
+
+    def close(self) -> Optional[Awaitable[None]]:
+        """Unlock the storage. Its contents are kept."""
+
+
+@runtime_checkable
+class SnapshotStaging(Protocol):
+    """Optional part of a `Storage`: stores large snapshots without delaying writes of the log."""
+
+    def stage(self, data: bytes) -> Awaitable[None]:
+        """Store the data of a snapshot durably, before the write that refers to them.
+
+        Store them in pieces, so that calls of `write` can run in between. If that write comes, its
+        `snapshot.data` is the same `bytes` object, which need not be stored again. But it may never
+        come. The node calls this method concurrently with `write`, for one snapshot at a time, and
+        cancels it before `close`. After any exception, the node stops.
+        """
+
+
+@runtime_checkable
+class MeasuredStorage(Protocol):
+    """Optional part of a `Storage`: measures how much of the disk it uses."""
+
+    def measure_disk(self) -> Optional[tuple[int, int]]:
+        """Return the bytes that the storage uses, and the free bytes of its disk; None if unknown.
+
+        Called on the event loop, so it must be quick.
+        """
+
+
+@runtime_checkable
+class StateMachine(Protocol):
+    """An object that holds replicated state.
+
+    It may have an attribute `queries`: read-only functions by name, for `Node.query`. If it has
+    `snapshot` and `restore` (see `SupportsSnapshot`), the log can be compacted; otherwise the log
+    grows without limit.
+    """
+
+    @property
+    def processors(self) -> Mapping[str, Processor]:
+        """The processors by action name."""
+
+    def reset(self) -> None:
+        """Return to the initial state, before any command."""
+
+
+@runtime_checkable
+class SupportsSnapshot(Protocol):
+    """Optional part of a `StateMachine`: lets the node compact its log (§7)."""
+
+    def snapshot(self) -> Any:
+        """Return a copy of the state, made of JSON types, that later commands do not change.
+
+        Called between two commands. It blocks the event loop, so it should be quick. The copy is
+        encoded in another thread.
+        """
+
+    def restore(self, value: Any) -> None:
+        """Replace the state with one that `snapshot` returned, on this node or another one.
+
+        Tuples come back as lists. The state machine may keep and change the value.
+        """
+
+
+@runtime_checkable
+class RestoresInSteps(SupportsSnapshot, Protocol):
+    """Optional part of a `StateMachine`: restores a large state without a long pause."""
+
+    def restore_in_steps(self, value: Any) -> Generator[None, None, None]:
+        """Restore a state like `restore`. The event loop can run in each `yield`.
+
+        Change the state only after the last `yield`: the node may stop before, and keep the old
+        state.
+        """
+
+
+@runtime_checkable
+class LendsState(SupportsSnapshot, Protocol):
+    """Optional part of a `StateMachine`: saves a node that can fork from copying the state."""
+
+    def lend_state(self) -> Any:
+        """Return the same value as `snapshot`, but not as a copy: later commands may change it.
+
+        The node reads the value before the next command, or in a forked process.
+        """
+
+
+class MachineHooks(Struct, frozen=True, kw_only=True):
+    """What a state machine of this library adds to `StateMachine`, as its `consensual_hooks`.
+
+    A record of its own, so that no attribute of a user's state machine is taken for a hook.
+
+    shape: its commands and its state, as `schema.compatibility` describes them. Empty for a
+        built-in machine, which changes only with the release.
+    use: takes the active `Program`, which is None for release 1, and the keyword `is_restoring`:
+        `restore` follows, so the present state does not matter. Called between two commands. What
+        it returns is awaited, unless it is None.
+    view: returns the state like `snapshot`, but later commands may change it. Large values can be
+        split; see the module `batches`. `restore_in_steps` then gets such a value, too.
+    environment: returns `Program.environment` for this process. Called at each start.
+    """
+
+    shape: str = ''
+    use: Optional[Callable[..., Optional[Awaitable[None]]]] = None
+    view: Optional[Callable[[], Any]] = None
+    environment: Callable[[], str] = str
+
+
+def hooks_of(machine: object) -> Optional[MachineHooks]:
+    """Return the hooks of a state machine of this library, or of a proxy for one."""
+    hooks = getattr(machine, 'consensual_hooks', None)
+    return hooks if isinstance(hooks, MachineHooks) else None
+
+
+EXPIRE = 'expire'
+"""The command that a leader sends by itself; see `Expiring`."""
+
+
+@runtime_checkable
+class Expiring(Protocol):
+    """Optional part of a `StateMachine`: lets the state change with time, without a caller.
+
+    The state machine must have a processor `expire` without parameters. It removes some or all of
+    what has expired at `Context.time`. The leader sends this command while something is due.
+    """
+
+    @property
+    def next_expiry(self) -> Optional[float]:
+        """The time of the cluster's clock at which something expires next; None for never.
+
+        Read often, so it must be quick.
+        """
+
+
+class Observer(Protocol):
+    """Receives counts and durations of a node's activity, for monitoring. See `Node.observe`.
+
+    The methods are called on the node's event loop and block it: they should only count, and must
+    not raise. Durations are in seconds of the event loop's clock.
+    """
+
+    def election_begun(self) -> None:
+        """The node became a candidate."""
+
+    def entries_committed(self, count: int, seconds: float) -> None:
+        """The node, as leader, committed `count` entries, `seconds` after it appended them.
+
+        Commands that share an entry count one by one.
+        """
+
+    def commands_applied(self, count: int, seconds: float) -> None:
+        """The node applied `count` commands, `seconds` after it learned that they are committed."""
+
+    def written(self, seconds: float) -> None:
+        """A write to the storage became durable; it took `seconds`."""
+
+    def snapshot_taken(self, size: int, seconds: float) -> None:
+        """The node took a snapshot of `size` bytes; it took `seconds`."""
+
+
+class Endpoint(Protocol):
+    """The part of a node that a `Receiver` uses."""
+
+    @property
+    def url(self) -> URL:
+        """The node's address."""
+
+    async def receive(self, *, kind: MessageKind, message: Any) -> Any:
+        """Handle a message of that kind and return the reply. See `Node.receive`."""
+
+    def connection_lost(self, url: URL) -> None:
+        """Report that an established connection to another node broke. See `Node.connection_lost`.
+
+        Optional: a transport that cannot detect this does not call it.
+        """
+
+
+@runtime_checkable
+class DirectEndpoint(Protocol):
+    """Optional part of an `Endpoint`: handles messages without a task for each one."""
+
+    def receive_directly(self, kind: int, data: bytes, on_reply: Callable[[bytes], None]) -> bool:
+        """Handle a message of `DirectSender.post`, or return False if that is not possible now.
+
+        After False, call `receive` with the decoded message.
+
+        on_reply: called once with the encoded reply, perhaps before this method returns. It is not
+            called after False.
+
+        Raises `InvalidMessage` if the message is not valid, and `NodeStopped`.
+        """
+
+
+async def result_of(value: Union[Result, Awaitable[Result]]) -> Result:
+    """Return the result of a method that may be async: await `value` if it is awaitable."""
+    return await value if isinstance(value, Awaitable) else value
+
+
+def has_succeeded(awaitable: Awaitable[Any]) -> bool:
+    """Return whether the awaitable is a future that has its result already."""
+    if not isinstance(awaitable, Future) or not awaitable.done():
+        return False
+    return not awaitable.cancelled() and awaitable.exception() is None
+
+
+def is_being_cancelled() -> bool:
+    """Return whether `cancel` was called on the current task.
+
+    Call this after a `CancelledError`. If the result is False, the user's code raised that error by
+    itself, and it must be handled like any other exception.
+    """
+    task = current_task()
+    return task is not None and task.cancelling() > 0
+
+
+__all__ = [
+    'PROTOCOL_VERSION',
+    'EXPIRE',
+    'Context',
+    'DirectEndpoint',
+    'DirectSender',
+    'Endpoint',
+    'Expiring',
+    'MachineHooks',
+    'MeasuredStorage',
+    'MessageKind',
+    'Observer',
+    'OnReply',
+    'Processor',
+    'Receiver',
+    'Sender',
+    'RestoresInSteps',
+    'SupportsSnapshot',
+    'SnapshotStaging',
+    'StateMachine',
+    'Storage',
+    'Stored',
+    'Write',
+    'is_being_cancelled',
+    'result_of',
+]

@@ -1,0 +1,69 @@
+"""The Raft core without I/O, for code that runs or inspects it step by step.
+
+`Raft` takes events and returns effects. The simulator checks its `State` after each step, and
+`consensual replay` runs it on the events of a trace.
+"""
+
+from consensual.raft.core.bootstrap import is_discovering
+from consensual.raft.core.effects import Effects
+from consensual.raft.core.events import (
+    ConnectionLost,
+    DeadlineReached,
+    Event,
+    ReplyReceived,
+    RequestFailed,
+    RequestReceived,
+    SnapshotTaken,
+    WriteCompleted,
+)
+from consensual.raft.core.log import Log
+from consensual.raft.core.messages import (
+    REQUEST_TYPES,
+    AppendEntries,
+    AppendEntriesReply,
+    InquireReply,
+    InstallSnapshot,
+    InstallSnapshotReply,
+    Refused,
+    Reply,
+    Request,
+    RequestPreVote,
+    RequestVote,
+    VoteReply,
+)
+from consensual.raft.core.raft import Raft
+from consensual.raft.core.roles import Leader
+from consensual.raft.core.state import Settings, State
+from consensual.raft.driver.recording import InitialState, Recorder
+
+__all__ = [
+    'AppendEntries',
+    'AppendEntriesReply',
+    'ConnectionLost',
+    'DeadlineReached',
+    'Effects',
+    'Event',
+    'InitialState',
+    'InquireReply',
+    'InstallSnapshot',
+    'InstallSnapshotReply',
+    'Leader',
+    'Log',
+    'REQUEST_TYPES',
+    'Raft',
+    'Recorder',
+    'Refused',
+    'Reply',
+    'ReplyReceived',
+    'Request',
+    'RequestFailed',
+    'RequestPreVote',
+    'RequestReceived',
+    'RequestVote',
+    'Settings',
+    'SnapshotTaken',
+    'State',
+    'VoteReply',
+    'WriteCompleted',
+    'is_discovering',
+]

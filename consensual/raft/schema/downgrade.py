@@ -1,0 +1,205 @@
+"""Narrowing: converts a value of a new program so that nodes with an older program can read it.
+
+A shape describes the commands and the state of a program; see `compatibility`. During an upgrade, a
+node's own shape (`new`) may have more fields and values than the shape that the cluster uses
+(`old`). They are "not in use yet", and narrowing leaves them out. See `shape_types` for how types
+are written.
+"""
+
+from collections.abc import Iterable, Iterator
+from types import NoneType
+from typing import Any, NamedTuple, Optional
+
+import msgspec
+
+from consensual.raft.schema.types import Enum, Field, Record, Shape, members, pairs_of
+
+
+class Unused(Exception):
+    """A value contains something that is not in use yet.
+
+    path: the names of the nested fields that lead to the new part, the outermost first.
+    value: the new value, if the last field exists in the old shape. `UNSET` if the field is new.
+    """
+
+    def __init__(self, *path: str, value: Any = msgspec.UNSET) -> None:
+        super().__init__(*path, value)
+        self.path, self.value = path, value
+
+
+class _Changes(NamedTuple):
+    """What differs between a new record and an old one.
+
+    added: the key and the new field. The key is the field's name, or its position in an array.
+    changed: the key, the new field and the old field, if the type of the field has grown.
+    """
+
+    added: list[tuple[Any, Field]]
+    changed: list[tuple[Any, Field, Field]]
+
+
+class Narrower:
+    """Converts decoded JSON values from a new shape to an old one. The new one contains the old.
+
+    is_strict: True for the parameters of a command, which must mean the same afterwards. A new
+        field is left out only if it has its default. Anything else that is new raises `Unused`.
+        False for a state or a result: new fields are always left out. New members of enums and
+        unions are kept, because nothing in the old shape could replace them.
+    """
+
+    def __init__(self, new: Shape, old: Shape, *, is_strict: bool) -> None:
+        self._new, self._old, self._is_strict = new, old, is_strict
+        self._same: dict[tuple[Any, Any], bool] = {}
+        self._changes: dict[tuple[int, int], _Changes] = {}
+
+    def is_same(self, new: Any, old: Any) -> bool:
+        """Return whether the old type has all that the new one has, so that no value changes."""
+        if (new, old) not in self._same:
+            pairs = {(new, old)}  # grows by the pairs of nested types
+            self._same[new, old] = self._collect_pairs(new, old, pairs)
+            if self._same[new, old]:
+                self._same.update(dict.fromkeys(pairs, True))
+        return self._same[new, old]
+
+    def _collect_pairs(self, new: Any, old: Any, seen: set[tuple[Any, Any]]) -> bool:
+        """Add all pairs of nested types to `seen`. Return False if a new type has an addition."""
+        for pair in self._pairs(new, old):
+            if pair is None or self._same.get(pair) is False:
+                return False
+            if pair not in seen and pair not in self._same:
+                seen.add(pair)
+                if not self._collect_pairs(*pair, seen):
+                    return False
+        return True
+
+    def _pairs(self, new: Any, old: Any) -> Iterator[Optional[tuple[Any, Any]]]:
+        """Yield (new, old) for each type directly inside; None if `new` itself has an addition."""
+        if len(members(new)) > len(members(old)):
+            yield None
+        elif isinstance(old, tuple) and old[0] == 'union':
+            others = {self._new.key_of(each): each for each in members(new)}
+            yield from ((others[self._old.key_of(each)], each) for each in members(old))
+        elif isinstance(old, tuple):
+            yield from pairs_of(new, old)
+        elif isinstance(old, int):
+            record, before = self._new.types[new], self._old.types[old]
+            if isinstance(record, Enum) or isinstance(before, Enum):
+                if record != before:
+                    yield None
+            elif len(record.fields) > len(before.fields):
+                yield None
+            else:
+                types = {field.name: field.type for field in record.fields}
+                yield from ((types[field.name], field.type) for field in before.fields)
+
+    def narrow(self, value: Any, new: Any, old: Any) -> Any:
+        """Convert a value from the type `new` to the type `old`. The given value is not changed.
+
+        Raises `Unused` in strict mode, if the old type cannot express the value.
+        """
+        if self.is_same(new, old):
+            return value
+        if isinstance(new, tuple) and new[0] == 'union':
+            new = _member_of(self._new, new, value)
+            old = {self._old.key_of(each): each for each in members(old)}.get(self._new.key_of(new))
+            if old is None:
+                return self._keep(value)
+        if isinstance(old, str):
+            return value
+        if isinstance(old, int):
+            definition = self._old.types[old]
+            if isinstance(definition, Record):
+                return self._narrow_record(value, new, old)
+            return value if definition.has(value) else self._keep(value)
+        parts = pairs_of(new, old)
+        match old[0]:
+            case 'limited':
+                return self.narrow(value, *parts[0])
+            case 'dict':
+                return {
+                    self.narrow(key, *parts[0]): self.narrow(item, *parts[1])
+                    for key, item in value.items()
+                }
+            case 'tuple':
+                return [self.narrow(item, *part) for item, part in zip(value, parts, strict=True)]
+        items = [self.narrow(item, *parts[0]) for item in value]
+        return items if self._is_strict or old[0] not in ('set', 'frozenset') else sort_set(items)
+
+    def _keep(self, value: Any) -> Any:
+        if self._is_strict:
+            raise Unused(value=value)
+        return value
+
+    def _narrow_record(self, value: Any, new: int, old: int) -> Any:
+        if (changes := self._changes.get((new, old))) is None:
+            changes = self._changes[new, old] = self._find_changes(new, old)
+        if not changes.added and not changes.changed:
+            return value
+        result = value.copy()
+        for key, field in changes.added:
+            try:
+                item = result.pop(key)
+            except LookupError:  # the value lacks this optional field
+                continue
+            if self._is_strict and encode_sorted(item).decode() != field.default:
+                raise Unused(field.name)
+        for key, field, before in changes.changed:
+            if isinstance(key, int) or key in result:
+                try:
+                    result[key] = self.narrow(result[key], field.type, before.type)
+                except Unused as error:
+                    raise Unused(field.name, *error.path, value=error.value) from None
+        return result
+
+    def _find_changes(self, new: int, old: int) -> _Changes:
+        record: Any = self._new.types[new]
+        before = {field.name: field for field in self._old.types[old].fields}  # type: ignore[union-attr]
+        changes = _Changes([], [])
+        # In an array, a tag takes position 0, and the fields follow it.
+        for position, field in enumerate(record.fields, start=record.tag is not None):
+            key = position if record.is_array else field.name
+            if field.name not in before:
+                changes.added.insert(0, (key, field))  # the last item of an array is removed first
+            elif not self.is_same(field.type, before[field.name].type):
+                changes.changed.append((key, field, before[field.name]))
+        return changes
+
+
+encode_sorted = msgspec.json.Encoder(order='deterministic').encode
+"""Encodes JSON types with the keys of all objects in order."""
+
+
+def sort_set(items: Iterable[Any]) -> list[Any]:
+    """Return the items of a set, each once, in an order that is the same in all processes."""
+    items = [*{encode_sorted(item): item for item in items}.values()]
+    return sorted(items, key=None if {*map(type, items)} == {str} else encode_sorted)
+
+
+_READERS: dict[type, list[str]] = {
+    NoneType: ['null'],
+    bool: ['bool'],
+    int: ['int', 'enum of int', 'float', 'decimal'],
+    float: ['float', 'decimal'],
+    str: [
+        *('str', 'enum of str', 'bytes', 'bytearray', 'memoryview', 'decimal', 'uuid'),
+        *('datetime', 'date', 'time', 'timedelta'),
+    ],
+    list: ['list', 'set', 'frozenset', 'items', 'tuple'],
+    dict: ['dict'],
+}
+"""For each JSON type, the types (by `Shape.key_of`) that can decode it. A union uses the first."""
+
+
+def _member_of(shape: Shape, union: Any, value: Any) -> Any:
+    """Return the member of a union as which the value is decoded."""
+    found = {shape.key_of(each): each for each in members(union)}
+    for key in _READERS[type(value)]:
+        if key in found:
+            return found[key]
+    for each in found.values():
+        record = shape.types[each] if isinstance(each, int) else None
+        if isinstance(record, Record) and record.is_array is isinstance(value, list):
+            name, tag = record.tag or ('', '')
+            if not name or value[0 if record.is_array else name] == tag:
+                return each
+    raise ValueError(f'{value!r:.200} does not fit to its type')

@@ -1,0 +1,155 @@
+"""The building blocks of a shape, which is the schema of the user's commands and state.
+
+See `compatibility` for how shapes are compared. The names of classes are not in a shape, so classes
+can be renamed, moved and split. A type is written as one of these JSON values:
+
+    "int"                        a scalar
+    3                            the record or enum with that number in `Shape.types`
+    ["list", "int"]              a container, with the types of its items
+    ["dict", "str", 3]
+    ["union", "int", "null"]
+    ["limited", "int", "ge=0"]   a type whose values are limited
+
+`decode` turns the arrays into tuples. So in the code, a type is a str, an int or a tuple.
+"""
+
+from functools import lru_cache
+from typing import Any, Optional, Union
+
+import msgspec
+from msgspec import Struct
+
+REQUIRED = ''
+"""A value of `Field.default`: the field has no default, and every record must have the field."""
+
+OPTIONAL = '-'
+"""A value of `Field.default`: the field has no default, but a record can lack the field."""
+
+ANY = '?'
+"""A value of `Field.default`: there is a default, but it may differ by program, node or call.
+
+That does no harm to a field that a record has had from the start: the node that sends a command
+fills in the default, so all entries in the log have the field."""
+
+
+class Field(Struct, frozen=True, array_like=True):
+    """A field of a record, a parameter of a command, or an attribute of the state.
+
+    default: as JSON text, or one of the constants above.
+    """
+
+    name: str
+    type: Any
+    default: str = REQUIRED
+
+    @property
+    def has_constant_default(self) -> bool:
+        """Whether the default is known, and must never change."""
+        return self.default not in (REQUIRED, OPTIONAL, ANY)
+
+
+class Record(Struct, frozen=True, array_like=True, tag='record'):
+    """A type with fields.
+
+    is_array: in JSON, it is an array of the values, in the order of the fields.
+    tag: the name and value of a further field, by which a union recognises the record.
+    """
+
+    fields: tuple[Field, ...]
+    is_array: bool = False
+    tag: Optional[tuple[str, Union[str, int]]] = None
+
+
+class Enum(Struct, frozen=True, array_like=True, tag='enum'):
+    """A type with a fixed set of values, all of them str or all int.
+
+    members: pairs of name and value. In a `Literal`, the names are the values as text.
+    kind: 'enum'; 'flag' if values can be combined; 'open' if a method of the class accepts other
+        values, too; or 'literal'.
+    """
+
+    members: tuple[tuple[str, Union[str, int]], ...]
+    kind: str = 'enum'
+
+    def has(self, value: Union[str, int]) -> bool:
+        """Return whether this type accepts a value that another program's type has accepted."""
+        if self.kind == 'flag':
+            known = 0
+            for _, flag in self.members:
+                known |= int(flag)
+            return int(value) & ~known == 0
+        return self.kind == 'open' or any(str(each) == str(value) for _, each in self.members)
+
+
+class Command(Struct, frozen=True, array_like=True):
+    """The types of a command's parameters (a record) and of its result; None if unknown."""
+
+    parameters: Any = None
+    result: Any = None
+
+
+class Shape(Struct, frozen=True, omit_defaults=True):
+    """The content of a shape.
+
+    commands: by name.
+    state: for each part (a Python object) of the state, the record of its attributes; None if the
+        part writes its own snapshots. The key is the prefix of the part's commands, such as
+        'bank.', or '' if the part is the whole state.
+    types: the records and enums. Other types refer to them by position.
+    """
+
+    commands: dict[str, Command]
+    state: dict[str, Any] = {}
+    types: tuple[Union[Record, Enum], ...] = ()
+
+    def encode(self) -> str:
+        """Return the JSON text. The caller has sorted the commands and the parts of the state."""
+        return msgspec.json.encode(self).decode()
+
+    def key_of(self, type_: Any) -> str:
+        """Return the key of a type: unique among a union's members, and equal in all programs."""
+        if isinstance(type_, str):
+            return type_
+        if isinstance(type_, tuple):
+            return self.key_of(type_[1]) if type_[0] == 'limited' else type_[0]
+        definition = self.types[type_]
+        if isinstance(definition, Record):
+            return f'{"array" if definition.is_array else "record"} {definition.tag}'
+        return 'enum of int' if isinstance(definition.members[0][1], int) else 'enum of str'
+
+
+@lru_cache(maxsize=64)
+def decode(text: str) -> Shape:
+    """Decode the JSON text of a shape. The text '' stands for an empty shape."""
+    if not text:
+        return Shape({})
+    shape = msgspec.json.decode(text, type=Shape)
+    commands = {
+        name: Command(_freeze(command.parameters), _freeze(command.result))
+        for name, command in shape.commands.items()
+    }
+    types = tuple(
+        Record(
+            tuple(Field(field.name, _freeze(field.type), field.default) for field in type_.fields),
+            type_.is_array,
+            type_.tag,
+        )
+        if isinstance(type_, Record)
+        else type_
+        for type_ in shape.types
+    )
+    return Shape(commands, shape.state, types)
+
+
+def _freeze(type_: Any) -> Any:
+    return tuple(map(_freeze, type_)) if isinstance(type_, list) else type_
+
+
+def members(type_: Any) -> list[Any]:
+    """Return the members of a union. Any other type is its own only member."""
+    return [*type_[1:]] if isinstance(type_, tuple) and type_[0] == 'union' else [type_]
+
+
+def pairs_of(new: Any, old: Any) -> list[tuple[Any, Any]]:
+    """Return (new, old) for each item type of two containers of the same kind."""
+    return [(new[1], old[1])] if old[0] == 'limited' else [*zip(new[1:], old[1:], strict=True)]

@@ -1,0 +1,159 @@
+"""Checks the arguments of a node and its methods: addresses, timeouts, settings.
+
+A node's id is the host and port of its URL. Host names are never resolved.
+"""
+
+import re
+from collections.abc import Collection
+from math import inf
+from typing import Optional, Union
+
+from yarl import URL
+
+from consensual.raft.core.configuration import Address
+from consensual.raft.core.state import Settings
+from consensual.raft.core.versions import Program
+from consensual.raft.errors import InvalidAddress, InvalidParameters
+from consensual.raft.interfaces import Storage
+
+CHANGE_TIMEOUT = 30.0
+"""Default timeout of calls that attach or detach nodes, in seconds."""
+
+VERIFICATION_TIMEOUT = 300.0
+"""Default timeout for the comparison of the states of all members, in seconds.
+
+A state with a million objects can take a minute. The wait for a silent member ends much earlier.
+"""
+
+
+AnyURL = Union[URL, str]
+"""The URL of a node, as users may pass it."""
+
+
+def settings_of(
+    heartbeat: float,
+    election_timeout: Optional[float],
+    snapshot_every: int,
+    peers: tuple[Address, ...],
+    program: Program,
+    *,
+    hold: bool,
+) -> Settings:
+    """Return the settings of the Raft core. See `Node.from_url` for the parameters.
+
+    Raises `InvalidParameters`.
+    """
+    timeout = 5 * heartbeat if election_timeout is None else election_timeout
+    if not 0 < heartbeat < inf:
+        raise InvalidParameters(
+            f'invalid heartbeat {heartbeat}: pass a finite number above 0, in seconds'
+        )
+    if not 2 * heartbeat <= timeout < inf:
+        raise InvalidParameters(
+            f'invalid election_timeout {timeout}: pass a finite number of seconds, at least two '
+            f'heartbeats ({2 * heartbeat:g} s)'
+        )
+    if not isinstance(snapshot_every, int) or snapshot_every < 1:
+        raise InvalidParameters(
+            f'invalid snapshot_every {snapshot_every!r}: pass a number of commands, at least 1'
+        )
+    # The leader drops a new node that has not replied for `attach_timeout` seconds. If the call
+    # that attaches the node has the default timeout, this happens about four election timeouts
+    # before the call times out, so there is time to tell the caller the reason. With election
+    # timeouts above 3.75 s, `attach_timeout` would be below 15 s, or even negative: use 15 s then.
+    attach_timeout = max(15.0, CHANGE_TIMEOUT - 4 * timeout)
+    return Settings(
+        heartbeat,
+        timeout,
+        attach_timeout,
+        snapshot_every=snapshot_every,
+        peers=peers,
+        program=program,
+        is_held=hold,
+    )
+
+
+def peers_of(urls: Collection[AnyURL], me: Address) -> tuple[Address, ...]:
+    """Return the addresses of the nodes that form a cluster, without duplicates.
+
+    urls: the argument `peers` of `Node.from_url`; it may be empty.
+    me: the address of this node.
+
+    Raises `InvalidAddress`, and `InvalidParameters` if `urls` is not empty and lacks this node.
+    """
+    peers = {address.id: address for address in map(address_of, urls)}
+    if peers and me.id not in peers:
+        raise InvalidParameters(
+            f'invalid peers {", ".join(peers)}: {me.id} is not among them. Pass the same list on '
+            'every node, with the address of each node'
+        )
+    return tuple(peers.values())
+
+
+def check_storage(storage: Storage) -> Storage:
+    """Return the storage. Raises `InvalidParameters` if it is not one, for example a file name."""
+    if not hasattr(storage, 'load'):
+        raise InvalidParameters(
+            f'invalid storage {storage!r}: for a file, pass consensual.storage.SQLiteStorage(path)'
+        )
+    return storage
+
+
+def check_timeout(timeout: float) -> float:
+    """Return the timeout, in seconds, if it is finite and above 0.
+
+    Raises `InvalidParameters` otherwise.
+    """
+    if not 0 < timeout < inf:
+        raise InvalidParameters(
+            f'invalid timeout {timeout!r}: pass a finite number above 0, in seconds'
+        )
+    return timeout
+
+
+def id_of(url: URL) -> str:
+    """Return the id of the node at that URL: host and port, with an IPv6 host in brackets.
+
+    Without the port if it is the default one of the scheme, such as 80 for http.
+    """
+    return url.host_port_subcomponent or ''
+
+
+def hide_credentials(text: str) -> str:
+    """Replace each URL up to its `@` by `…`: `http://user:password@host` becomes `…@host`."""
+    return re.sub(r"""(['"]?)\S*@""", r'\1…@', text)
+
+
+def address_of(url: AnyURL) -> Address:
+    """Return the address of the node at that URL. Nothing is resolved.
+
+    Raises `InvalidAddress` for a URL without a host, with a query or fragment, or with a user or
+    password, because addresses are sent to all members.
+    """
+    try:
+        url = URL(url)
+    except TypeError:
+        raise InvalidAddress(f'invalid node address {url!r}: pass a URL') from None
+    except ValueError as error:
+        raise InvalidAddress(f'invalid node address: {hide_credentials(str(error))}') from None
+    if not url.scheme or not url.host:
+        raise InvalidAddress(
+            f'invalid node address {hide_credentials(str(url))}: use http://HOST:PORT'
+        )
+    if url.user is not None or url.password is not None:
+        raise InvalidAddress(f'invalid node address at {url.host}: it must not contain credentials')
+    if url.query_string or url.fragment:
+        raise InvalidAddress(f'invalid node address {url}: it must not have a query or fragment')
+    # Not str(url): it turns http://a:80 into http://a, and for yarl these two are not equal. Other
+    # nodes must get a URL that is equal to this one.
+    return Address(id_of(url), f'{url.scheme}://{url.raw_authority}{url.raw_path}')
+
+
+def url_of(address: str, own: URL) -> URL:
+    """Return the URL of a peer for the Sender, in the form of this node's own URL.
+
+    A member's address always has a path, as in http://a:1/. That equals http://a:1 as a URL, but
+    not as text, and transports use the text as a key. So keep the path '/' only if `own` has it.
+    """
+    url = URL(address)
+    return url.with_path('') if url.path == '/' and not str(own).endswith('/') else url
