@@ -30,8 +30,7 @@ from consensual.cli.terminal import printable
 from consensual.cli.text_input import path_argument
 from consensual.raft.errors import StorageError, StorageFailed, StorageLocked
 from consensual.raft.validation import id_of
-from consensual.storage.private_files import make_private
-from consensual.storage.sqlite_paths import shared_memory_of, target_of, wal_of
+from consensual.storage.sqlite.files import make_private, shared_memory_of, target_of, wal_of
 
 if TYPE_CHECKING:
     from consensual.raft import HardState
@@ -129,7 +128,7 @@ def _read_hard_state(path: Path) -> 'Optional[HardState]':
     """
     if path.is_dir():
         raise RequestError(f'{path} is a folder: pass {path / "node.db"}', MISUSED)
-    from consensual.storage.sqlite_reader import (  # noqa: PLC0415 - other commands need no SQLite
+    from consensual.storage.sqlite.reader import (  # noqa: PLC0415 - other commands need no SQLite
         Reader,
         open_read_only,
     )

@@ -22,10 +22,10 @@ from consensual.raft import Entry, HardState, Snapshot, Write
 from consensual.raft.errors import StorageCorrupted, StorageError
 from consensual.raft.records import Address, Command, assign_to_node, payload_count, unpack
 from consensual.raft.validation import address_of
-from consensual.storage.sqlite_paths import wal_of
+from consensual.storage.sqlite.files import wal_of
 
 if TYPE_CHECKING:
-    from consensual.storage.sqlite_reader import Reader
+    from consensual.storage.sqlite.reader import Reader
 
 
 NOTHING_WRITTEN = None, 1
@@ -129,7 +129,7 @@ def reading(path: Path) -> 'Iterator[Reader]':
     `StorageCorrupted` if it is damaged.
     """
     try:
-        from consensual.storage import sqlite_reader  # noqa: PLC0415 - needs SQLite
+        from consensual.storage.sqlite import reader as sqlite_reader  # noqa: PLC0415 - needs SQLite
     except ImportError as error:
         raise BadInputError(f'this Python cannot read SQLite: {error}') from error
     sqlite_reader.check_wal(path)
@@ -192,7 +192,7 @@ def export(options: argparse.Namespace) -> None:
     if last is not None and last < first:
         raise BadInputError(f'--to {last} is before --from {first}')
     with reading(options.path) as reader:
-        from consensual.storage.sqlite_schema import entry_to_json  # noqa: PLC0415 - as in `reading`
+        from consensual.storage.sqlite.schema import entry_to_json  # noqa: PLC0415 - as in `reading`
 
         reader.require_wal()
         _, first_index = reader.node() or NOTHING_WRITTEN
@@ -228,7 +228,7 @@ def readdress(options: argparse.Namespace) -> None:
                 f'nothing was written to {options.path}, so it has no log to keep: move it aside, '
                 'and start the node with an empty folder'
             )
-    from consensual.storage.sqlite_writer import Database  # noqa: PLC0415 - as in `reading`
+    from consensual.storage.sqlite.writer import Database  # noqa: PLC0415 - as in `reading`
 
     new = assign_to_node(old, options.address.id, token_hex(8))
     with closing(Database(options.path)) as database:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from consensual.storage.memory import MemoryStorage
 
 if TYPE_CHECKING:
-    from consensual.storage.sqlite import SQLiteStorage
+    from consensual.storage.sqlite.storage import SQLiteStorage
 
 __all__ = ['MemoryStorage', 'SQLiteStorage']
 
@@ -16,7 +16,7 @@ __all__ = ['MemoryStorage', 'SQLiteStorage']
 def __getattr__(name: str) -> Any:
     """Import `SQLiteStorage`. Python calls this for names that the module does not have yet."""
     if name == 'SQLiteStorage':
-        from consensual.storage.sqlite import SQLiteStorage  # noqa: PLC0415 - needs SQLite
+        from consensual.storage.sqlite.storage import SQLiteStorage  # noqa: PLC0415 - needs SQLite
 
         return SQLiteStorage
     raise AttributeError(f'module {__name__!r} has no attribute {name!r}')

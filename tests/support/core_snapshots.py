@@ -22,7 +22,7 @@ from consensual.raft.core.messages import (
     Request,
 )
 from consensual.raft.core.state import Settings
-from consensual.storage.stored_state import StoredState
+from consensual.storage.memory import StoredState
 from tests.support.core import Core
 from tests.support.core_cluster import Cluster
 from tests.support.core_values import (

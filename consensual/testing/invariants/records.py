@@ -27,7 +27,7 @@ from consensual.raft.records import (
     unpack,
 )
 from consensual.raft.sansio import Effects, Log, Request, State
-from consensual.storage.stored_state import StoredState
+from consensual.storage.memory import StoredState
 from consensual.testing.simulation.disk import Disk, holds
 
 CommandKey = tuple[str, str]

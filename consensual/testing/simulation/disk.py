@@ -15,7 +15,7 @@ from typing import Optional
 
 from consensual.raft import HardState, Stored, Write
 from consensual.raft.errors import StorageLocked
-from consensual.storage.stored_state import StoredState
+from consensual.storage.memory import StoredState
 from consensual.testing.simulation.process import Process
 from consensual.testing.simulation.virtual_clock import VirtualClock
 

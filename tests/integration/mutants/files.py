@@ -2,9 +2,9 @@
 
 from tests.integration.mutants.mutant import Edit, Mutant
 
-SQLITE_WRITER = '../storage/sqlite_writer.py'
-SQLITE_READER = '../storage/sqlite_reader.py'
-SQLITE_PATHS = '../storage/sqlite_paths.py'
+SQLITE_WRITER = '../storage/sqlite/writer.py'
+SQLITE_READER = '../storage/sqlite/reader.py'
+SQLITE_PATHS = '../storage/sqlite/files.py'
 DISCARD = '../cli/discard.py'
 
 MISSING_TESTS = 'tests/unit/storage/test_sqlite_missing_wal.py'

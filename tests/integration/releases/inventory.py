@@ -26,7 +26,7 @@ from consensual.raft.driver.reports import MemberReport
 from consensual.raft.driver.status import NodeStatus
 from consensual.raft.errors import InvalidParameters
 from consensual.raft.interfaces import Context
-from consensual.storage import sqlite_schema
+from consensual.storage.sqlite import schema
 from consensual.testing.traces import codec
 
 Inventory = dict[str, list[str]]
@@ -100,7 +100,7 @@ def take_inventory() -> Inventory:
     """Return what the present code has."""
     machine = ObjectMachine(Counter())
     return {
-        'file formats': [str(number + 1) for number in range(sqlite_schema.LATEST_FORMAT)],
+        'file formats': [str(number + 1) for number in range(schema.LATEST_FORMAT)],
         'state of KeyValueStore': [str(number + 1) for number in range(store.FORMAT)],
         'trace formats': [str(codec.FORMAT_VERSION)],
         'message versions': [str(messages.PROTOCOL_VERSION)],

@@ -16,7 +16,7 @@ pytestmark = [
 DATABASE = """
 import gc, signal, warnings
 warnings.simplefilter("ignore")  # later versions of Python warn of fork()
-from consensual.storage.sqlite_writer import Database
+from consensual.storage.sqlite.writer import Database
 
 database = Database(Path(sys.argv[1]))
 database.load()

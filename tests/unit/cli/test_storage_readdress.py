@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from consensual.raft import NodeStatus, Write
 from consensual.raft.errors import StorageCorrupted, StorageMismatch
-from consensual.storage.sqlite_writer import Database
+from consensual.storage.sqlite.writer import Database
 from tests.support.cluster import ELECTION_TIMEOUT, Cluster, url_of, urls_of
 from tests.support.marks import in_virtual_time
 from tests.unit.cli.served_cluster import Output, run

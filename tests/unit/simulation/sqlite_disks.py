@@ -14,7 +14,7 @@ from typing import Any, ClassVar, Optional
 
 from consensual.raft.core.effects import Stored, Write
 from consensual.raft.errors import StorageError
-from consensual.storage.sqlite_writer import Database
+from consensual.storage.sqlite.writer import Database
 from consensual.testing.simulation.disk import Disk, MountedDisk
 from consensual.testing.simulation.process import Process
 from consensual.testing.simulation.simulation import Simulation

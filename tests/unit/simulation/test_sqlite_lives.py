@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from consensual.raft.core.effects import Stored, Write
 from consensual.raft.errors import StorageError
-from consensual.storage import sqlite_reader, sqlite_writer
+from consensual.storage.sqlite import reader, writer
 from consensual.testing.conformance.storage_under_test import StorageModel, random_write
 from consensual.testing.faults import Crash, CrashAtWrite, FailWrite, Fault, FillDisk, Stop
 from consensual.testing.faults.schedules import ScheduledFault
@@ -58,9 +58,9 @@ def use_connections(monkeypatch: pytest.MonkeyPatch) -> Iterator[Use]:
     def use(kind: type[Connection]) -> None:
         monkeypatch.setattr(sqlite3, 'connect', partial(connect, factory=kind))
 
-    monkeypatch.setattr(sqlite_writer, 'PREALLOCATION_FRAMES', 4)
-    monkeypatch.setattr(sqlite_writer, 'CHECKPOINT_FRAMES', 8)
-    monkeypatch.setattr(sqlite_reader, 'PREALLOCATED_WAL_SIZE', 100_000)
+    monkeypatch.setattr(writer, 'PREALLOCATION_FRAMES', 4)
+    monkeypatch.setattr(writer, 'CHECKPOINT_FRAMES', 8)
+    monkeypatch.setattr(reader, 'PREALLOCATED_WAL_SIZE', 100_000)
     monkeypatch.setattr(os, 'fsync', id)  # `id` accepts any argument and does nothing
     use(Connection)
     yield use

@@ -27,7 +27,7 @@ from consensual.raft.core.messages import (
 from consensual.raft.core.progress import Progress
 from consensual.raft.core.roles import Follower, Leader
 from consensual.raft.core.state import Settings, State
-from consensual.storage.stored_state import StoredState
+from consensual.storage.memory import StoredState
 from consensual.testing.invariants.records import (
     Applied,
     PreviousTurn,

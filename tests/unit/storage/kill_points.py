@@ -14,7 +14,7 @@ import pytest
 from msgspec import Struct
 
 from consensual.raft import Stored
-from consensual.storage.sqlite_writer import Database
+from consensual.storage.sqlite.writer import Database
 from tests.unit.storage.sqlite_files import FRAME, wal_of
 
 PAGE = 4096

@@ -12,8 +12,8 @@ from consensual.raft.core.configuration import Configuration, Member
 from consensual.raft.core.effects import Snapshot
 from consensual.raft.core.log import Command, NoOp, OpenSession, Reconfiguration
 from consensual.storage import SQLiteStorage
-from consensual.storage.sqlite_paths import wal_of
-from consensual.storage.sqlite_schema import meta_row
+from consensual.storage.sqlite.files import wal_of
+from consensual.storage.sqlite.schema import meta_row
 
 ALICE = Member('alice:1', 'http://alice:1', 'incarnation of alice')
 HARD_STATE = HardState(

@@ -11,8 +11,8 @@ from msgspec.structs import replace
 
 from consensual.raft.errors import StorageCorrupted, StorageError, StorageFailed, StorageFull
 from consensual.storage.backup import check_writable, read_backup, write_backup
-from consensual.storage.sqlite_paths import wal_of
-from consensual.storage.sqlite_writer import Database
+from consensual.storage.sqlite.files import wal_of
+from consensual.storage.sqlite.writer import Database
 from tests.unit.storage.sqlite_files import HARD_STATE, SNAPSHOT, STORED, make
 
 DATA = Random(1).randbytes(600_000)  # three pieces

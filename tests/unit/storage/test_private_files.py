@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from consensual.raft.errors import StorageFailed
-from consensual.storage import sqlite_reader
+from consensual.storage.sqlite import reader
 from tests.unit.storage.sqlite_files import files_beside, load, loaded, make
 
 pytestmark = [
@@ -52,7 +52,7 @@ async def test_new_files_are_private_from_the_beginning(
         found.append(stat.S_IMODE(path.stat().st_mode))
         return connect(*arguments, **options)
 
-    monkeypatch.setattr(sqlite_reader.sqlite3, 'connect', observe)
+    monkeypatch.setattr(reader.sqlite3, 'connect', observe)
     await make(path)
     assert found == [0o600]
     assert modes(path) == {'node.db': 0o600}

@@ -19,7 +19,7 @@ from consensual.raft import Write
 from consensual.raft.core.log import Command
 from consensual.raft.errors import InvalidParameters, StorageFailed, StorageFull, StorageLocked
 from consensual.storage import SQLiteStorage
-from consensual.storage.sqlite_writer import Database
+from consensual.storage.sqlite.writer import Database
 from tests.support.heap import only_new_objects
 from tests.unit.storage.sqlite_files import (
     HARD_STATE,
@@ -403,7 +403,7 @@ async def test_full_disk_fails_this_write_and_all_later_ones(tmp_path: Path, lim
 
 async def test_sqlite_error_for_a_full_disk_becomes_storage_full(tmp_path: Path) -> None:
     """SQLite reports `SQLITE_FULL` if there is no space for a single byte."""
-    from consensual.storage.sqlite_errors import to_storage_error  # noqa: PLC0415 - no public name
+    from consensual.storage.sqlite.errors import to_storage_error  # noqa: PLC0415 - no public name
 
     with closing(sqlite3.connect(tmp_path / 'small.db')) as connection:
         connection.execute('PRAGMA max_page_count = 2')

@@ -10,9 +10,9 @@ from msgspec.structs import replace
 
 from consensual.raft import Write
 from consensual.raft.errors import StorageCorrupted, StorageError, StorageFailed
-from consensual.storage import sqlite_schema as records
-from consensual.storage import sqlite_writer
-from consensual.storage.sqlite_writer import Database
+from consensual.storage.sqlite import schema as records
+from consensual.storage.sqlite import writer
+from consensual.storage.sqlite.writer import Database
 from tests.unit.storage.kill_points import recorded
 from tests.unit.storage.sqlite_files import (
     FRAME,
@@ -257,7 +257,7 @@ async def test_frames_of_an_earlier_torn_write_are_not_reported_as_damage(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """After two power cuts, valid frames of the first write can follow the torn second write."""
-    monkeypatch.setattr(sqlite_writer, 'CHECKPOINT_FRAMES', 1)
+    monkeypatch.setattr(writer, 'CHECKPOINT_FRAMES', 1)
     path = tmp_path / 'node.db'
     with closing(Database(path)) as database:
         database.load()

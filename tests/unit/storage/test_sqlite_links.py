@@ -15,9 +15,10 @@ from pathlib import Path
 import pytest
 
 from consensual.raft.errors import StorageCorrupted, StorageFailed
-from consensual.storage import SQLiteStorage, sqlite, sqlite_reader
+from consensual.storage import SQLiteStorage
 from consensual.storage.backup import check_writable
-from consensual.storage.sqlite_writer import Database
+from consensual.storage.sqlite import reader, storage
+from consensual.storage.sqlite.writer import Database
 from tests.unit.storage.kill_points import load
 from tests.unit.storage.sqlite_files import (
     FRAME,
@@ -33,7 +34,7 @@ pytestmark = pytest.mark.skipif(os.name != 'posix', reason='SQLite follows links
 WRITE_AND_DIE = """
 import os, signal, sys
 from pathlib import Path
-from consensual.storage.sqlite_writer import Database
+from consensual.storage.sqlite.writer import Database
 from tests.unit.storage.sqlite_files import append
 
 database = Database(Path(sys.argv[1]))
@@ -142,7 +143,7 @@ def test_torn_write_is_erased_at_the_start(
     make_files_of_killed_node(target)
     frames = (written_in(log.read_bytes()) - 32) // FRAME
     damage(log, frames)
-    monkeypatch.setattr('consensual.storage.sqlite_writer.checkpoint', lambda _: None)
+    monkeypatch.setattr('consensual.storage.sqlite.writer.checkpoint', lambda _: None)
     with closing(Database(link)) as database:
         database.load()
         assert written_in(log.read_bytes()) == 32 + (frames - 1) * FRAME
@@ -168,7 +169,7 @@ def test_name_of_a_new_target_is_made_durable(
     link: Path, target: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     synced: list[Path] = []
-    monkeypatch.setattr(sqlite_reader, 'sync_directory', synced.append)
+    monkeypatch.setattr(reader, 'sync_directory', synced.append)
     load(link)
     assert synced == [target.parent]
 
@@ -178,7 +179,7 @@ def test_files_and_disk_of_the_target_are_measured(
 ) -> None:
     free = {link.parent: 1, target.parent: 2}
     usage = shutil.disk_usage(link.parent)
-    monkeypatch.setattr(sqlite, 'disk_usage', lambda folder: usage._replace(free=free[folder]))
+    monkeypatch.setattr(storage, 'disk_usage', lambda folder: usage._replace(free=free[folder]))
     make_files_of_killed_node(target)
     assert SQLiteStorage(link).measure_disk() == (target.stat().st_size + log.stat().st_size, 2)
 
@@ -195,7 +196,7 @@ def test_open_storage_keeps_its_files_if_the_link_is_changed(
         link.symlink_to('new.db')
         database.write(append(1))
         database.checkpoint_if_due()
-        assert log.stat().st_size == sqlite_reader.PREALLOCATED_WAL_SIZE
+        assert log.stat().st_size == reader.PREALLOCATED_WAL_SIZE
     assert files_beside(target) == ['target.db']
     assert [file.stat().st_size for file in tmp_path.glob('new.db-*')] == [0, 0]
 

@@ -12,8 +12,9 @@ from msgspec.structs import replace
 from consensual.raft import Entry, Stored, Write
 from consensual.raft.core.log import Command
 from consensual.raft.errors import StorageCorrupted
-from consensual.storage import MemoryStorage, sqlite_schema
-from consensual.storage.sqlite_writer import Database
+from consensual.storage import MemoryStorage
+from consensual.storage.sqlite import schema
+from consensual.storage.sqlite.writer import Database
 from tests.unit.storage.kill_points import load, recorded
 from tests.unit.storage.sqlite_files import (
     ENTRIES,
@@ -62,8 +63,8 @@ def model_of(writes: Sequence[Write]) -> Optional[Stored]:
 def rows_of(path: Path) -> list[tuple[int, int]]:
     """Return the index of the last entry, and the number of entries, of each row."""
     with closing(sqlite3.connect(path)) as connection:
-        rows = connection.execute(sqlite_schema.SELECT_LOG).fetchall()
-    return [(row[0], len(sqlite_schema.entries_of(row))) for row in rows]
+        rows = connection.execute(schema.SELECT_LOG).fetchall()
+    return [(row[0], len(schema.entries_of(row))) for row in rows]
 
 
 @pytest.mark.parametrize('log_start', [2, 4, 7, 9, 10, 12])
@@ -118,8 +119,8 @@ def test_kill_at_any_moment_leaves_the_log_before_or_after_a_write(
 
 def test_large_write_is_split_into_several_rows(tmp_path: Path) -> None:
     """A row ends with the entry with which it reaches `LOG_ROW_BYTES`."""
-    large = Entry(1, 1.0, Command(1, 1, 1, 'act', 'x' * sqlite_schema.LOG_ROW_BYTES))
-    half = Entry(1, 1.0, Command(1, 1, 1, 'act', 'x' * (sqlite_schema.LOG_ROW_BYTES // 2)))
+    large = Entry(1, 1.0, Command(1, 1, 1, 'act', 'x' * schema.LOG_ROW_BYTES))
+    half = Entry(1, 1.0, Command(1, 1, 1, 'act', 'x' * (schema.LOG_ROW_BYTES // 2)))
     writes = [Write(1, HARD_STATE, 1, [half, half, large, half, NEW, NEW, NEW])]
     path = write_all(tmp_path / 'node.db', writes)
     assert load(path) == model_of(writes)
@@ -140,7 +141,7 @@ def test_damaged_row_is_not_written_again_with_a_valid_checksum(tmp_path: Path) 
         for write in LOG:
             database.write(write)
         with pytest.MonkeyPatch.context() as patch:  # as if the disk returned other bytes
-            patch.setattr(sqlite_schema, 'has_valid_checksum', lambda _: False)
+            patch.setattr(schema, 'has_valid_checksum', lambda _: False)
             with pytest.raises(StorageCorrupted, match='the row of log entry 4 fails'):
                 database.write(Write(4, None, 4, [NEW]))
         with pytest.raises(StorageCorrupted, match='an earlier write failed'):
@@ -150,7 +151,7 @@ def test_damaged_row_is_not_written_again_with_a_valid_checksum(tmp_path: Path) 
 
 def test_stored_text_of_entries_does_not_change() -> None:
     """Later versions must read it. A new field of an entry needs a default value."""
-    ((_, data, _),) = sqlite_schema.log_rows(4, ENTRIES)
+    ((_, data, _),) = schema.log_rows(4, ENTRIES)
     assert data.decode() == (
         '[[5,1.25,["noop"]],'
         '[6,2.5,["session","opener"]],'

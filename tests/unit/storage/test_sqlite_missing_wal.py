@@ -13,8 +13,8 @@ import pytest
 from msgspec.structs import replace
 
 from consensual.raft.errors import StorageCorrupted, StorageFailed
-from consensual.storage import sqlite_reader, sqlite_writer
-from consensual.storage.sqlite_writer import Database
+from consensual.storage.sqlite import reader, writer
+from consensual.storage.sqlite.writer import Database
 from tests.unit.storage.kill_points import Files, Recorder, load, recorded
 from tests.unit.storage.sqlite_files import (
     SNAPSHOT,
@@ -130,7 +130,7 @@ def check(files: Files, copy: Path) -> int:
 @pytest.fixture(name='kill_points')
 def provide_kill_points(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[Files]:
     """Return all states in which `write_in_two_runs` could be killed."""
-    monkeypatch.setattr(sqlite_writer, 'CHECKPOINT_FRAMES', 3)
+    monkeypatch.setattr(writer, 'CHECKPOINT_FRAMES', 3)
     with recorded(tmp_path / 'node.db', monkeypatch) as recorder:
         write_in_two_runs(tmp_path / 'node.db', recorder)
     return [*recorder.kill_points()]
@@ -171,7 +171,7 @@ def merge(path: Path) -> Path:
 def test_copy_that_another_program_merged_is_complete_after_each_write_and_checkpoint(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(sqlite_writer, 'CHECKPOINT_FRAMES', 3)
+    monkeypatch.setattr(writer, 'CHECKPOINT_FRAMES', 3)
     with closing(Database(tmp_path / 'node.db')) as database:
         database.load()
         for number in range(1, 10):
@@ -213,7 +213,7 @@ def test_start_of_an_older_version_after_a_kill_changes_nothing(
             continue  # the older version would create the tables
         path = files.write(tmp_path / 'killed.db')
         with monkeypatch.context() as patch:
-            patch.setattr(sqlite_reader, 'LATEST_FORMAT', 1)
+            patch.setattr(reader, 'LATEST_FORMAT', 1)
             with pytest.raises(StorageFailed, match='use the version that wrote the file'):
                 load(path)
         assert count_commands(load(path)) in range(files.acknowledged, files.acknowledged + 2)
@@ -238,7 +238,7 @@ def test_log_of_another_copy_is_refused_and_kept(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_log_older: bool
 ) -> None:
     """SQLite would mix pages of two states, and load data that the node never had."""
-    monkeypatch.setattr(sqlite_writer, 'CHECKPOINT_FRAMES', 1)
+    monkeypatch.setattr(writer, 'CHECKPOINT_FRAMES', 1)
     path = tmp_path / 'node.db'
     with closing(Database(path)) as database:
         database.load()

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from consensual.storage import sqlite_writer
-from consensual.storage.sqlite_writer import Database
+from consensual.storage.sqlite import writer
+from consensual.storage.sqlite.writer import Database
 from tests.unit.storage.kill_points import Files, Recorder, recorded
 from tests.unit.storage.sqlite_files import append, count_commands
 
@@ -22,7 +22,7 @@ HEADER = 32
 
 @pytest.fixture(autouse=True)
 def _frequent_checkpoints(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sqlite_writer, 'CHECKPOINT_FRAMES', 3)
+    monkeypatch.setattr(writer, 'CHECKPOINT_FRAMES', 3)
 
 
 def check(files: Files, copy: Path) -> None:

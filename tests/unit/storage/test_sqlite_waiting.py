@@ -9,8 +9,8 @@ import pytest
 from consensual.raft import Write
 from consensual.raft.core.log import Command, Entry
 from consensual.raft.errors import StorageFailed
-from consensual.storage import sqlite
-from consensual.storage.sqlite_writer import Database
+from consensual.storage.sqlite import storage as sqlite
+from consensual.storage.sqlite.writer import Database
 from tests.unit.storage.sqlite_files import loaded, make
 
 pytestmark = pytest.mark.asyncio

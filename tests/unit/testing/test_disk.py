@@ -12,7 +12,7 @@ from consensual.raft.core.configuration import Configuration
 from consensual.raft.core.effects import HardState, Snapshot, Stored, Write
 from consensual.raft.core.log import Entry, NoOp, Reconfiguration
 from consensual.raft.errors import StorageLocked
-from consensual.storage.stored_state import StoredState
+from consensual.storage.memory import StoredState
 from consensual.testing.simulation.disk import Disk, MountedDisk
 from consensual.testing.simulation.process import Process
 from consensual.testing.simulation.virtual_clock import VirtualClock

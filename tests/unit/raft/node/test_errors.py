@@ -15,7 +15,7 @@ from consensual.machines import KeyValueStore, watch
 from consensual.raft import MessageKind, Node, communication, errors
 from consensual.raft.errors import ConsensualError, NodeStopped
 from consensual.storage import MemoryStorage, SQLiteStorage
-from consensual.storage.sqlite_errors import to_storage_error
+from consensual.storage.sqlite.errors import to_storage_error
 from tests.support.cluster import (
     ELECTION_TIMEOUT,
     Cluster,

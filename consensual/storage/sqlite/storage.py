@@ -21,9 +21,9 @@ from consensual._host.threads import own_threads
 from consensual.raft.errors import InvalidParameters, StorageFailed, StorageLocked
 from consensual.raft.interfaces import Stored, Write
 from consensual.raft.records import payload_size
-from consensual.storage.sqlite_paths import target_of, wal_of
-from consensual.storage.sqlite_schema import PIECE_BYTES
-from consensual.storage.sqlite_writer import Database
+from consensual.storage.sqlite.files import target_of, wal_of
+from consensual.storage.sqlite.schema import PIECE_BYTES
+from consensual.storage.sqlite.writer import Database
 
 WAIT_LIMIT = 0.001
 """Maximum seconds for which the event loop blocks on a small write, if the last one took less.

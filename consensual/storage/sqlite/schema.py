@@ -25,7 +25,7 @@ from consensual.raft.records import (
 )
 
 FORMAT = 2
-"""The version of the tables below. Files of format 1 are converted: see `sqlite_format_1`."""
+"""The version of the tables below. Files of format 1 are converted: see `format_1`."""
 
 LATEST_FORMAT = RELEASE + 1
 """The highest format that this release can read; see `format_of`."""

@@ -17,12 +17,12 @@ from msgspec import Struct
 from consensual._host.fork import at_fork, never_free
 from consensual.raft import Entry, HardState, Snapshot, Stored, Write
 from consensual.raft.errors import InvariantViolated, StorageError, StorageFailed, StorageFull
-from consensual.storage import sqlite_format_1
-from consensual.storage import sqlite_schema as records
 from consensual.storage.log_range import LogRange, erases_snapshot
-from consensual.storage.sqlite_errors import corrupted, to_storage_error
-from consensual.storage.sqlite_paths import shared_memory_of, target_of, wal_of
-from consensual.storage.sqlite_reader import (
+from consensual.storage.sqlite import format_1
+from consensual.storage.sqlite import schema as records
+from consensual.storage.sqlite.errors import corrupted, to_storage_error
+from consensual.storage.sqlite.files import shared_memory_of, target_of, wal_of
+from consensual.storage.sqlite.reader import (
     CHECKPOINT_FRAMES,
     PAGE_SIZE,
     Reader,
@@ -30,8 +30,8 @@ from consensual.storage.sqlite_reader import (
     open_exclusive,
     preallocate_wal,
 )
-from consensual.storage.sqlite_schema import FORMAT, Row
-from consensual.storage.sqlite_wal import clear_torn_end
+from consensual.storage.sqlite.schema import FORMAT, Row
+from consensual.storage.sqlite.wal import clear_torn_end
 
 ENTRIES_PER_PAGE = 32
 """Estimated number of small entries in one page. Deleting them changes that page."""
@@ -236,7 +236,7 @@ class Database:
         """
         try:
             if file_format < FORMAT:
-                sqlite_format_1.convert(connection, stored)
+                format_1.convert(connection, stored)
             checkpoint(connection)
         except sqlite3.Error as error:
             raise to_storage_error(error, self._path, 'preparing') from error

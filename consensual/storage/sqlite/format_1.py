@@ -11,8 +11,8 @@ import msgspec
 
 from consensual.raft import Entry, Stored
 from consensual.raft.records import Command, NoOp, OpenSession, Payload
-from consensual.storage import sqlite_schema as records
-from consensual.storage.sqlite_schema import FORMAT, Row
+from consensual.storage.sqlite import schema as records
+from consensual.storage.sqlite.schema import FORMAT, Row
 
 SELECT_LOG = (
     'SELECT idx, term, time, kind, session, sequence, lowest, action, parameters, checksum '

@@ -1,7 +1,7 @@
 """The SQLite file of a storage: opens it, checks and copies its write-ahead log, reads its records.
 
 SQLite appends each transaction to the write-ahead log, a second file. A checkpoint copies the
-changed pages from there into the main file. See `sqlite_writer` for how entries and snapshots are
+changed pages from there into the main file. See `writer` for how entries and snapshots are
 written.
 """
 
@@ -16,13 +16,12 @@ from typing import Any, Optional
 from consensual import __version__
 from consensual.raft import Entry, HardState, Snapshot, Stored
 from consensual.raft.errors import StorageError, StorageFailed
-from consensual.storage import sqlite_format_1
-from consensual.storage import sqlite_schema as records
-from consensual.storage.private_files import create_private, make_private
-from consensual.storage.sqlite_errors import corrupted, is_damage, missing_wal, to_storage_error
-from consensual.storage.sqlite_paths import shared_memory_of, wal_of
-from consensual.storage.sqlite_schema import APPLICATION_ID, FORMAT, LATEST_FORMAT, Row
-from consensual.storage.sqlite_wal import damaged_frame, has_frame, restore_header
+from consensual.storage.sqlite import format_1
+from consensual.storage.sqlite import schema as records
+from consensual.storage.sqlite.errors import corrupted, is_damage, missing_wal, to_storage_error
+from consensual.storage.sqlite.files import create_private, make_private, shared_memory_of, wal_of
+from consensual.storage.sqlite.schema import APPLICATION_ID, FORMAT, LATEST_FORMAT, Row
+from consensual.storage.sqlite.wal import damaged_frame, has_frame, restore_header
 
 PAGE_SIZE = 4096
 """Bytes of a database page. The write-ahead log consists of frames, each with a changed page."""
@@ -409,7 +408,7 @@ class Reader:
         """Yield the entries of the log from `first_index` on, and check that none is missing."""
         select, entries_of = records.SELECT_LOG, records.entries_of
         if self.format == 1:
-            select, entries_of = sqlite_format_1.SELECT_LOG, sqlite_format_1.entries_of
+            select, entries_of = format_1.SELECT_LOG, format_1.entries_of
         expected = first_index  # the index of the next entry; the rows are sorted by index
 
         def name(row: Row) -> str:

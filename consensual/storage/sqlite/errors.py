@@ -17,7 +17,7 @@ from consensual.raft.errors import (
     StorageFull,
     StorageLocked,
 )
-from consensual.storage.sqlite_paths import target_of, wal_of
+from consensual.storage.sqlite.files import target_of, wal_of
 
 _NO_SPACE = {errno.ENOSPC, errno.EFBIG, getattr(errno, 'EDQUOT', errno.ENOSPC)}
 """The error numbers of a full disk, of the file size limit, and of a quota (not on Windows)."""
