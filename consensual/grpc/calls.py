@@ -17,7 +17,7 @@ from consensual.http.etcd import EtcdApi
 from consensual.http.etcd.errors import INTERNAL, UNAVAILABLE, EtcdError, invalid
 from consensual.http.limits import SEND_TIMEOUT
 from consensual.http.requests import BODY_TIMEOUT
-from consensual.machines.transactions import TOO_LARGE
+from consensual.machines.kv.transactions import TOO_LARGE
 
 Context = aio.ServicerContext[bytes, bytes]
 

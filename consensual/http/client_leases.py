@@ -9,8 +9,8 @@ from hashlib import sha256
 from typing import TYPE_CHECKING, Any, Optional
 
 from consensual.leases import PREFIX, RELEASE_TIMEOUT, Lease, LockLease
-from consensual.machines.queues import TURN
-from consensual.machines.store import parse_record, to_latin
+from consensual.machines.kv.store import parse_record, to_latin
+from consensual.machines.lock import TURN
 from consensual.raft.errors import (
     ClusterError,
     InvalidParameters,
@@ -104,7 +104,7 @@ class KeyValueLease(Lease):
     """A lease of a key in a `KeyValueStore`. The key exists while the lock is held.
 
     Each waiting client creates a key, its place in the queue; the oldest place is first. Clients
-    follow the rules of `machines.queues` by themselves, because the store has no locks.
+    follow the rules of `machines.lock` by themselves, because the store has no locks.
     """
 
     def __init__(self, client: 'Client', timeout: float, name: str, ttl: float) -> None:

@@ -8,19 +8,19 @@ from typing import TYPE_CHECKING
 from consensual._compat import load_lazily
 
 if TYPE_CHECKING:
-    from consensual.machines.key_value import KeyValueStore
+    from consensual.machines.kv.machine import KeyValueStore
+    from consensual.machines.kv.store import parse_record
+    from consensual.machines.kv.watches import KeyChange, watch
     from consensual.machines.lock import Lock
-    from consensual.machines.store import parse_record
-    from consensual.machines.watches import KeyChange, watch
 else:
     __getattr__, __dir__ = load_lazily(
         __name__,
         {
-            'KeyChange': 'consensual.machines.watches',
-            'KeyValueStore': 'consensual.machines.key_value',
+            'KeyChange': 'consensual.machines.kv.watches',
+            'KeyValueStore': 'consensual.machines.kv.machine',
             'Lock': 'consensual.machines.lock',
-            'parse_record': 'consensual.machines.store',
-            'watch': 'consensual.machines.watches',
+            'parse_record': 'consensual.machines.kv.store',
+            'watch': 'consensual.machines.kv.watches',
         },
     )
 

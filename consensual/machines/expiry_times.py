@@ -8,7 +8,7 @@ from itertools import takewhile
 from math import inf
 from typing import Optional
 
-from consensual.machines.sorted_keys import SortedKeys
+from consensual.machines.kv.sorted_keys import SortedKeys
 
 STEP = 1024
 """Keys in one step of `ExpiryTimes.build`."""

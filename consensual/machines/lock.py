@@ -8,15 +8,261 @@ stored and expire, and `queues` for the order in which waiting callers get a loc
 """
 
 from collections.abc import Mapping
+from math import inf
 from typing import Any, Optional
 
+import msgspec
 from msgspec import Struct
 
+from consensual.machines.expiry_times import ExpiryTimes
 from consensual.machines.parameters import Index, Seconds, check_key, decode, first_number
-from consensual.machines.queues import ANYONE, Queues
-from consensual.machines.table import Table
+from consensual.raft.errors import InvalidParameters
 from consensual.raft.handlers import CommandHandler
 from consensual.raft.interfaces import Context, MachineHooks, Processor
+
+# The queues of locks: which of the waiting callers gets a free lock.
+#
+# A queue has a place for each caller that waits, in the order in which they asked. When the lock is
+# free, it is kept for the first caller for two seconds. After two seconds, the second caller can
+# take the lock, too, after four the third and the fourth, after six the next four, and so on. The
+# caller that takes the lock removes its own place and all earlier ones. So waiting callers need not
+# renew their places, and the lock is not kept for long, even if many of them have vanished
+# together.
+#
+# Callers that do not join the queue have one place together, `ANYONE`. It is added when one of them
+# is refused. Without it, they would never get a lock for which others always wait.
+
+
+TURN = 2.0
+"""Seconds for which a free lock is kept for the first caller, and then for each further group.
+
+A distant client needs some of this time to notice that the lock is free, and to send its command.
+"""
+
+WAITING_LIMIT = 10_000
+"""Maximum number of places in a queue. One more removes the oldest place."""
+
+ANYONE = ''
+"""The place of all callers that do not join the queue. No owner of a lock has this name."""
+
+
+class Queues:
+    """The queues of all locks by name. A queue without places does not exist.
+
+    A place is named after its caller. All three attributes are by the name of the lock:
+    `_places`: the places in order, each with a serial number. A number minus the first number is
+    how many places are ahead, including those that were removed from the middle.
+    `_free_at`: when the lock becomes free, or became free.
+    `_ends`: when all places will have had their turn, so that the queue can be removed.
+    """
+
+    def __init__(self) -> None:
+        self._places: dict[str, dict[str, int]] = {}
+        self._free_at: dict[str, float] = {}
+        self._ends = ExpiryTimes()
+
+    def has_place(self, name: str, place: str) -> bool:
+        """Return whether that place is in the queue of a lock."""
+        return place in self._places.get(name, ())
+
+    def first(self, name: str) -> str:
+        """Return the first place in the queue of a lock, which must exist."""
+        return next(iter(self._places[name]))
+
+    def turn(self, name: str, place: str) -> Optional[float]:
+        """Return when a place can have the lock if nothing else happens; None without a queue.
+
+        place: if it is not in the queue, it counts as coming after all others.
+        """
+        places = self._places.get(name)
+        if places is None:
+            return None
+        return self._free_at[name] + _delay(places, places.get(place))
+
+    def add(self, name: str, place: str, free_at: float = 0.0) -> None:
+        """Add a place at the end of the queue of a lock, unless the queue has it already.
+
+        free_at: when the lock becomes free. This counts only if there is no queue yet.
+        """
+        places = self._places.setdefault(name, {})
+        self._free_at.setdefault(name, free_at)
+        if place not in places:
+            places[place] = next(reversed(places.values()), 0) + 1
+            if len(places) > WAITING_LIMIT:
+                del places[next(iter(places))]
+        self._update(name)
+
+    def remove(self, name: str, place: str) -> bool:
+        """Remove a place. Return whether the queue had it."""
+        if not self.has_place(name, place):
+            return False
+        del self._places[name][place]
+        self._update(name)
+        return True
+
+    def remove_up_to(self, name: str, place: str) -> None:
+        """Remove a place, and all that come before it."""
+        if (places := self._places.get(name)) is None:
+            return
+        number = places.get(place, inf)
+        while places and places[first := next(iter(places))] <= number:
+            del places[first]
+        self._update(name)
+
+    def set_free_at(self, name: str, free_at: float) -> None:
+        """Set the time at which a lock becomes free."""
+        if name in self._places:
+            self._free_at[name] = free_at
+            self._update(name)
+
+    def remove_ended(self, time: float) -> None:
+        """Remove the queues whose places have all had their turn by that time."""
+        if self._places:
+            for name in self._ends.pop_expired(time):
+                del self._places[name], self._free_at[name]
+
+    def _update(self, name: str) -> None:
+        """Set when the queue ends. Remove it if it is empty."""
+        if places := self._places.get(name):
+            self._ends.put(name, self._free_at[name] + _delay(places, None))
+        elif places is not None:
+            del self._places[name], self._free_at[name]
+            self._ends.discard(name)
+
+    def snapshot(self) -> dict[str, Any]:
+        """Return a copy as JSON types."""
+        return {name: [self._free_at[name], {**places}] for name, places in self._places.items()}
+
+    def restore(self, value: Any) -> None:
+        """Add the queues of a snapshot. Raises `InvalidParameters` if it is not valid."""
+        try:
+            for name, (free_at, places) in value.items():
+                self._places[name], self._free_at[name] = dict(places), float(free_at)
+                self._update(name)
+        except (AttributeError, TypeError, ValueError) as error:
+            raise InvalidParameters(f'invalid queues in the snapshot of a Lock: {error}') from error
+
+
+def _delay(places: dict[str, int], number: Optional[int]) -> float:
+    """Return for how many seconds a free lock is kept for earlier places.
+
+    number: the serial number of the place; None for a place after all others.
+    """
+    first = next(iter(places.values()))
+    last = next(reversed(places.values()))
+    return TURN * ((last + 1 if number is None else number) - first).bit_length()
+
+
+# A table with keys that expire, in which `Lock` keeps its locks.
+#
+# The table does not read a clock: its time is that of the latest command. So a key expires at the
+# same command on every node.
+
+
+MAX_EXPIRED_PER_COMMAND = 64
+"""Maximum number of expired records that one command removes."""
+
+Entry = tuple[int, Any]
+"""The index of a command, and a value. For a `Lock`, these are the token and the owner."""
+
+_encode = msgspec.json.Encoder().encode
+_decoder: msgspec.json.Decoder[Entry] = msgspec.json.Decoder(Entry)
+
+
+class Table:
+    """Values by key, each with an expiry time.
+
+    Each entry is stored as a record: its JSON text. So a reader gets a copy of its own, and a
+    snapshot does not have to copy the values.
+
+    All methods treat an expired entry as missing. Its record is removed later: each command removes
+    only some expired records, so that no command takes long. Nodes may do this at different
+    commands, which changes no result.
+
+    time: the time of the latest command, in seconds of the cluster's clock (see `Context.time`).
+    """
+
+    def __init__(self) -> None:
+        self.time = 0.0
+        self._records: dict[str, str] = {}
+        self._expiries = ExpiryTimes()
+
+    def __repr__(self) -> str:
+        return f'Table({len(self._records)} records at {self.time:.3f} s)'
+
+    def advance(self, time: float) -> None:
+        """Set the time to that of the present command, and remove some expired records."""
+        self.time = time
+        for key in self._expiries.pop_expired(time, MAX_EXPIRED_PER_COMMAND):
+            del self._records[key]
+
+    def find(self, key: str) -> Optional[Entry]:
+        """Return the entry of a key; None if it is missing or expired."""
+        record = self._records.get(key)
+        if record is None or self._expiries.is_expired(key, self.time):
+            return None
+        return _decoder.decode(record)
+
+    def remaining(self, key: str) -> float:
+        """Return the seconds until an existing key expires."""
+        return self.expires_at(key) - self.time
+
+    def expires_at(self, key: str) -> float:
+        """Return when an existing key expires, by the cluster's clock."""
+        return self._expiries.instants[key]
+
+    def write(self, key: str, value: Any, index: int, ttl: float) -> None:
+        """Set the value of a key.
+
+        index: stored with the value: see `Entry`.
+        ttl: seconds until the key expires.
+        """
+        self._records[key] = _encode((index, value)).decode()
+        self._expiries.put(key, self.time + ttl)
+
+    def delete(self, key: str) -> bool:
+        """Delete a key; return whether it existed and had not expired."""
+        if key not in self._records:
+            return False
+        existed = not self._expiries.is_expired(key, self.time)
+        self._expiries.discard(key)
+        del self._records[key]
+        return existed
+
+    def snapshot(self) -> dict[str, Any]:
+        """Return a copy of the state as JSON types, without expired entries."""
+        records, expiries = dict(self._records), dict(self._expiries.instants)
+        for key in self._expiries.expired_keys(self.time):
+            del records[key], expiries[key]
+        return {'time': self.time, 'records': records, 'expiries': expiries}
+
+    def restore(self, value: Any) -> None:
+        """Replace the state by that of a snapshot.
+
+        Raises `InvalidParameters`, and changes nothing, if the value is not a snapshot.
+        """
+        if not is_table_snapshot(value) or value['records'].keys() != value['expiries'].keys():
+            raise InvalidParameters(
+                'invalid snapshot: expected {time, records, expiries}; restore it with the class '
+                'of state machine that made it'
+            )
+        self.time, self._records = value['time'], dict(value['records'])
+        self._expiries = ExpiryTimes(dict(value['expiries']))
+
+
+def is_table_snapshot(value: Any) -> bool:
+    """Return whether the value has the form of a snapshot of a `Table`.
+
+    Early snapshots of `KeyValueStore` have it, too. Only they contain keys without an expiry time.
+    """
+    match value:
+        case {'time': float(), 'records': dict(records), 'expiries': dict(expiries), **others}:
+            texts, instants = map(type, records.values()), map(type, expiries.values())
+            return not others and {*texts} <= {str} and {*instants} <= {float}
+    return False
+
+
+# Replicated locks with leases and fencing tokens.
 
 
 class _Name(Struct, forbid_unknown_fields=True):

@@ -1,7 +1,7 @@
 """The requests of etcd's API and their routes in JSON, for a node with a `KeyValueStore`.
 
-Each request becomes a command or a query of the state machine; see `machines.transactions` for the
-rules of etcd. Reads are linearizable unless a client asks for a `serializable` one.
+Each request becomes a command or a query of the state machine; see `machines.kv.transactions` for
+the rules of etcd. Reads are linearizable unless a client asks for a `serializable` one.
 
 `consensual.grpc` serves the same requests, through `EtcdApi.calls` and `EtcdApi.streams`.
 """
@@ -44,9 +44,9 @@ from consensual.http.public_requests import mark_as_public
 from consensual.http.requests import read_body
 from consensual.http.responses import Handler
 from consensual.http.unread_answers import UnreadAnswers
-from consensual.machines.key_value import LEASE_LIMIT
+from consensual.machines.kv.machine import LEASE_LIMIT
+from consensual.machines.kv.transactions import COMPACTED, Operation, Transaction
 from consensual.machines.parameters import ENCODED_LIMIT
-from consensual.machines.transactions import COMPACTED, Operation, Transaction
 from consensual.raft.errors import ConsensualError
 
 if TYPE_CHECKING:

@@ -13,8 +13,8 @@ from msgspec import Raw
 
 from consensual import raft
 from consensual.http.etcd.errors import invalid
+from consensual.machines.kv.transactions import TOO_LARGE, Put, Transaction, count_bytes, to_base64
 from consensual.machines.parameters import REQUEST_LIMIT
-from consensual.machines.transactions import TOO_LARGE, Put, Transaction, count_bytes, to_base64
 from consensual.raft.parameters import SIZE_LIMIT
 
 SHORT_COMMAND = 1 << 10

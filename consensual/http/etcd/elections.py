@@ -20,10 +20,10 @@ from consensual.http.etcd.errors import UNKNOWN, EtcdError
 from consensual.http.etcd.requests import characters, integer, message_reader
 from consensual.http.etcd.streams import Send
 from consensual.http.etcd.watch import find_changes
-from consensual.machines.history import Change
-from consensual.machines.key_value import end_of
-from consensual.machines.store import parse_record
-from consensual.machines.transactions import (
+from consensual.machines.kv.history import Change
+from consensual.machines.kv.machine import end_of
+from consensual.machines.kv.store import parse_record
+from consensual.machines.kv.transactions import (
     COMPACTED,
     Compare,
     Delete,
@@ -32,7 +32,7 @@ from consensual.machines.transactions import (
     Range,
     Transaction,
 )
-from consensual.machines.watches import POLL_TIME
+from consensual.machines.kv.watches import POLL_TIME
 from consensual.raft.errors import ConsensualError
 
 DEFAULT_TTL = 60

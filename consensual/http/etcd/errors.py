@@ -2,8 +2,8 @@
 
 from collections.abc import Mapping
 
-from consensual.machines.key_value import LEASE_EXISTS
-from consensual.machines.transactions import COMPACTED, FUTURE, NO_KEY, NO_LEASE, TOO_LARGE
+from consensual.machines.kv.machine import LEASE_EXISTS
+from consensual.machines.kv.transactions import COMPACTED, FUTURE, NO_KEY, NO_LEASE, TOO_LARGE
 from consensual.raft import errors
 from consensual.raft.errors import ConsensualError
 

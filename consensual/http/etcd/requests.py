@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Union
 
 from consensual.http.etcd.errors import INVALID, EtcdError, invalid
-from consensual.machines.transactions import (
+from consensual.machines.kv.transactions import (
     Compare,
     Delete,
     Field,
@@ -20,7 +20,7 @@ from consensual.machines.transactions import (
     Relation,
     Transaction,
 )
-from consensual.machines.watched_ranges import has_key_in
+from consensual.machines.kv.watches import has_key_in
 
 OPERATION_LIMIT = 128
 """Maximum number of operations in a transaction, and of comparisons."""

@@ -4,9 +4,9 @@ from base64 import b64encode
 from collections.abc import Mapping
 from typing import Any, Optional, Union
 
-from consensual.machines.history import Change
-from consensual.machines.store import parse_record
-from consensual.machines.transactions import Delete, Operation, Put, Range, Transaction
+from consensual.machines.kv.history import Change
+from consensual.machines.kv.store import parse_record
+from consensual.machines.kv.transactions import Delete, Operation, Put, Range, Transaction
 
 
 def base64(characters: str) -> str:
@@ -20,7 +20,7 @@ def without_defaults(fields: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def key_value(key: str, text: str) -> dict[str, str]:
-    """Return etcd's `KeyValue` message. `text` is the key's record; see `machines.store`."""
+    """Return etcd's `KeyValue` message. `text` is the key's record; see `machines.kv.store`."""
     record = parse_record(text)
     result = {
         'key': base64(key),

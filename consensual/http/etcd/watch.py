@@ -23,9 +23,9 @@ from consensual.http.etcd.requests import (
     message_reader,
 )
 from consensual.http.etcd.streams import Send
-from consensual.machines.history import Change
-from consensual.machines.transactions import Keys
-from consensual.machines.watches import POLL_TIME, WATCH_LIMIT
+from consensual.machines.kv.history import Change
+from consensual.machines.kv.transactions import Keys
+from consensual.machines.kv.watches import POLL_TIME, WATCH_LIMIT
 
 PROGRESS_INTERVAL = 5.0
 """Seconds without a change after which a watch with `progress_notify` receives the revision."""

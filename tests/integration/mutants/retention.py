@@ -3,7 +3,7 @@
 from tests.integration.mutants.mutant import Edit, Mutant
 
 RESULTS, SESSIONS = 'driver/background/results.py', 'core/sessions.py'
-STORE = '../machines/store.py'
+STORE = '../machines/kv/store.py'
 MASS_EXPIRY = 'tests/unit/machines/test_mass_expiry.py'
 
 RETAINED = (

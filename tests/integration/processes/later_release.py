@@ -25,7 +25,7 @@ EDITS = {
         '    from consensual.raft.core.log import Milestone\n'
         '    append_as_leader(state, [Milestone() if is_in_use else NoOp()])',
     ),
-    'machines/key_value.py': (
+    'machines/kv/machine.py': (
         r'\Z',
         f"""
 

@@ -15,8 +15,9 @@ from msgspec.structs import fields
 
 from consensual import command
 from consensual.http import client_protocol, handshake, upgrade
-from consensual.machines import KeyValueStore, Lock, store
-from consensual.machines.transactions import Transaction
+from consensual.machines import KeyValueStore, Lock
+from consensual.machines.kv import store
+from consensual.machines.kv.transactions import Transaction
 from consensual.objects.machine import ObjectMachine
 from consensual.raft.core import command_batches, messages
 from consensual.raft.core.log import Entry

@@ -78,7 +78,7 @@ def test_fault_with_both_names_is_injected_by_the_new_one() -> None:
     [
         ('consensual.http', 'consensual.http.client.ClientClosed'),
         ('consensual.http', 'consensual.raft.Node'),
-        ('consensual.machines', 'consensual.machines.key_value.KeyValueStore'),
+        ('consensual.machines', 'consensual.machines.kv.machine.KeyValueStore'),
     ],
 )
 def test_submodules_are_attributes_of_their_packages(package: str, name: str) -> None:

@@ -54,7 +54,7 @@ def test_packages_load_their_names_when_they_are_used() -> None:
     for code, unneeded in {
         'from consensual.http import Client': 'consensual.raft.node',
         'from consensual import BlockingCluster, Cluster, command': 'consensual.raft.node',
-        'from consensual.machines import Lock': 'consensual.machines.key_value',
+        'from consensual.machines import Lock': 'consensual.machines.kv.machine',
     }.items():
         script = f'import sys; {code}; assert {unneeded!r} not in sys.modules'
         subprocess.run([sys.executable, '-c', script], check=True)

@@ -18,7 +18,7 @@ from math import inf
 from typing import Any, NamedTuple, Optional
 
 from consensual.machines import KeyValueStore
-from consensual.machines import store as key_value_store
+from consensual.machines.kv import store as key_value_store
 from consensual.raft import Context, Processor
 from consensual.testing import Model, Operation, Returned, Simulation
 

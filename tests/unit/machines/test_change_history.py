@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from consensual.machines.history import Change, ChangeHistory
+from consensual.machines.kv.history import Change, ChangeHistory
 from tests.support.marks import seeds
 
 

@@ -122,7 +122,7 @@ def test_leader_sends_commands_until_everything_is_deleted(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """It does not pause as long as between expiries at different times."""
-    monkeypatch.setattr('consensual.machines.store.EXPIRY_LIMIT', 1)
+    monkeypatch.setattr('consensual.machines.kv.store.EXPIRY_LIMIT', 1)
     with Simulation(KeyValueStore, seed=1, is_traced=False) as simulation:
         nodes = simulation.start_cluster(3)
         begin = simulation.now

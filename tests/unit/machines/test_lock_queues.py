@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from consensual.machines import Lock
-from consensual.machines.queues import WAITING_LIMIT
+from consensual.machines.lock import WAITING_LIMIT
 from tests.unit.machines.driven import DrivenMachine
 
 

@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from consensual.machines import KeyValueStore
-from consensual.machines.store import EXPIRY_LIMIT
+from consensual.machines.kv.store import EXPIRY_LIMIT
 from tests.support.work import count_calls
 from tests.unit.machines.driven import DrivenMachine
 
@@ -137,7 +137,7 @@ def test_restarted_node_deletes_the_same_keys(
     every: the number of commands between two restarts.
     """
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr('consensual.machines.store.EXPIRY_LIMIT', 2)
+        patch.setattr('consensual.machines.kv.store.EXPIRY_LIMIT', 2)
         store = make_store()
         store.in_use = in_use
         restarted = store.copy(KeyValueStore())

@@ -1,11 +1,11 @@
-"""`KeyValueStore`: revisions, as etcd counts them; see the module `machines.store`."""
+"""`KeyValueStore`: revisions, as etcd counts them; see the module `machines.kv.store`."""
 
 from typing import Any
 
 import pytest
 
 from consensual.machines import KeyValueStore
-from consensual.machines.store import parse_record
+from consensual.machines.kv.store import parse_record
 from tests.unit.machines.driven import DrivenMachine
 
 

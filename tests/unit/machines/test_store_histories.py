@@ -13,9 +13,9 @@ from typing import Any
 
 import pytest
 
-from consensual.machines.history import Change, ChangeHistory
-from consensual.machines.store import EXPIRY_LIMIT, Store, parse_record
-from consensual.machines.transactions import Compare
+from consensual.machines.kv.history import Change, ChangeHistory
+from consensual.machines.kv.store import EXPIRY_LIMIT, Store, parse_record
+from consensual.machines.kv.transactions import Compare
 from consensual.testing import (
     Call,
     ClientRequest,
@@ -242,7 +242,7 @@ def test_transactions_leases_and_watches_are_correct_under_faults(
 
     If each command deletes only one key or lease that has expired, the others go on existing.
     """
-    monkeypatch.setattr('consensual.machines.store.EXPIRY_LIMIT', expiry_limit)
+    monkeypatch.setattr('consensual.machines.kv.store.EXPIRY_LIMIT', expiry_limit)
     assert run_with_faults(seed) == {}
 
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from consensual.machines import KeyValueStore
-from consensual.machines.history import HISTORY_LENGTH
+from consensual.machines.kv.history import HISTORY_LENGTH
 from tests.support.work import count_calls
 from tests.unit.machines.driven import DrivenMachine
 

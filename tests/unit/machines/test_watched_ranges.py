@@ -3,7 +3,7 @@
 from itertools import product
 from random import Random
 
-from consensual.machines.watched_ranges import WatchedRanges
+from consensual.machines.kv.watches import WatchedRanges
 
 KEYS = [''.join(letters) for length in range(4) for letters in product('\0ab\xff', repeat=length)]
 

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from consensual.machines import KeyChange, KeyValueStore, watch
-from consensual.machines.watches import POLL_TIME
+from consensual.machines.kv.watches import POLL_TIME
 from consensual.raft.errors import HistoryCompacted, InvalidParameters
 from consensual.testing import Simulation
 from tests.support.marks import seeds

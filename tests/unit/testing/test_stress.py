@@ -9,7 +9,7 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from consensual.machines.store import Store
+from consensual.machines.kv.store import Store
 from consensual.raft.core.log import Command, OpenSession, payload_count
 from consensual.raft.core.state import Settings
 from consensual.raft.errors import NoLeader

@@ -15,7 +15,18 @@ import msgspec
 from msgspec import UNSET, Meta, Raw, Struct, UnsetType
 
 from consensual._host.scheduling import finish
-from consensual.machines.json_values import decode_value, is_same_json
+from consensual.machines.kv.store import Record, Store, from_latin, parse_record, to_latin
+from consensual.machines.kv.transactions import (
+    COMPACTED,
+    FUTURE,
+    NO_LEASE,
+    Transaction,
+    TransactionFailed,
+    decode_value,
+    from_base64,
+    is_same_json,
+)
+from consensual.machines.kv.watches import Watches
 from consensual.machines.parameters import (
     ENCODED_LIMIT,
     KEY_LIMIT,
@@ -26,16 +37,6 @@ from consensual.machines.parameters import (
     decode_text,
     first_number,
 )
-from consensual.machines.store import Record, Store, from_latin, parse_record, to_latin
-from consensual.machines.transactions import (
-    COMPACTED,
-    FUTURE,
-    NO_LEASE,
-    Transaction,
-    TransactionFailed,
-    from_base64,
-)
-from consensual.machines.watches import Watches
 from consensual.raft.errors import InvalidParameters
 from consensual.raft.handlers import CommandHandler
 from consensual.raft.interfaces import Context, MachineHooks, Processor

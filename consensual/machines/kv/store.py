@@ -24,10 +24,10 @@ from copy import copy
 from typing import Any, NamedTuple, Optional
 
 from consensual.machines.expiry_times import ExpiryTimes
-from consensual.machines.history import Change, ChangeHistory
+from consensual.machines.kv.history import Change, ChangeHistory
+from consensual.machines.kv.sorted_keys import SortedKeys
+from consensual.machines.lock import is_table_snapshot
 from consensual.machines.parameters import first_number
-from consensual.machines.sorted_keys import SortedKeys
-from consensual.machines.table import is_table_snapshot
 from consensual.raft.errors import InvalidParameters
 from consensual.raft.interfaces import Context
 from consensual.raft.records import TERMS
