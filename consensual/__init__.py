@@ -20,9 +20,9 @@ else:
             'Cluster': 'consensual.objects.cluster',
             'Node': 'consensual.raft.node',
             'TLS': 'consensual.tls',
-            'command': 'consensual.objects.methods',
-            'context': 'consensual.objects.methods',
-            'query': 'consensual.objects.methods',
+            'command': 'consensual.objects.decorators',
+            'context': 'consensual.objects.decorators',
+            'query': 'consensual.objects.decorators',
         },
     )
 

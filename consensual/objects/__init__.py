@@ -11,16 +11,16 @@ from consensual._compat import load_lazily
 if TYPE_CHECKING:
     from consensual.objects.blocking import BlockingCluster
     from consensual.objects.cluster import Cluster
-    from consensual.objects.methods import command, context, query
+    from consensual.objects.decorators import command, context, query
 else:
     __getattr__, __dir__ = load_lazily(
         __name__,
         {
             'BlockingCluster': 'consensual.objects.blocking',
             'Cluster': 'consensual.objects.cluster',
-            'command': 'consensual.objects.methods',
-            'context': 'consensual.objects.methods',
-            'query': 'consensual.objects.methods',
+            'command': 'consensual.objects.decorators',
+            'context': 'consensual.objects.decorators',
+            'query': 'consensual.objects.decorators',
         },
     )
 

@@ -10,14 +10,14 @@ from typing import Any, ClassVar, Optional, get_origin
 
 import msgspec
 
-from consensual.objects.copying import Comparison, Copier, attributes_of
+from consensual.objects.active_schema import Narrow
+from consensual.objects.codec.canonical import SCALARS
+from consensual.objects.codec.codec import Comparison, Copier, attributes_of
+from consensual.objects.codec.defaults import default_of_attribute
+from consensual.objects.codec.inspection import is_cached, set_field
 from consensual.objects.decimal_context import FindContext, run_in
-from consensual.objects.defaults import default_of_attribute
-from consensual.objects.description import Attribute
-from consensual.objects.methods import type_hints
-from consensual.objects.normal_form import SCALARS
-from consensual.objects.records import is_cached, set_field
-from consensual.objects.used_shape import Narrow
+from consensual.objects.decorators import type_hints
+from consensual.objects.schema import Attribute
 from consensual.raft import SupportsSnapshot
 from consensual.raft.chunks import Batches, Divided, join
 from consensual.raft.parameters import check_round_trip

@@ -31,7 +31,7 @@ from consensual.raft.errors import (
 )
 
 if TYPE_CHECKING:
-    from consensual.objects.methods import Method
+    from consensual.objects.decorators import Method
     from consensual.tls import TLS
 
 # The code of a node is imported only when a `Cluster` is created. This halves the time of

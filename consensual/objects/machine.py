@@ -7,7 +7,7 @@ Marked methods have `@command` or `@query`, and a part is an object with such me
 """
 
 import logging
-from collections.abc import Awaitable, Callable, Generator, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Generator, Iterable, KeysView, Mapping
 from decimal import Context
 from functools import cached_property, partial
 from typing import Any, Optional, Union
@@ -16,8 +16,9 @@ import msgspec
 
 from consensual._host.scheduling import finish
 from consensual.machines import Lock
+from consensual.objects.active_schema import Narrow, UsedShape, find_used_shape
 from consensual.objects.attributes import Attributes
-from consensual.objects.copying import Comparison, attributes_of
+from consensual.objects.codec.codec import Comparison, attributes_of
 from consensual.objects.decimal_context import (
     context_of,
     describe_context,
@@ -25,16 +26,93 @@ from consensual.objects.decimal_context import (
     run_in,
     warn_if_different,
 )
-from consensual.objects.description import describe
-from consensual.objects.methods import Method, ReplicatedPart, has_methods
-from consensual.objects.programs import Programs
-from consensual.objects.used_shape import Narrow, UsedShape, find_used_shape
+from consensual.objects.decorators import Method, ReplicatedPart, has_methods
+from consensual.objects.schema import describe
 from consensual.raft import CommandHandler, Processor
 from consensual.raft.chunks import Divided, join
 from consensual.raft.errors import ClusterForming, InvalidParameters, InvariantViolated
 from consensual.raft.interfaces import MachineHooks
 from consensual.raft.parameters import SIZE_LIMIT
 from consensual.raft.records import Program
+
+# `Programs`: which commands the program of each node has.
+#
+# The nodes of a cluster are upgraded one after the other. A node stops at a command that its
+# program does not have, so such a command must not enter the log.
+
+
+LACKS = ' lacks'
+"""Follows the id of a node that announces the commands in use that it lacks, and not those it has.
+
+Release 2 stores any announcement, but makes none while a program is in use. So the announcements of
+what a node has are out of date from then on, and these need keys of their own.
+"""
+
+
+class Programs:
+    """A state machine that records which commands each node has announced.
+
+    Action: announce {node, commands}. It replaces what that node has announced before.
+
+    nodes_without: for each command that some node lacks, the ids of those nodes. A node that has
+        not announced its commands is not among them.
+    nodes_lacking: the same, from the announcements with `LACKS`.
+    """
+
+    def __init__(self) -> None:
+        self.processors: Mapping[str, Processor] = {'announce': self._announce}
+        self.nodes_without: dict[str, list[str]] = {}
+        self.nodes_lacking: dict[str, list[str]] = {}
+        self._commands: dict[str, list[str]] = {}  # by node id
+
+    def __repr__(self) -> str:
+        return f'Programs({self._commands})'
+
+    @property
+    def announced(self) -> KeysView[str]:
+        """The ids of the nodes that have announced their commands."""
+        return self._commands.keys()
+
+    def has_announced(self, node_id: str, commands: list[str]) -> bool:
+        """Return whether the latest announcement of the node has exactly these commands."""
+        return self._commands.get(node_id, []) == commands
+
+    def snapshot(self) -> Any:
+        """Return a copy of the state as JSON types. Later commands do not change it."""
+        return dict(self._commands)
+
+    def restore(self, value: Any) -> None:
+        """Replace the state by that of a snapshot."""
+        self._commands = dict(value)
+        self._compare()
+
+    def reset(self) -> None:
+        """Forget all nodes."""
+        self.restore({})
+
+    def _announce(self, parameters: Any) -> None:
+        self._commands[parameters['node']] = parameters['commands']
+        self._compare()
+
+    def _compare(self) -> None:
+        """Compute `nodes_without` and `nodes_lacking` from the announcements."""
+        having, self.nodes_lacking = {}, {}
+        for node, names in self._commands.items():
+            if not node.endswith(LACKS):
+                having[node] = names
+                continue
+            for name in names:
+                self.nodes_lacking.setdefault(name, []).append(node.removesuffix(LACKS))
+        known = {name for names in having.values() for name in names}
+        self.nodes_without = {
+            name: nodes
+            for name in known
+            if (nodes := [node for node, names in having.items() if name not in names])
+        }
+
+
+# The state machine of a replicated object.
+
 
 logger = logging.getLogger('consensual')
 

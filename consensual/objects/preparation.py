@@ -10,8 +10,7 @@ from asyncio import timeout as time_limit
 from contextlib import suppress
 from typing import Optional
 
-from consensual.objects.machine import SET_INITIAL_STATE, ObjectMachine
-from consensual.objects.programs import LACKS
+from consensual.objects.machine import LACKS, SET_INITIAL_STATE, ObjectMachine
 from consensual.raft import Node
 from consensual.raft.errors import (
     ClusterError,

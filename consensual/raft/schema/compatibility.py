@@ -2,7 +2,7 @@
 
 The log names the shape "in use", which all members understand, and nodes write only what that shape
 has; see `program`. This module compares shapes. A new shape "contains" an old one if it has all its
-commands and fields, and reads all old values as before. `objects.description` makes the shape of a
+commands and fields, and reads all old values as before. `objects.schema` makes the shape of a
 Python object, and `shape_types` explains how types are written.
 """
 

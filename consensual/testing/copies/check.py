@@ -8,9 +8,9 @@ from operator import attrgetter
 from typing import Any, TypeVar
 
 from consensual.objects.attributes import Attributes
-from consensual.objects.copying import Comparison, attributes_of
+from consensual.objects.codec.codec import Comparison, attributes_of
+from consensual.objects.decorators import Method, has_methods
 from consensual.objects.machine import MethodMachine
-from consensual.objects.methods import Method, has_methods
 from consensual.raft import RELEASE, Context
 from consensual.raft.chunks import join
 from consensual.testing.copies import definitions

@@ -14,8 +14,8 @@ import msgspec
 from consensual.leases import PREFIX
 from consensual.machines import Lock
 from consensual.objects.decimal_context import describe_context
+from consensual.objects.decorators import Method, has_methods
 from consensual.objects.machine import MethodMachine
-from consensual.objects.methods import Method, has_methods
 from consensual.raft.chunks import Divided
 from consensual.raft.handlers import handler_of
 from consensual.raft.records import Program

@@ -4,7 +4,7 @@ from collections.abc import Generator
 from io import BytesIO
 from typing import Any
 
-from consensual.objects.copying import Comparison, Copier
+from consensual.objects.codec.codec import Comparison, Copier
 from consensual.raft.chunks import Divided
 from consensual.raft.core.sessions import Sessions
 from consensual.raft.core.versions import RELEASE

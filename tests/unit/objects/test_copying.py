@@ -16,7 +16,7 @@ from zoneinfo import ZoneInfo
 import pytest
 from msgspec import Struct
 
-from consensual.objects.copying import Comparison, Copier
+from consensual.objects.codec.codec import Comparison, Copier
 
 
 @dataclass

@@ -15,9 +15,9 @@ import pytest
 from msgspec import Meta, Struct, inspect, json
 
 from consensual import command
-from consensual.objects.columns import FEW
-from consensual.objects.copying import Comparison, Copier
-from consensual.objects.exact_types import ExactTypes
+from consensual.objects.codec.codec import Comparison, Copier
+from consensual.objects.codec.comparison import FEW
+from consensual.objects.codec.exact_types import ExactTypes
 from consensual.objects.machine import ObjectMachine
 from consensual.raft.chunks import is_deferred, join
 from consensual.raft.core.versions import Program

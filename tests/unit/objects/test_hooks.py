@@ -10,7 +10,7 @@ import pytest
 from msgspec import Struct, json
 
 from consensual.objects import command, query
-from consensual.objects.copying import Copier
+from consensual.objects.codec.codec import Copier
 from consensual.objects.machine import SET_INITIAL_STATE, ObjectMachine
 from consensual.raft.core.versions import Program
 from consensual.raft.errors import InvalidParameters

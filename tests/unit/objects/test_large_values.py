@@ -12,8 +12,8 @@ from zoneinfo import ZoneInfo
 import pytest
 from msgspec import Meta, Struct, json
 
-from consensual.objects.columns import FEW
-from consensual.objects.copying import LEVELS, Comparison, Copier
+from consensual.objects.codec.codec import LEVELS, Comparison, Copier
+from consensual.objects.codec.comparison import FEW
 from consensual.raft.chunks import is_deferred, join
 from consensual.raft.driver.background.digest import compute_digest
 from tests.unit.objects.snapshot_lines import count_steps, read, write

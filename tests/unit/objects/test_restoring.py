@@ -7,7 +7,7 @@ from typing import Annotated, Any, Final, Generic, NotRequired, Optional, TypedD
 import pytest
 from msgspec import UNSET, Meta, Raw, Struct, UnsetType, json
 
-from consensual.objects.copying import Comparison, Copier
+from consensual.objects.codec.codec import Comparison, Copier
 from tests.unit.objects.snapshot_lines import read, write
 
 T = TypeVar('T')

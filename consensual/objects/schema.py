@@ -15,10 +15,10 @@ from typing import Any, Optional
 import msgspec
 from msgspec import inspect
 
-from consensual.objects.defaults import Default, default_of
-from consensual.objects.methods import Method
-from consensual.objects.normal_form import copy_default, describe_state, fill_in_defaults
-from consensual.objects.records import LIMITS, annotation_of, class_of
+from consensual.objects.codec.canonical import copy_default, describe_state, fill_in_defaults
+from consensual.objects.codec.defaults import Default, default_of
+from consensual.objects.codec.inspection import LIMITS, annotation_of, class_of
+from consensual.objects.decorators import Method
 from consensual.raft.schema.downgrade import encode_sorted
 from consensual.raft.schema.types import (
     ANY,

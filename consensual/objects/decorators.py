@@ -14,8 +14,8 @@ from weakref import WeakValueDictionary
 import msgspec
 from msgspec.structs import astuple
 
-from consensual.objects.copying import Copier
-from consensual.objects.normal_form import SCALARS
+from consensual.objects.codec.canonical import SCALARS
+from consensual.objects.codec.codec import Copier
 from consensual.raft import Context
 from consensual.raft.errors import InvalidParameters, NodeStopped, WaitingInsideProcessor
 from consensual.raft.handlers import current_processor, is_in_processor

@@ -19,20 +19,24 @@ from typing import Any, Generic, Optional, TypeVar
 import msgspec
 from msgspec import inspect
 
-from consensual.objects.columns import is_small
-from consensual.objects.comparison import Comparison, has_exact_default, special_number_error
-from consensual.objects.decimal_context import FindContext, run_in
-from consensual.objects.exact_types import ExactTypes
-from consensual.objects.layout import Layout, divide, find_layout
-from consensual.objects.normal_form import (
+from consensual.objects.codec.canonical import (
     SCALARS,
     can_lack_defaults,
     describe_state,
     fill_in_defaults,
 )
-from consensual.objects.records import attributes_of, class_of, walk
-from consensual.objects.replicable_types import find_problem, ignores_fields, omits_defaults
-from consensual.objects.restoring import SETS, find_builder, has_hooks
+from consensual.objects.codec.chunks import Layout, divide, find_layout
+from consensual.objects.codec.comparison import (
+    Comparison,
+    has_exact_default,
+    is_small,
+    special_number_error,
+)
+from consensual.objects.codec.exact_types import ExactTypes
+from consensual.objects.codec.inspection import attributes_of, class_of, walk
+from consensual.objects.codec.replicable_types import find_problem, ignores_fields, omits_defaults
+from consensual.objects.codec.restoring import SETS, find_builder, has_hooks
+from consensual.objects.decimal_context import FindContext, run_in
 from consensual.raft import RELEASE
 from consensual.raft.chunks import (
     SIZE,

@@ -9,7 +9,7 @@ from typing import Any
 
 from msgspec import inspect
 
-from consensual.objects.records import class_of
+from consensual.objects.codec.inspection import class_of
 
 KEYS = (
     inspect.StrType,

@@ -21,10 +21,10 @@ from uuid import UUID
 import msgspec
 from msgspec import inspect
 
-from consensual.objects.columns import FEW, TEXT_PER_VALUE, are_exact_copies, select
-from consensual.objects.records import LIMITS, class_of, slots_of
-from consensual.objects.replicable_types import KEYS
-from consensual.objects.restoring import ARRAYS, SETS, hooks_of
+from consensual.objects.codec.comparison import FEW, TEXT_PER_VALUE, are_exact_copies, select
+from consensual.objects.codec.inspection import LIMITS, class_of, slots_of
+from consensual.objects.codec.replicable_types import KEYS
+from consensual.objects.codec.restoring import ARRAYS, SETS, hooks_of
 
 _LEAVES: dict[type, type] = {
     inspect.BytesType: bytes,

@@ -15,7 +15,7 @@ from uuid import UUID
 import msgspec
 from msgspec import inspect
 
-from consensual.objects.records import annotation_of, class_of, walk
+from consensual.objects.codec.inspection import annotation_of, class_of, walk
 from consensual.raft.schema.downgrade import sort_set
 
 T = TypeVar('T')

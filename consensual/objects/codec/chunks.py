@@ -12,11 +12,11 @@ from typing import Annotated, Any, Optional, TypeVar, Union, get_args, get_origi
 
 from msgspec import UNSET, inspect
 
-from consensual.objects.columns import is_small
-from consensual.objects.defaults import default_of
-from consensual.objects.normal_form import fill_in_own_defaults
-from consensual.objects.records import annotation_of, attributes_of, is_cached
-from consensual.objects.restoring import ARRAYS
+from consensual.objects.codec.canonical import fill_in_own_defaults
+from consensual.objects.codec.comparison import is_small
+from consensual.objects.codec.defaults import default_of
+from consensual.objects.codec.inspection import annotation_of, attributes_of, is_cached
+from consensual.objects.codec.restoring import ARRAYS
 from consensual.raft.chunks import SIZE, Batches
 
 Found = TypeVar('Found')

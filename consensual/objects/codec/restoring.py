@@ -47,9 +47,9 @@ from typing import (
 import msgspec
 from msgspec import UNSET, Raw, Struct, inspect
 
-from consensual.objects.defaults import default_of
-from consensual.objects.normal_form import CONSTANTS, describe_state
-from consensual.objects.records import (
+from consensual.objects.codec.canonical import CONSTANTS, describe_state
+from consensual.objects.codec.defaults import default_of
+from consensual.objects.codec.inspection import (
     annotation_of,
     attributes_of,
     class_of,

@@ -1,0 +1,1 @@
+"""The exact JSON form of a Python value: encoding, restoring, and checking that nothing is lost."""
