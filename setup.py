@@ -40,7 +40,7 @@ setup(
         'consensual': ['py.typed'],
         'consensual.cli.demo': ['*.txt'],
         'consensual.cli.demo.web': ['page/*'],
-        'consensual.grpc': ['protos/*'],
+        'consensual.etcd.grpc': ['protos/*'],
         'consensual.http.dashboard': ['page/*', 'shared/*'],
     },
     entry_points={

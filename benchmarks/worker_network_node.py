@@ -22,7 +22,7 @@ class Member:
         self.receiver = receiver
 
     async def serve_grpc(self, port: int) -> None:
-        from consensual.grpc import GrpcServer  # noqa: PLC0415 - the other loads need no grpcio
+        from consensual.etcd.grpc import GrpcServer  # noqa: PLC0415 - the other loads need no grpcio
 
         self.grpc = GrpcServer(self.node, self.receiver.etcd, '127.0.0.1', port)
         await self.grpc.start()

@@ -12,7 +12,7 @@ from consensual.cli.rest_client import reason
 from consensual.raft import Node
 
 if TYPE_CHECKING:
-    from consensual.grpc import GrpcServer
+    from consensual.etcd.grpc import GrpcServer
     from consensual.http import Receiver
 
 
@@ -23,7 +23,7 @@ def load_grpc() -> None:
     os.environ.setdefault('GRPC_ENABLE_FORK_SUPPORT', '0')
     os.environ.setdefault('GRPC_VERBOSITY', 'ERROR')
     try:
-        import_module('consensual.grpc')
+        import_module('consensual.etcd.grpc')
     except ImportError as error:
         raise ConfigError(
             f'{error}, which --grpc needs: pip install aiohttp prometheus-client grpcio protobuf'
@@ -49,8 +49,8 @@ class Ports:
             self._check_grpc(address[0], secrets)
 
     def _check_grpc(self, host: str, secrets: Secrets) -> None:
+        from consensual.etcd import EtcdApi  # noqa: PLC0415
         from consensual.http.access import is_loopback  # noqa: PLC0415 - needs aiohttp
-        from consensual.http.etcd import EtcdApi  # noqa: PLC0415
 
         config = self._config
         if not EtcdApi.is_possible(self._node):
@@ -73,7 +73,7 @@ class Ports:
             return
         # A running receiver has `etcd` if `EtcdApi.is_possible`, which the constructor has checked.
         assert self._receiver.etcd is not None  # noqa: S101
-        from consensual.grpc import GrpcServer  # noqa: PLC0415 - needs grpcio
+        from consensual.etcd.grpc import GrpcServer  # noqa: PLC0415 - needs grpcio
 
         try:
             self._grpc = GrpcServer(

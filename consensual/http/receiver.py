@@ -30,7 +30,7 @@ from consensual.raft.errors import InvalidParameters, NodeStopped
 from consensual.raft.interfaces import Endpoint
 
 if TYPE_CHECKING:
-    from consensual.http.etcd import EtcdApi
+    from consensual.etcd import EtcdApi
 
 SHUTDOWN_TIMEOUT = 2.0
 """Seconds to wait for requests in progress when the receiver stops."""
@@ -144,7 +144,7 @@ class Receiver(_Receiver):
             clients = ClientServer(self._node, self._access, unread=unread)
             clients.install(app)
             self._drains.append(clients.drain)
-            from consensual.http.etcd import EtcdApi  # noqa: PLC0415 - not before it is needed
+            from consensual.etcd import EtcdApi  # noqa: PLC0415 - not before it is needed
 
             if EtcdApi.is_possible(self._node):
                 self.etcd = etcd = EtcdApi(self._node, self._access, unread=unread)
@@ -258,7 +258,7 @@ class RequestsInFlight:
         # Only `GET /ready` is refused, so that load balancers send no more requests here.
         is_reading = request.method in ('GET', 'HEAD')
         if self._is_draining and (not is_reading or request.path.endswith('/ready')):
-            from consensual.http.etcd import api as etcd  # noqa: PLC0415 - not before it is needed
+            from consensual.etcd import api as etcd  # noqa: PLC0415 - not before it is needed
 
             # Clients of etcd switch to another node only if the error has etcd's code. Otherwise
             # Patroni, which uses etcd for PostgreSQL failover, would stop its database.

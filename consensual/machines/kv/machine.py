@@ -2,7 +2,7 @@
 
 Its actions are replicated commands. Its queries only read, on one node. See `store` for how the
 data are stored and expire, and for the terms "revision", "record" and "lease". Clients of etcd use
-the same data through `consensual.http.etcd`. `consensual 2` is release 2 of this library. It is in
+the same data through `consensual.etcd`. `consensual 2` is release 2 of this library. It is in
 `Context.changes` once all members run that release.
 """
 

@@ -13,9 +13,9 @@ import grpc
 from google.protobuf.json_format import MessageToDict, ParseDict
 from grpc import aio
 
-from consensual.grpc.messages import METHODS, class_of
-from consensual.grpc.server import PATHS
-from consensual.http.etcd.errors import STATUSES
+from consensual.etcd.errors import STATUSES
+from consensual.etcd.grpc.calls import METHODS, class_of
+from consensual.etcd.grpc.server import PATHS
 from tests.system.etcd.connection import Answer
 
 NAMES = {path[1:]: name for name, path in PATHS.items()}

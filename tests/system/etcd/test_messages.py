@@ -10,9 +10,9 @@ from aetcd.rpc import kv_pb2, rpc_pb2
 from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSet
 from google.protobuf.json_format import ParseDict
 
-from consensual.grpc import messages
-from consensual.grpc.server import PATHS
-from consensual.http.etcd.errors import EtcdError
+from consensual.etcd.errors import EtcdError
+from consensual.etcd.grpc import calls
+from consensual.etcd.grpc.server import PATHS
 from tests.system.etcd.nodes import ROOT
 
 
@@ -20,9 +20,7 @@ def test_descriptors_are_those_of_the_proto_files(tmp_path: Path) -> None:
     """If this fails, run `python .ci/descriptors.py`."""
     pytest.importorskip('grpc_tools')
     subprocess.run([sys.executable, ROOT / '.ci/descriptors.py', tmp_path / 'new'], check=True)
-    assert [*FileDescriptorSet.FromString((tmp_path / 'new').read_bytes()).file] == [
-        *messages.FILES
-    ]
+    assert [*FileDescriptorSet.FromString((tmp_path / 'new').read_bytes()).file] == [*calls.FILES]
 
 
 def facts_of(file: FileDescriptorProto) -> set[tuple[Any, ...]]:
@@ -55,13 +53,13 @@ def facts_of(file: FileDescriptorProto) -> set[tuple[Any, ...]]:
 def test_names_and_numbers_are_those_of_a_client_library_in_the_same_process(module: Any) -> None:
     """The library has registered the same names with protobuf."""
     theirs = FileDescriptorProto.FromString(module.DESCRIPTOR.serialized_pb)
-    (ours,) = (file for file in messages.FILES if file.package == theirs.package)
+    (ours,) = (file for file in calls.FILES if file.package == theirs.package)
     assert len(facts_of(ours)) > 10
     assert facts_of(ours) - facts_of(theirs) == set()
 
 
 def test_each_method_has_a_function() -> None:
-    assert PATHS.keys() == messages.METHODS.keys()
+    assert PATHS.keys() == calls.METHODS.keys()
 
 
 def test_response_is_encoded_as_by_the_mapping_of_protobuf() -> None:
@@ -72,8 +70,8 @@ def test_response_is_encoded_as_by_the_mapping_of_protobuf() -> None:
         'created': True,
         'events': [{'type': 'DELETE', 'kv': {'key': 'AP8='}, 'prev_kv': {}}, {}],
     }
-    expected = ParseDict(value, messages.class_of(name)()).SerializeToString()
-    assert messages.encode(name, value) == expected
+    expected = ParseDict(value, calls.class_of(name)()).SerializeToString()
+    assert calls.encode(name, value) == expected
 
 
 def test_request_keeps_fields_that_are_present_but_empty() -> None:
@@ -81,7 +79,7 @@ def test_request_keeps_fields_that_are_present_but_empty() -> None:
         compare=[{'key': b'\0\xff', 'target': 'MOD', 'mod_revision': 0}],
         failure=[{'request_txn': {}}],
     )
-    assert messages.decode('.etcdserverpb.TxnRequest', request.SerializeToString()) == {
+    assert calls.decode('.etcdserverpb.TxnRequest', request.SerializeToString()) == {
         'compare': [{'key': 'AP8=', 'target': 2, 'mod_revision': 0}],
         'failure': [{'request_txn': {}}],
     }
@@ -89,7 +87,7 @@ def test_request_keeps_fields_that_are_present_but_empty() -> None:
 
 def test_long_list_of_operations_is_refused_before_it_is_converted() -> None:
     with pytest.raises(EtcdError, match='too many operations'):
-        messages.decode('.etcdserverpb.TxnRequest', b'\x12\x00' * 500_000)
+        calls.decode('.etcdserverpb.TxnRequest', b'\x12\x00' * 500_000)
 
 
 @pytest.mark.more
@@ -99,12 +97,12 @@ def test_serve_without_the_option_does_not_import_grpcio() -> None:
         'import sys, pkgutil, importlib, consensual\n'
         'def load(package):\n'
         '    for each in pkgutil.iter_modules(package.__path__, package.__name__ + "."):\n'
-        '        if each.name != "consensual.grpc" and not each.name.endswith("__main__"):\n'
+        '        if each.name != "consensual.etcd.grpc" and not each.name.endswith("__main__"):\n'
         '            module = importlib.import_module(each.name)\n'
         '            if each.ispkg:\n'
         '                load(module)\n'
         'load(consensual)\n'
-        'assert {"consensual.cli.ports", "consensual.http.etcd.api"} <= sys.modules.keys()\n'
+        'assert {"consensual.cli.ports", "consensual.etcd.api"} <= sys.modules.keys()\n'
         'assert not {"grpc", "google.protobuf"} & sys.modules.keys()\n'
     )
     subprocess.run([sys.executable, '-c', code], check=True, cwd=ROOT)

@@ -7,9 +7,9 @@ from typing import Any, NamedTuple, Optional
 
 from grpc import aio
 
-from consensual.grpc import GrpcServer
+from consensual.etcd import EtcdApi
+from consensual.etcd.grpc import GrpcServer
 from consensual.http.access import Access
-from consensual.http.etcd import EtcdApi
 from consensual.http.unread_answers import UnreadAnswers
 from consensual.raft import Node
 from consensual.testing.free_ports import free_url

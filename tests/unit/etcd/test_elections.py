@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from consensual.http.etcd.responses import base64
+from consensual.etcd.responses import base64
 from tests.system.etcd.grpc_connection import GrpcClient, outcome_of
 from tests.unit.etcd.json_api import test_etcd_api as by_json
 from tests.unit.etcd.json_api.test_etcd_api import A, B, Stores

@@ -15,7 +15,7 @@ import pytest
 import trustme
 from grpc import aio
 
-from consensual.grpc.frames import GOAWAY, Frames
+from consensual.etcd.grpc.relay import GOAWAY, Frames
 from consensual.http.access import Access
 from consensual.http.unread_answers import UnreadAnswers
 from consensual.machines.parameters import REQUEST_LIMIT
@@ -147,7 +147,7 @@ async def test_invalid_and_unknown_calls_get_errors() -> None:
 
 
 async def test_request_must_arrive_in_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr('consensual.grpc.calls.BODY_TIMEOUT', 0.01)
+    monkeypatch.setattr('consensual.etcd.grpc.calls.BODY_TIMEOUT', 0.01)
     async with served_store() as port:
         stream = await port.client.open('kv/put')
         assert await outcome_of(stream.read()) == (
@@ -158,8 +158,8 @@ async def test_request_must_arrive_in_time(monkeypatch: pytest.MonkeyPatch) -> N
 
 async def test_number_of_open_calls_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     """Calls without a token have a limit of their own, so they cannot take the places of others."""
-    monkeypatch.setattr('consensual.grpc.server.CALL_LIMIT', 2)
-    monkeypatch.setattr('consensual.grpc.server.UNAUTHORISED_CALL_LIMIT', 1)
+    monkeypatch.setattr('consensual.etcd.grpc.server.CALL_LIMIT', 2)
+    monkeypatch.setattr('consensual.etcd.grpc.server.UNAUTHORISED_CALL_LIMIT', 1)
     refused = 'RESOURCE_EXHAUSTED', 'etcdserver: too many requests'
     async with served_store() as port, port.connect() as channel:
         health = await GrpcClient(channel).open('health/watch', {})
@@ -179,9 +179,9 @@ async def test_number_of_open_calls_is_limited(monkeypatch: pytest.MonkeyPatch) 
 
 async def test_connections_without_a_token_make_room(monkeypatch: pytest.MonkeyPatch) -> None:
     """The oldest of them is closed. Connections of clients stay open, and have a limit."""
-    monkeypatch.setattr('consensual.grpc.port.UNAUTHORISED_LIMIT', 2)
-    monkeypatch.setattr('consensual.grpc.port.count_descriptors', lambda: 96)
-    monkeypatch.setattr('consensual.grpc.port.CLIENT_SHARE', 1 / 96)
+    monkeypatch.setattr('consensual.etcd.grpc.relay.UNAUTHORISED_LIMIT', 2)
+    monkeypatch.setattr('consensual.etcd.grpc.relay.count_descriptors', lambda: 96)
+    monkeypatch.setattr('consensual.etcd.grpc.relay.CLIENT_SHARE', 1 / 96)
     async with served_store() as port:
         watch = await port.client.open('watch', WATCH)
         await watch.read()
@@ -201,7 +201,7 @@ async def test_connection_that_sends_much_without_a_token_is_closed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The frames are valid, and of a type that HTTP/2 ignores."""
-    monkeypatch.setattr('consensual.grpc.port.AUTHORISATION_TIMEOUT', 0.01)
+    monkeypatch.setattr('consensual.etcd.grpc.relay.AUTHORISATION_TIMEOUT', 0.01)
     async with served_store(Guarded()) as port:
         reader, writer = await asyncio.open_connection('127.0.0.1', port.port)
         writer.write(PREFACE + (b'\0\x10\0\xf0\0\0\0\0\0' + bytes(4096)) * 20)
@@ -210,7 +210,7 @@ async def test_connection_that_sends_much_without_a_token_is_closed(
 
 
 async def test_health_checks_do_not_add_up_to_that_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr('consensual.grpc.port.UNAUTHORISED_BYTES', 2000)
+    monkeypatch.setattr('consensual.etcd.grpc.relay.UNAUTHORISED_BYTES', 2000)
     async with served_store(Guarded()) as port:
         for _ in range(100):
             assert await port.client.ask('health/check') == {'status': 'SERVING'}
@@ -230,7 +230,7 @@ async def test_client_that_does_not_read_its_watch_is_disconnected(
     async with served_store() as port, port.connect(SMALL_WINDOW) as channel:
         watch = await GrpcClient(channel).open('watch', WATCH)
         await watch.read()
-        monkeypatch.setattr('consensual.grpc.calls.SEND_TIMEOUT', 0.01)
+        monkeypatch.setattr('consensual.etcd.grpc.calls.SEND_TIMEOUT', 0.01)
         await port.client.ask('kv/put', {'key': A, 'value': b64encode(b'x' * 900_000).decode()})
         async with asyncio.timeout(60):
             assert await watch.code() == grpc.StatusCode.UNAVAILABLE
@@ -260,8 +260,8 @@ async def test_response_with_many_keys_is_complete(monkeypatch: pytest.MonkeyPat
             await port.client.ask('kv/put', {'key': key})
         request = {'key': A, 'range_end': 'AA=='}
         answer = await port.client.start('kv/range', request)
-        monkeypatch.setattr('consensual.grpc.calls.HEAVY_RESPONSE', 1)
-        monkeypatch.setattr('consensual.grpc.messages.PIECE', 1)
+        monkeypatch.setattr('consensual.etcd.grpc.calls.HEAVY_RESPONSE', 1)
+        monkeypatch.setattr('consensual.etcd.grpc.calls.PIECE', 1)
         assert await port.client.start('kv/range', request) == answer
 
 
@@ -277,7 +277,7 @@ async def test_leases_of_a_stream_are_renewed_in_order() -> None:
 async def test_health_follows_the_leader_and_ends_watches_that_require_one(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr('consensual.grpc.health.LEADERLESS_TIMEOUT', 0)
+    monkeypatch.setattr('consensual.etcd.grpc.services.LEADERLESS_TIMEOUT', 0)
     no_leader = 'UNAVAILABLE', 'etcdserver: no leader'
     async with Stores('a') as cluster, served(cluster['a']) as port:
         client = GrpcClient(port.client.channel, hasleader='true')

@@ -3,7 +3,7 @@
 import pytest
 from yarl import URL
 
-from consensual.http.etcd.cluster import id_of, members_of, status_of
+from consensual.etcd.responses import id_of, members_of, status_of
 from consensual.raft import Node, communication
 from tests.support.marks import in_virtual_time
 

@@ -81,7 +81,7 @@ async def test_progress_waits_until_the_member_has_reached_the_beginning_of_a_wa
 
 
 async def test_watch_without_changes_is_told_the_revision(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr('consensual.http.etcd.watch.PROGRESS_INTERVAL', 0.01)
+    monkeypatch.setattr('consensual.etcd.watch.PROGRESS_INTERVAL', 0.01)
     async with served_store() as port:
         await port.client.ask('kv/put', {'key': B})
         create = {'key': A, 'start_revision': 1, 'progress_notify': True}

@@ -11,9 +11,9 @@ from aiohttp import ClientError, web
 from aiohttp.test_utils import TestClient, TestServer
 from msgspec.structs import replace
 
+from consensual.etcd import EtcdApi
 from consensual.http import rest
 from consensual.http.backups import Backups
-from consensual.http.etcd import EtcdApi
 from consensual.machines import KeyValueStore
 from consensual.raft import Node, Stored, communication
 from consensual.raft.driver.operations import Operations

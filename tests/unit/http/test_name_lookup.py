@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from consensual.grpc.members import Members
-from consensual.http.etcd import EtcdApi
+from consensual.etcd import EtcdApi
+from consensual.etcd.grpc.services import Members
 from consensual.http.name_lookup import find_addresses
 from consensual.raft import Node, communication
 from consensual.testing.conformance.killed_writes import run_in_fork

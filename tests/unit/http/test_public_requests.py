@@ -12,8 +12,8 @@ import pytest
 from aiohttp import ClientSession
 from yarl import URL
 
+from consensual.etcd.api import LOGIN_LIMIT
 from consensual.http import Receiver, port
-from consensual.http.etcd.api import LOGIN_LIMIT
 from consensual.machines import KeyValueStore
 from consensual.raft import Node, communication
 from consensual.testing.free_ports import free_url

@@ -16,8 +16,8 @@ import pytest
 import trustme
 from aiohttp import web
 
+from consensual.etcd.responses import base64
 from consensual.http import Receiver, Sender, port, receiver, requests, short_way, unread_answers
-from consensual.http.etcd.responses import base64
 from consensual.http.short_way import ShortWayProtocol
 from consensual.machines import KeyValueStore
 from consensual.raft import Node

@@ -15,9 +15,9 @@ from aiohttp import ClientSession, web
 from aiohttp.test_utils import TestClient, TestServer
 from yarl import URL
 
+from consensual.etcd import EtcdApi
+from consensual.etcd.responses import base64
 from consensual.http.client_server import ClientServer
-from consensual.http.etcd import EtcdApi
-from consensual.http.etcd.responses import base64
 from consensual.http.rest import Rest
 from consensual.http.unread_answers import STALL_TIMEOUT, UnreadAnswers
 from consensual.machines import KeyValueStore

@@ -16,10 +16,10 @@ import pytest
 from aiohttp import ClientResponse, web
 from aiohttp.test_utils import TestClient, TestServer
 
+from consensual.etcd import EtcdApi, api, responses
+from consensual.etcd.requests import read_transaction
+from consensual.etcd.responses import base64
 from consensual.http.access import Access
-from consensual.http.etcd import EtcdApi, api, responses
-from consensual.http.etcd.requests import read_transaction
-from consensual.http.etcd.responses import base64
 from consensual.machines import KeyValueStore
 from consensual.raft import Node
 from consensual.storage import MemoryStorage
@@ -272,7 +272,7 @@ async def test_watch_goes_on_after_a_compaction_that_dropped_only_other_keys() -
 
 async def test_number_of_watches_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each needs memory. The client learns why its watch was not created."""
-    monkeypatch.setattr('consensual.http.etcd.watch.WATCH_LIMIT', 2)
+    monkeypatch.setattr('consensual.etcd.watch.WATCH_LIMIT', 2)
     body = json.dumps({'create_request': {'key': A}}) * 4
     async with served_store() as client, client.post('/v3/watch', data=body) as response:
         messages = [await next_message(response) for _ in range(4)]
@@ -284,7 +284,7 @@ async def test_watch_counts_for_the_limit_while_it_is_being_created(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Otherwise concurrent streams exceed the limit together. If that fails, it counts no more."""
-    monkeypatch.setattr('consensual.http.etcd.watch.WATCH_LIMIT', 1)
+    monkeypatch.setattr('consensual.etcd.watch.WATCH_LIMIT', 1)
     messages: asyncio.Queue[dict[str, Any]] = asyncio.Queue()
     streams: list[asyncio.Task[None]] = []
 

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
+from consensual.etcd.responses import base64
 from consensual.http import Client, Receiver, Sender
-from consensual.http.etcd.responses import base64
 from consensual.machines import KeyValueStore
 from consensual.raft import Node
 from consensual.raft import node as node_module

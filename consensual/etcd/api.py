@@ -3,7 +3,7 @@
 Each request becomes a command or a query of the state machine; see `machines.kv.transactions` for
 the rules of etcd. Reads are linearizable unless a client asks for a `serializable` one.
 
-`consensual.grpc` serves the same requests, through `EtcdApi.calls` and `EtcdApi.streams`.
+`consensual.etcd.grpc` serves the same requests, through `EtcdApi.calls` and `EtcdApi.streams`.
 """
 
 from asyncio import get_running_loop
@@ -11,19 +11,18 @@ from collections.abc import Awaitable, Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
+from math import inf
 from typing import TYPE_CHECKING, Any, Optional, TypeVar
 
 import msgspec
 from aiohttp import web
+from msgspec import Raw
 
 from consensual import raft
-from consensual.http.access import Access, refuse_foreign_page
-from consensual.http.etcd import requests, responses
-from consensual.http.etcd.backups import BackupFiles
-from consensual.http.etcd.cluster import VERSION, id_of, members_of, status_of
-from consensual.http.etcd.commands import Commands
-from consensual.http.etcd.elections import Elections
-from consensual.http.etcd.errors import (
+from consensual.etcd import requests, responses
+from consensual.etcd.backups import BackupFiles
+from consensual.etcd.elections import Elections
+from consensual.etcd.errors import (
     FAILED_PRECONDITION,
     INVALID,
     OUT_OF_RANGE,
@@ -37,20 +36,94 @@ from consensual.http.etcd.errors import (
     error_of,
     invalid,
 )
-from consensual.http.etcd.requests import choice, flag, integer, message_reader
-from consensual.http.etcd.streams import JsonStream, OpenRequests, Stream
-from consensual.http.etcd.watch import WatchStreams
+from consensual.etcd.requests import choice, flag, integer, message_reader
+from consensual.etcd.responses import VERSION, id_of, members_of, status_of
+from consensual.etcd.streams import JsonStream, OpenRequests, Stream
+from consensual.etcd.watch import WatchStreams
+from consensual.http.access import Access, refuse_foreign_page
 from consensual.http.public_requests import mark_as_public
 from consensual.http.requests import read_body
 from consensual.http.responses import Handler
 from consensual.http.unread_answers import UnreadAnswers
 from consensual.machines.kv.machine import LEASE_LIMIT
-from consensual.machines.kv.transactions import COMPACTED, Operation, Transaction
-from consensual.machines.parameters import ENCODED_LIMIT
+from consensual.machines.kv.transactions import (
+    COMPACTED,
+    TOO_LARGE,
+    Operation,
+    Put,
+    Transaction,
+    count_bytes,
+    to_base64,
+)
+from consensual.machines.parameters import ENCODED_LIMIT, REQUEST_LIMIT
 from consensual.raft.errors import ConsensualError
+from consensual.raft.parameters import SIZE_LIMIT
 
 if TYPE_CHECKING:
     from consensual.raft.node import Consistency
+
+
+# Chooses the command of the key-value store by which a request of etcd's API is applied.
+#
+# Every release has the command `transaction`. `base64_put` is faster. `base64_transaction` is
+# shorter for binary values, and can hold etcd's largest request. These two are used only when the
+# cluster has been upgraded to the release `consensual 2` or later; see `NodeStatus.in_use`.
+
+
+SHORT_COMMAND = 1 << 10
+"""Up to this size in bytes, a command is used without checking whether another would be shorter."""
+
+CHECK_INTERVAL = 1.0
+"""Seconds for which puts reuse the result of `_check_release`, because `Node.status` is slow."""
+
+_encode = msgspec.json.Encoder().encode
+
+
+class Commands:
+    """Makes the action (the name) and the encoded parameters of commands for one node."""
+
+    def __init__(self, node: 'raft.Node') -> None:
+        self._node = node
+        self._has_base64 = False
+        self._checked_at = -inf
+
+    def for_plain_put(self, put: Put) -> Raw | None:
+        """Return the parameters of `base64_put`; None if the put needs a transaction."""
+        if put.value is None or put.lease != 0 or put.has_previous:
+            return None
+        if get_running_loop().time() - self._checked_at >= CHECK_INTERVAL:
+            self._check_release()
+        if not self._has_base64 or len(put.key) + len(put.value) > SHORT_COMMAND:
+            return None
+        fields = {'key': put.key.encode('latin-1'), 'value': put.value.encode('latin-1')}
+        return Raw(_encode(fields))
+
+    def for_transaction(self, transaction: Transaction) -> tuple[str, Raw]:
+        """Return the shorter command: action, parameters. Raises `EtcdError` above etcd's limit."""
+        action, text = 'transaction', _encode(transaction)
+        if len(text) > SHORT_COMMAND:
+            size = count_bytes(transaction)
+            if size > REQUEST_LIMIT:
+                raise invalid(TOO_LARGE)
+            # Only `base64_transaction` may be larger than other commands.
+            fits = len(action) + len(text) <= SIZE_LIMIT
+            if (not fits or len(text) > size * 4 // 3) and self._check_release():
+                other = _encode(to_base64(transaction))
+                if not fits or len(other) < len(text):
+                    action, text = 'base64_transaction', other
+        return action, Raw(text)
+
+    def _check_release(self) -> bool:
+        """Find out whether all members have the commands with base64, and return that."""
+        release = self._node.status.in_use.partition(',')[0]
+        is_known = {'base64_put', 'base64_transaction'} <= self._node.processors.keys()
+        self._has_base64 = is_known and release not in ('', 'consensual 1')
+        self._checked_at = get_running_loop().time()
+        return self._has_base64
+
+
+# The requests of etcd's API and their routes in JSON, for a node with a `KeyValueStore`.
+
 
 T = TypeVar('T')
 
@@ -82,8 +155,6 @@ _lease_message = message_reader(ID=integer, TTL=integer, keys=flag)
 _compaction_message = message_reader(revision=integer)
 _alarm_message = message_reader(action=choice('GET', 'ACTIVATE', 'DEACTIVATE'))
 _login_message = message_reader(name=str, password=str)
-
-_encode = msgspec.json.Encoder().encode
 
 
 class EtcdApi:

@@ -9,7 +9,7 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Union
 
-from consensual.http.etcd.errors import INVALID, EtcdError, invalid
+from consensual.etcd.errors import INVALID, EtcdError, invalid
 from consensual.machines.kv.transactions import (
     Compare,
     Delete,

@@ -12,9 +12,9 @@ from dataclasses import dataclass
 from typing import Any, Optional, Union
 
 from consensual import raft
-from consensual.http.etcd import responses
-from consensual.http.etcd.errors import UNKNOWN, EtcdError
-from consensual.http.etcd.requests import (
+from consensual.etcd import responses
+from consensual.etcd.errors import UNKNOWN, EtcdError
+from consensual.etcd.requests import (
     characters,
     choice,
     flag,
@@ -22,7 +22,7 @@ from consensual.http.etcd.requests import (
     list_of,
     message_reader,
 )
-from consensual.http.etcd.streams import Send
+from consensual.etcd.streams import Send
 from consensual.machines.kv.history import Change
 from consensual.machines.kv.transactions import Keys
 from consensual.machines.kv.watches import POLL_TIME, WATCH_LIMIT

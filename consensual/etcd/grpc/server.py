@@ -23,22 +23,19 @@ from grpc import aio
 from consensual import raft
 from consensual._host.logs import filtering
 from consensual._host.resources import count_descriptors
-from consensual.grpc.calls import Call, Context
-from consensual.grpc.health import Health
-from consensual.grpc.members import Members
-from consensual.grpc.messages import METHODS
-from consensual.grpc.port import LOOPBACK, GrpcPort, Relay
-from consensual.grpc.renewals import renew_leases
-from consensual.http.etcd import EtcdApi
-from consensual.http.etcd.api import LOGIN, LOGIN_LIMIT
-from consensual.http.etcd.errors import (
+from consensual.etcd import EtcdApi
+from consensual.etcd.api import LOGIN, LOGIN_LIMIT
+from consensual.etcd.errors import (
     PERMISSION_DENIED,
     UNAVAILABLE,
     UNIMPLEMENTED,
     EtcdError,
     error_of,
 )
-from consensual.http.etcd.streams import MESSAGE_LIMIT, Stream
+from consensual.etcd.grpc.calls import METHODS, Call, Context
+from consensual.etcd.grpc.relay import LOOPBACK, GrpcPort, Relay
+from consensual.etcd.grpc.services import Health, Members, renew_leases
+from consensual.etcd.streams import MESSAGE_LIMIT, Stream
 from consensual.http.receiver import CLOSE_DELAY
 from consensual.machines.parameters import REQUEST_LIMIT
 from consensual.raft.errors import ConsensualError, Overloaded

@@ -3,6 +3,6 @@
 See docs/operations/etcd.md for what is supported.
 """
 
-from consensual.http.etcd.api import EtcdApi
+from consensual.etcd.api import EtcdApi
 
 __all__ = ['EtcdApi']

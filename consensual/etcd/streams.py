@@ -14,8 +14,8 @@ from typing import Any, Optional
 import msgspec
 from aiohttp import web
 
+from consensual.etcd.errors import UNAVAILABLE, UNKNOWN, EtcdError
 from consensual.http.accepted_connections import detect_loss
-from consensual.http.etcd.errors import UNAVAILABLE, UNKNOWN, EtcdError
 from consensual.http.limits import SEND_TIMEOUT
 from consensual.http.responses import write_part
 from consensual.http.unread_answers import UnreadAnswers

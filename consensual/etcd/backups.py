@@ -14,10 +14,10 @@ from typing import Any, Optional
 
 from consensual import raft
 from consensual._host.threads import own_threads
+from consensual.etcd.errors import UNKNOWN, EtcdError
+from consensual.etcd.responses import without_defaults
+from consensual.etcd.streams import Send
 from consensual.http.backups import reserve_backup
-from consensual.http.etcd.errors import UNKNOWN, EtcdError
-from consensual.http.etcd.responses import without_defaults
-from consensual.http.etcd.streams import Send
 from consensual.raft import Stored
 
 CHUNK_SIZE = 1 << 15

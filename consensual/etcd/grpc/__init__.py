@@ -1,9 +1,9 @@
 """etcd's gRPC API, for `consensual serve --grpc`. Needs the extra `grpc`.
 
-`consensual.http.etcd` handles the requests. This package only converts between protobuf and the
+`consensual.etcd` handles the requests. This package only converts between protobuf and the
 JSON form of the messages, and protects the port. See docs/operations/etcd.md for what is supported.
 """
 
-from consensual.grpc.server import GrpcServer
+from consensual.etcd.grpc.server import GrpcServer
 
 __all__ = ['GrpcServer']

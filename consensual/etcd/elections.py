@@ -15,11 +15,11 @@ from contextlib import suppress
 from typing import Any
 
 from consensual import raft
-from consensual.http.etcd import responses
-from consensual.http.etcd.errors import UNKNOWN, EtcdError
-from consensual.http.etcd.requests import characters, integer, message_reader
-from consensual.http.etcd.streams import Send
-from consensual.http.etcd.watch import find_changes
+from consensual.etcd import responses
+from consensual.etcd.errors import UNKNOWN, EtcdError
+from consensual.etcd.requests import characters, integer, message_reader
+from consensual.etcd.streams import Send
+from consensual.etcd.watch import find_changes
 from consensual.machines.kv.history import Change
 from consensual.machines.kv.machine import end_of
 from consensual.machines.kv.store import parse_record

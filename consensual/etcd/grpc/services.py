@@ -1,0 +1,200 @@
+"""Whether the node can serve requests: for health checks, and for clients that require a leader."""
+
+import ssl
+from asyncio import (
+    Event,
+    Future,
+    Queue,
+    Task,
+    TimerHandle,
+    create_task,
+    ensure_future,
+    gather,
+    get_running_loop,
+    shield,
+)
+from collections.abc import AsyncIterator, Mapping
+from contextlib import suppress
+from typing import Any, Optional
+
+import msgspec
+from aiohttp import ClientError, ClientSession, ClientTimeout, TCPConnector
+from yarl import URL
+
+from consensual import raft
+from consensual.etcd import EtcdApi
+from consensual.etcd.errors import NO_LEADER, NOT_FOUND, EtcdError
+from consensual.etcd.streams import OpenRequests, Send
+from consensual.http.name_lookup import Resolver
+
+LEADERLESS_TIMEOUT = 3.0
+"""Seconds without a leader after which the calls of clients that require one are ended or refused.
+A normal election takes less time, so it does not interrupt these calls."""
+
+
+class Health:
+    """The health of one node.
+
+    open_requests: closed when the node shuts down.
+    with_leader: the streams of clients that require a leader (gRPC metadata `hasleader`). Closed
+        after `LEADERLESS_TIMEOUT` without a leader, until a leader is known again.
+    """
+
+    def __init__(self, node: 'raft.Node', open_requests: OpenRequests) -> None:
+        self.with_leader = OpenRequests(NO_LEADER)
+        self._node = node
+        self._open_requests = open_requests
+        self._changed = Event()  # replaced after each change
+
+    async def observe(self) -> None:
+        """Follow the status of the node until it stops."""
+        timer: Optional[TimerHandle] = None
+        try:
+            async for status in self._node.watch():
+                self._changed.set()
+                self._changed = Event()
+                if status.leader is not None:
+                    self.with_leader.is_closed = False
+                    if timer is not None:
+                        timer.cancel()
+                    timer = None
+                elif timer is None:
+                    loop = get_running_loop()
+                    timer = loop.call_later(LEADERLESS_TIMEOUT, self.with_leader.close)
+        finally:
+            if timer is not None:
+                timer.cancel()
+
+    async def check(self, value: Any) -> dict[str, Any]:
+        """Answer a health check; see `http.etcd.api.Call`."""
+        status = self._status_of(value)
+        if status == 'SERVICE_UNKNOWN':
+            raise EtcdError(NOT_FOUND, "unknown service: use '' or 'liveness'")
+        return {'status': status}
+
+    async def watch(self, requests: AsyncIterator[Any], send: Send) -> None:
+        """Send the answer to a health check, now and after each change; see `Stream`."""
+        value, last = await anext(requests), None
+        async with self._open_requests.until_closed():
+            while True:
+                changed, status = self._changed, self._status_of(value)
+                if status != last:
+                    await send({'status': status})
+                last = status
+                await changed.wait()
+
+    def _status_of(self, value: Mapping[str, Any]) -> str:
+        match value.get('service', ''):
+            case 'liveness':
+                return 'SERVING'
+            case '':
+                has_leader = self._node.status.leader is not None
+                is_ready = has_leader and not self._open_requests.is_closed
+                return 'SERVING' if is_ready else 'NOT_SERVING'
+        return 'SERVICE_UNKNOWN'
+
+
+# The gRPC addresses of the members, for `etcdctl member list` and for clients that follow it.
+#
+# The configuration of the cluster has only the URL of each node. So a node asks the others for
+# their gRPC ports, which `GET /version` reports.
+
+
+TIMEOUT = 1.0
+"""Seconds to wait for a member. After that, its last known port is used."""
+
+ANSWER_LIMIT = 1 << 12
+"""Largest number of bytes that are read of a response to `GET /version`."""
+
+
+class _Version(msgspec.Struct):
+    grpc_port: Optional[int] = None
+
+
+class Members:
+    """Lists the members with their gRPC addresses.
+
+    context: the TLS settings for connections to other nodes, or None.
+    """
+
+    def __init__(self, node: 'raft.Node', api: EtcdApi, context: Optional[ssl.SSLContext]) -> None:
+        self._node = node
+        self._api = api
+        self._context = context
+        self._ports: dict[URL, Optional[int]] = {}
+        self._asking: Optional[Task[None]] = None
+
+    async def close(self) -> None:
+        """Cancel the requests to other members that are in progress."""
+        if self._asking is not None:
+            self._asking.cancel()
+            await gather(self._asking, return_exceptions=True)
+
+    async def list(self, value: Any) -> dict[str, Any]:
+        """Return the response to `MemberList`. A member without a known port has no client URL."""
+        fields = await self._api.calls['/cluster/member/list'](value)
+        urls = [URL(member['peerURLs'][0]) for member in fields['members']]
+        if self._asking is None or self._asking.done():  # concurrent calls share the requests
+            self._ports = {url: self._ports.get(url) for url in urls}
+            self._asking = create_task(self._ask_all())
+        await shield(self._asking)
+        for member, url in zip(fields['members'], urls, strict=True):
+            port = self._ports.get(url)
+            # `str` of a URL would leave out the ports 80 and 443, which clients of etcd need.
+            member['clientURLs'] = (
+                [f'{url.scheme}://{url.host_subcomponent}:{port}'] if port else []
+            )
+        return fields
+
+    async def _ask_all(self) -> None:
+        connector = TCPConnector(ssl=self._context or True, resolver=Resolver())
+        async with ClientSession(connector=connector, timeout=ClientTimeout(TIMEOUT)) as session:
+            await gather(*(self._ask(session, url) for url in self._ports))
+
+    async def _ask(self, session: ClientSession, url: URL) -> None:
+        if (url.host, url.port) == (self._node.url.host, self._node.url.port):
+            self._ports[url] = self._api.grpc_port
+            return
+        with suppress(ClientError, OSError, msgspec.MsgspecError):
+            async with session.get(url / 'version', allow_redirects=False) as response:
+                if response.status == 200:
+                    body = await response.content.read(ANSWER_LIMIT)
+                    self._ports[url] = msgspec.json.decode(body, type=_Version).grpc_port
+
+
+# `LeaseKeepAlive`: a client renews all its leases on one stream.
+
+
+RENEWALS = 64
+"""Number of leases that a stream renews at the same time. If they were renewed one after another,
+some leases of a client that has many would expire."""
+
+
+async def renew_leases(api: EtcdApi, requests: AsyncIterator[Any], send: Send) -> None:
+    """Renew leases, and answer in the order of the requests; see `Stream`."""
+    renewals: Queue[Optional[Future[dict[str, Any]]]] = Queue(RENEWALS)  # None is the end
+    tasks: set[Future[Any]] = set()
+
+    async def read() -> None:
+        try:
+            async for value in requests:
+                renewal = ensure_future(api.calls['/lease/keepalive'](value))
+                tasks.add(renewal)
+                await renewals.put(renewal)
+        except EtcdError:
+            await renewals.put(None)
+            raise
+        await renewals.put(None)
+
+    reading = create_task(read())
+    tasks.add(reading)
+    try:
+        async with api.open_requests.until_closed():
+            while (renewal := await renewals.get()) is not None:
+                await send((await renewal)['result'])
+                tasks.remove(renewal)
+            await reading
+    finally:
+        for task in tasks:
+            task.cancel()
+        await gather(*tasks, return_exceptions=True)
