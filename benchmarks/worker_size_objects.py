@@ -13,10 +13,10 @@ import prometheus_client
 import worker_loop
 from steady import Item, TimedSelector, TurnTimer, Writer, make_items
 
-import consensual.http.rest
+import consensual.http.rest.routes
 from consensual import Cluster, command
 
-LOADED_EARLY = prometheus_client, consensual.http.rest
+LOADED_EARLY = prometheus_client, consensual.http.rest.routes
 """A node imports these when it starts. That would be the longest turn of its event loop."""
 
 TIMEOUT = 60.0

@@ -12,10 +12,10 @@ import threading
 import prometheus_client
 from steady import TimedSelector, TurnTimer
 
-import consensual.http.rest
+import consensual.http.rest.routes
 from consensual.cli import script
 
-LOADED_EARLY = prometheus_client, consensual.http.rest
+LOADED_EARLY = prometheus_client, consensual.http.rest.routes
 """A node imports these when it starts. That would be the longest turn of its event loop."""
 
 

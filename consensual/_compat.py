@@ -20,7 +20,7 @@ Item = TypeVar('Item', bound=Callable[..., Any])
 
 RENAMED: Mapping[str, Mapping[str, str]] = {
     # Names in modules.
-    'consensual.http.clients': {'Clients': 'consensual.http.client_server.ClientServer'},
+    'consensual.http.clients': {'Clients': 'consensual.http.client.server.ClientServer'},
     'consensual.raft': {
         'Measures': 'consensual.raft.NodeMetrics',
         'PeerMeasures': 'consensual.raft.PeerMetrics',

@@ -14,6 +14,7 @@ from urllib.parse import quote
 from msgspec import convert
 from yarl import URL
 
+from consensual._net.limits import ATTACH_LIMIT, MAX_LAG
 from consensual.cli.cluster_status import count_of, is_same
 from consensual.cli.config import url_argument
 from consensual.cli.rest_client import (
@@ -27,7 +28,6 @@ from consensual.cli.rest_client import (
 )
 from consensual.cli.status import describe_transfer
 from consensual.cli.terminal import printable, printable_json
-from consensual.http.limits import ATTACH_LIMIT, MAX_LAG
 from consensual.raft import Verification
 
 CHANGE_TIMEOUT, COPY_TIMEOUT = 30.0, 60.0

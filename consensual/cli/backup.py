@@ -8,6 +8,7 @@ import asyncio
 from pathlib import Path
 from typing import Any
 
+from consensual._net.limits import ATTACH_LIMIT
 from consensual.cli.rest_client import (
     DONE,
     FAILED,
@@ -18,7 +19,6 @@ from consensual.cli.rest_client import (
 )
 from consensual.cli.terminal import printable, progress
 from consensual.cli.text_input import path_argument
-from consensual.http.limits import ATTACH_LIMIT
 from consensual.raft.errors import StorageError
 
 TIMEOUT = 3600.0
@@ -43,7 +43,7 @@ def add_to(commands: Any) -> None:
 
 async def back_up(client: RestClient, options: argparse.Namespace) -> int:
     """Write the backup, and print what it contains."""
-    from consensual.http.backups import receive_backup  # noqa: PLC0415 - needs aiohttp
+    from consensual.http.rest.streams import receive_backup  # noqa: PLC0415 - needs aiohttp
     from consensual.storage import backup as files  # noqa: PLC0415 - needs SQLite
 
     path: Path = options.path

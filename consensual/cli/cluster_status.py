@@ -10,8 +10,8 @@ from typing import Any, Optional
 
 from yarl import URL
 
+from consensual._net.limits import MAX_LAG
 from consensual.cli.rest_client import RequestError, RestClient
-from consensual.http.limits import MAX_LAG
 
 TIMEOUT = 3.0
 """Seconds to wait for the status of a member; after that, the member is reported with an error."""

@@ -14,10 +14,10 @@ from typing import Optional
 from yarl import URL
 
 from consensual._host.threads import own_threads
+from consensual._net.limits import ATTACH_LIMIT
 from consensual.cli.config import Config, ConfigError, Secrets
 from consensual.cli.reminders import remind_while_unavailable
 from consensual.cli.rest_client import UNAVAILABLE, RequestError, RestClient
-from consensual.http.limits import ATTACH_LIMIT
 from consensual.raft import Node, Stored
 from consensual.raft.errors import ConsensualError, StorageError
 from consensual.raft.validation import address_of, id_of, peers_of

@@ -49,8 +49,8 @@ class Ports:
             self._check_grpc(address[0], secrets)
 
     def _check_grpc(self, host: str, secrets: Secrets) -> None:
+        from consensual._net.access import is_loopback  # noqa: PLC0415 - needs aiohttp
         from consensual.etcd import EtcdApi  # noqa: PLC0415
-        from consensual.http.access import is_loopback  # noqa: PLC0415 - needs aiohttp
 
         config = self._config
         if not EtcdApi.is_possible(self._node):

@@ -16,6 +16,7 @@ from typing import Any, Optional, Self
 
 from yarl import URL
 
+from consensual._net.errors import NoResponse, explain
 from consensual.cli.config import (
     TOKEN_VARIABLE,
     ConfigError,
@@ -25,8 +26,7 @@ from consensual.cli.config import (
 )
 from consensual.cli.terminal import printable
 from consensual.cli.text_input import path_argument
-from consensual.http.client_protocol import TIMEOUT_LIMIT
-from consensual.http.connection_errors import NoResponse, explain
+from consensual.http.client.protocol import TIMEOUT_LIMIT
 from consensual.raft.errors import InvalidParameters
 from consensual.tls import client_context
 
@@ -107,7 +107,7 @@ class RestClient:
     async def __aenter__(self) -> Self:
         import aiohttp  # noqa: PLC0415 - optional
 
-        from consensual.http.name_lookup import Resolver  # noqa: PLC0415 - needs aiohttp
+        from consensual._net.dns import Resolver  # noqa: PLC0415 - needs aiohttp
 
         async def send_once(request: Any, send: Any) -> Any:
             """Prevent aiohttp from repeating a DELETE after a lost connection.

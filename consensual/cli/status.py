@@ -11,6 +11,7 @@ from typing import Any, Optional
 
 from yarl import URL
 
+from consensual._net.limits import ATTACH_LIMIT
 from consensual.cli.cluster_status import (
     TIMEOUT,
     Status,
@@ -30,7 +31,6 @@ from consensual.cli.rest_client import (
     add_options,
 )
 from consensual.cli.terminal import printable
-from consensual.http.limits import ATTACH_LIMIT
 from consensual.raft.validation import id_of
 
 HEAD = ('node', 'role', 'term', 'leader', 'last', 'commit', 'applied', 'snapshot', '')

@@ -19,6 +19,9 @@ from aiohttp import web
 from msgspec import Raw
 
 from consensual import raft
+from consensual._net.access import Access, mark_as_public, refuse_foreign_page
+from consensual._net.backpressure import UnreadAnswers
+from consensual._net.messages import Handler, read_body
 from consensual.etcd import requests, responses
 from consensual.etcd.backups import BackupFiles
 from consensual.etcd.elections import Elections
@@ -40,11 +43,6 @@ from consensual.etcd.requests import choice, flag, integer, message_reader
 from consensual.etcd.responses import VERSION, id_of, members_of, status_of
 from consensual.etcd.streams import JsonStream, OpenRequests, Stream
 from consensual.etcd.watch import WatchStreams
-from consensual.http.access import Access, refuse_foreign_page
-from consensual.http.public_requests import mark_as_public
-from consensual.http.requests import read_body
-from consensual.http.responses import Handler
-from consensual.http.unread_answers import UnreadAnswers
 from consensual.machines.kv.machine import LEASE_LIMIT
 from consensual.machines.kv.transactions import (
     COMPACTED,

@@ -17,7 +17,7 @@ from consensual._host.threads import own_threads
 from consensual.etcd.errors import UNKNOWN, EtcdError
 from consensual.etcd.responses import without_defaults
 from consensual.etcd.streams import Send
-from consensual.http.backups import reserve_backup
+from consensual.http.rest.streams import reserve_backup
 from consensual.raft import Stored
 
 CHUNK_SIZE = 1 << 15

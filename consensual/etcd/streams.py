@@ -14,11 +14,11 @@ from typing import Any, Optional
 import msgspec
 from aiohttp import web
 
+from consensual._net.backpressure import UnreadAnswers
+from consensual._net.connections import detect_loss
+from consensual._net.limits import SEND_TIMEOUT
+from consensual._net.messages import write_part
 from consensual.etcd.errors import UNAVAILABLE, UNKNOWN, EtcdError
-from consensual.http.accepted_connections import detect_loss
-from consensual.http.limits import SEND_TIMEOUT
-from consensual.http.responses import write_part
-from consensual.http.unread_answers import UnreadAnswers
 from consensual.raft.errors import ConsensualError
 
 MESSAGE_LIMIT = 1 << 16

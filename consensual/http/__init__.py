@@ -16,23 +16,23 @@ from typing import TYPE_CHECKING
 from consensual._compat import load_lazily
 
 if TYPE_CHECKING:
-    from consensual.http.access import Access, InsecureAddress
-    from consensual.http.blocking import BlockingClient
-    from consensual.http.client import Client
+    from consensual._net.access import Access, InsecureAddress
+    from consensual.http.client.blocking import BlockingClient
+    from consensual.http.client.client import Client
+    from consensual.http.peer.sender import Sender
     from consensual.http.receiver import Receiver
-    from consensual.http.rest import Rest
-    from consensual.http.sender import Sender
+    from consensual.http.rest.routes import Rest
 else:
     __getattr__, __dir__ = load_lazily(
         __name__,
         {
-            'Access': 'consensual.http.access',
-            'BlockingClient': 'consensual.http.blocking',
-            'Client': 'consensual.http.client',
-            'InsecureAddress': 'consensual.http.access',
+            'Access': 'consensual._net.access',
+            'BlockingClient': 'consensual.http.client.blocking',
+            'Client': 'consensual.http.client.client',
+            'InsecureAddress': 'consensual._net.access',
             'Receiver': 'consensual.http.receiver',
-            'Rest': 'consensual.http.rest',
-            'Sender': 'consensual.http.sender',
+            'Rest': 'consensual.http.rest.routes',
+            'Sender': 'consensual.http.peer.sender',
         },
     )
 

@@ -1,4 +1,4 @@
-"""Earlier name of `client_server`; see `consensual._compat`."""
+"""Earlier name of `server`; see `consensual._compat`."""
 
 from consensual._compat import load_lazily
 

@@ -11,26 +11,30 @@ from typing import TYPE_CHECKING, Any, Optional, Self
 
 from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
+from yarl import URL
 
 from consensual import raft
 from consensual._host.logs import filtering
-from consensual.http.accepted_connections import AcceptedConnections
-from consensual.http.access import Access, InsecureAddress, is_loopback, needs_certificate
-from consensual.http.client_server import ClientServer
-from consensual.http.handshake import HandshakeServer
-from consensual.http.peer_server import PeerServer
-from consensual.http.port import Port
-from consensual.http.responses import Handler, error_response
-from consensual.http.rest import Rest
-from consensual.http.sender import Sender
-from consensual.http.short_way import ShortWayProtocol, answer_repeated_requests
-from consensual.http.unread_answers import UnreadAnswers
+from consensual._net.access import Access, InsecureAddress, is_loopback, needs_certificate
+from consensual._net.backpressure import UnreadAnswers
+from consensual._net.connections import AcceptedConnections
+from consensual._net.fast_path import ShortWayProtocol, answer_repeated_requests
+from consensual._net.listener import Port
+from consensual._net.messages import Handler, error_response
+from consensual.http.client.server import ClientServer
+from consensual.http.peer.handshake import HandshakeServer
+from consensual.http.peer.sender import Sender
+from consensual.http.peer.server import PeerServer
+from consensual.http.rest.routes import Rest
+from consensual.raft import Node
 from consensual.raft import Receiver as _Receiver
 from consensual.raft.errors import InvalidParameters, NodeStopped
 from consensual.raft.interfaces import Endpoint
+from consensual.tls import TLS
 
 if TYPE_CHECKING:
     from consensual.etcd import EtcdApi
+
 
 SHUTDOWN_TIMEOUT = 2.0
 """Seconds to wait for requests in progress when the receiver stops."""
@@ -300,3 +304,37 @@ server_logger = getLogger('consensual.http.server')
 """Receives what aiohttp logs about the connections of a receiver's own port."""
 
 server_logger.addFilter(_hide_malformed_request)
+
+
+# Builds a node with its sender and its receiver, for `Cluster` and for `consensual serve`.
+#
+# The two callers start the parts themselves, in different orders. A `Cluster` listens first, and
+# then opens its storage file. `serve` opens its storage file and reads a backup before it listens.
+
+
+def assemble(
+    url: URL,
+    make_node: Callable[[URL, Sender], Node],
+    *,
+    tls: Optional[TLS],
+    peer_token: Optional[str],
+    insecure_text: str,
+    **receiver_options: Any,
+) -> tuple[Sender, Node, Receiver]:
+    """Return a node with its sender and its receiver. None of them is started.
+
+    make_node: returns the node with that URL and sender.
+    tls, peer_token: both are used for outgoing and for incoming connections.
+    insecure_text: the message of `InsecureAddress`, which names the settings of the caller.
+    receiver_options: further arguments of `Receiver`.
+
+    Raises the errors of `make_node`, `Sender` and `Receiver`.
+    """
+    sender = Sender(url, token=peer_token, ssl=tls.client_context() if tls else None)
+    node = make_node(url, sender)
+    ssl = tls.server_context() if tls else None
+    try:
+        receiver = Receiver(node, ssl=ssl, peer_token=peer_token, **receiver_options)
+    except InsecureAddress as error:
+        raise InsecureAddress(insecure_text) from error
+    return sender, node, receiver

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Generic, Optional, Self, TypeVar, Union
 from yarl import URL
 
 from consensual._host.portal import LoopThread
-from consensual.locks import BlockingLocks
+from consensual._locks.api import BlockingLocks
 from consensual.objects.cluster import Cluster
 from consensual.raft.errors import InvalidParameters, NodeStopped
 

@@ -22,7 +22,7 @@ from consensual import raft
 from consensual._host.owning_loop import HomeLoop, wrong_loop_error
 from consensual._host.scheduling import Timer
 from consensual._host.signals import must_uvicorn_exit
-from consensual.locks import Locks
+from consensual._locks.api import Locks
 from consensual.raft.errors import (
     InvalidAddress,
     InvalidParameters,
@@ -142,7 +142,7 @@ class Cluster(Locks, Generic[S]):
             self._receiver = raft.communication.Receiver(self.node, _memory_nodes)
         else:
             try:
-                from consensual.http.assembly import assemble  # noqa: PLC0415 - needs aiohttp
+                from consensual.http.receiver import assemble  # noqa: PLC0415 - needs aiohttp
             except ImportError as error:
                 raise InvalidParameters(
                     f'http addresses need another package ({error}): pip install aiohttp '

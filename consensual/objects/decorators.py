@@ -14,13 +14,13 @@ from weakref import WeakValueDictionary
 import msgspec
 from msgspec.structs import astuple
 
+from consensual.http.client.proxy import MARK
 from consensual.objects.codec.canonical import SCALARS
 from consensual.objects.codec.codec import Copier
 from consensual.raft import Context
 from consensual.raft.errors import InvalidParameters, NodeStopped, WaitingInsideProcessor
 from consensual.raft.handlers import current_processor, is_in_processor
 from consensual.raft.parameters import CheckedText
-from consensual.remote_object import MARK
 
 S = TypeVar('S')
 P = ParamSpec('P')

@@ -21,12 +21,12 @@ from google.protobuf.message import DecodeError, Message
 from google.protobuf.message_factory import GetMessageClass
 from grpc import aio
 
+from consensual._net.limits import SEND_TIMEOUT
+from consensual._net.messages import BODY_TIMEOUT
 from consensual.etcd import EtcdApi
 from consensual.etcd.errors import INTERNAL, UNAVAILABLE, EtcdError, invalid
 from consensual.etcd.grpc.relay import Relay
 from consensual.etcd.requests import OPERATION_LIMIT
-from consensual.http.limits import SEND_TIMEOUT
-from consensual.http.requests import BODY_TIMEOUT
 from consensual.machines.kv.transactions import TOO_LARGE
 
 # The protobuf messages of the API, and their conversion from and to the values of its JSON form.
@@ -186,7 +186,7 @@ class Call:
     """One gRPC call.
 
     A node limits the total size of the responses that its clients have not read yet. `api.unread`
-    keeps that total (see `http.unread_answers`). It polls `unsent` of each call, and calls `abort`
+    keeps that total (see `_net.backpressure`). It polls `unsent` of each call, and calls `abort`
     if a client reads too slowly.
 
     limit: the largest size of a request, in bytes.

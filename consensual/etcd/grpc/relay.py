@@ -19,10 +19,10 @@ from typing import Optional, cast
 
 from consensual._host.fork import close_in_children
 from consensual._host.resources import count_descriptors
+from consensual._net.connections import detect_loss
+from consensual._net.framing import limit_reads
+from consensual._net.listener import UNAUTHORISED_LIMIT, LimitedConnections, Port
 from consensual.etcd.errors import UNAVAILABLE, EtcdError
-from consensual.http.accepted_connections import detect_loss
-from consensual.http.connection import limit_reads
-from consensual.http.port import UNAUTHORISED_LIMIT, LimitedConnections, Port
 
 # Just enough HTTP/2 (RFC 9113) for `port.Relay` to insert a GOAWAY frame between grpcio's frames.
 #

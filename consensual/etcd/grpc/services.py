@@ -22,10 +22,10 @@ from aiohttp import ClientError, ClientSession, ClientTimeout, TCPConnector
 from yarl import URL
 
 from consensual import raft
+from consensual._net.dns import Resolver
 from consensual.etcd import EtcdApi
 from consensual.etcd.errors import NO_LEADER, NOT_FOUND, EtcdError
 from consensual.etcd.streams import OpenRequests, Send
-from consensual.http.name_lookup import Resolver
 
 LEADERLESS_TIMEOUT = 3.0
 """Seconds without a leader after which the calls of clients that require one are ended or refused.

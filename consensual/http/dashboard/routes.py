@@ -1,19 +1,124 @@
 """The routes of the web page. `Rest` checks the requests before they arrive here."""
 
+import re
+import secrets
 from collections.abc import Mapping
 from functools import cached_property
-from typing import Any
+from importlib.resources import files
+from typing import Any, NamedTuple
 
 from aiohttp import web
 from msgspec import json
 
 from consensual import raft
-from consensual.http.access import Access, refuse_foreign_cookie
-from consensual.http.dashboard.cluster_view import ClusterView
-from consensual.http.dashboard.files import SECURITY_HEADERS, PageFile, load_page
-from consensual.http.dashboard.sessions import Sessions
-from consensual.http.responses import json_response
+from consensual._net.access import Access, refuse_foreign_cookie
+from consensual._net.messages import json_response
+from consensual.http.dashboard.view import ClusterView
 from consensual.raft.errors import UnknownQuery
+
+# The files of web pages, and the headers with which they are served.
+
+
+CONTENT_TYPES = {
+    'html': 'text/html',
+    'css': 'text/css',
+    'js': 'text/javascript',
+    'svg': 'image/svg+xml',
+}
+SECURITY_HEADERS = {
+    'Content-Security-Policy': "default-src 'self'; base-uri 'none'; form-action 'none'; "
+    "frame-ancestors 'none'",
+    'X-Frame-Options': 'DENY',
+    'X-Content-Type-Options': 'nosniff',
+    'Referrer-Policy': 'no-referrer',
+    'Cross-Origin-Resource-Policy': 'same-origin',
+    'Cache-Control': 'no-store',
+}
+"""These headers forbid inline scripts, files from other servers, and showing a page in a frame."""
+
+
+class PageFile(NamedTuple):
+    """A file of a web page."""
+
+    content: bytes
+    content_type: str
+
+    def response(self) -> web.Response:
+        """Return a response with the file."""
+        return web.Response(
+            body=self.content,
+            content_type=self.content_type,
+            charset='utf-8',
+            headers=SECURITY_HEADERS,
+        )
+
+
+def load_page(package: str) -> Mapping[str, PageFile]:
+    """Return the files of a page by name: those of the package, and those that all pages share.
+
+    package: name of a package with a folder `page`.
+    """
+    folders = files('consensual.http.dashboard') / 'shared', files(package) / 'page'
+    return {
+        path.name: PageFile(path.read_bytes(), CONTENT_TYPES[path.name.rpartition('.')[2]])
+        for folder in folders
+        for path in folder.iterdir()
+    }
+
+
+# The browsers that have logged in to the web page of a node.
+#
+# A cookie holds a random session id, which this node stores, and deletes at logout. So a copy of
+# the cookie is of no use after the browser has logged out.
+
+
+SESSION_LIMIT = 1000
+"""Maximum number of sessions. A further login ends the oldest one."""
+
+
+class Sessions:
+    """The sessions of one node. They end when the node's process ends.
+
+    cookie: the name of the cookie. Browsers send the cookies of a host to all of its ports, so each
+        node has its own name.
+    """
+
+    def __init__(self, node_id: str) -> None:
+        self.cookie = 'consensual_session_' + re.sub(r'[^\w.-]', '-', node_id, flags=re.ASCII)
+        self._sessions: dict[str, None] = {}  # the oldest one first
+
+    def begin(self, response: web.Response, request: web.Request) -> None:
+        """Begin a session, whose cookie the response sets."""
+        session = secrets.token_urlsafe()
+        self._sessions[session] = None
+        if len(self._sessions) > SESSION_LIMIT:
+            del self._sessions[next(iter(self._sessions))]
+        response.set_cookie(
+            self.cookie,
+            session,
+            path=_path_of(request),
+            secure=request.secure,
+            httponly=True,
+            samesite='Strict',
+        )
+
+    def end(self, response: web.Response, request: web.Request) -> None:
+        """End the session of the browser, if it has one, and delete its cookie."""
+        self._sessions.pop(request.cookies.get(self.cookie, ''), None)
+        response.del_cookie(self.cookie, path=_path_of(request))
+
+    def includes(self, request: web.Request) -> bool:
+        """Return whether the browser that sends the request has logged in."""
+        return request.cookies.get(self.cookie) in self._sessions
+
+
+def _path_of(request: web.Request) -> str:
+    """Return the path of the page, which may be part of a larger application."""
+    return request.path.removesuffix('page/session')
+
+
+# The routes of the web page. `Rest` checks the requests before they arrive here.
+
 
 KEYS_SHOWN = 50
 """Number of keys in one response."""

@@ -18,7 +18,7 @@ from types import CodeType, FunctionType, ModuleType
 from typing import Any, Optional
 from uuid import UUID
 
-from consensual.remote_object import MARK
+from consensual.http.client.proxy import MARK
 from consensual.testing.copies.definitions import is_library
 
 CONTAINERS = dict, list, set, deque, bytearray

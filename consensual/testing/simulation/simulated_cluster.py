@@ -5,8 +5,8 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
-from consensual.leases import NodeLease
-from consensual.locks import Locks
+from consensual._locks.api import Locks
+from consensual._locks.leases import NodeLease
 from consensual.testing.simulation.simulated_object import SimulatedObject
 
 if TYPE_CHECKING:

@@ -11,7 +11,7 @@ from weakref import WeakKeyDictionary
 
 import msgspec
 
-from consensual.leases import PREFIX
+from consensual._locks.leases import PREFIX
 from consensual.machines import Lock
 from consensual.objects.decimal_context import describe_context
 from consensual.objects.decorators import Method, has_methods

@@ -9,7 +9,7 @@ from random import Random
 
 import pytest
 
-from consensual.http.client import Client
+from consensual.http.client.client import Client
 from consensual.raft.errors import NoLeader, OutcomeUnknown
 from tests.support.cluster import hang
 from tests.support.waiting import until

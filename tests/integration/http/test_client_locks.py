@@ -14,9 +14,9 @@ import pytest
 from yarl import URL
 
 from consensual import Cluster
+from consensual._locks.client import KeyValueLease
 from consensual.http import BlockingClient, Client
-from consensual.http.client import ClientClosed
-from consensual.http.client_leases import KeyValueLease
+from consensual.http.client.client import ClientClosed
 from consensual.machines import KeyValueStore, Lock
 from consensual.objects.machine import ObjectMachine
 from consensual.raft.errors import InvalidParameters, LockLost, OutcomeUnknown, UnknownAction

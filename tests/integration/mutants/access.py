@@ -2,9 +2,13 @@
 
 from tests.integration.mutants.mutant import Edit, Mutant
 
-HANDSHAKE, ACCESS_FILE, REST = '../http/handshake.py', '../http/access.py', '../http/rest.py'
-PUBLIC = '../http/public_requests.py'
-SHORT_WAY, SHORT_WAY_TESTS = '../http/short_way.py', 'tests/unit/http/test_short_way.py'
+HANDSHAKE, ACCESS_FILE, REST = (
+    '../http/peer/handshake.py',
+    '../_net/access.py',
+    '../http/rest/routes.py',
+)
+PUBLIC = '../_net/access.py'
+SHORT_WAY, SHORT_WAY_TESTS = '../_net/fast_path.py', 'tests/unit/http/test_short_way.py'
 HANDSHAKE_TESTS, ACCESS_TESTS = (
     'tests/unit/http/test_handshake.py',
     'tests/unit/http/test_access.py',
@@ -59,7 +63,7 @@ ACCESS = (
         'messages for one node do not reach another one',
         0,
         also=Edit(
-            '../http/upgrade.py',
+            '../_net/upgrade.py',
             '        if response.status != 101:',
             '        if response.status >= 400:',
         ),
@@ -100,7 +104,7 @@ ACCESS = (
     Mutant(
         'any_cookie_is_a_login',
         Edit(
-            '../http/dashboard/sessions.py',
+            '../http/dashboard/routes.py',
             'request.cookies.get(self.cookie) in self._sessions',
             'self.cookie in request.cookies',
         ),

@@ -4,8 +4,8 @@ from tests.integration.mutants.mutant import Edit, Mutant
 
 COMMAND_REQUESTS, LEADER_TRACKER, PORT = (
     'driver/requests/commands.py',
-    '../http/leader_tracker.py',
-    '../http/port.py',
+    '../http/client/leader_tracker.py',
+    '../_net/listener.py',
 )
 WAITING_TESTS = 'tests/unit/raft/node/test_waiting_commands.py'
 

@@ -14,7 +14,9 @@ from msgspec import Struct
 from msgspec.structs import fields
 
 from consensual import command
-from consensual.http import client_protocol, handshake, upgrade
+from consensual._net import upgrade
+from consensual.http.client import protocol
+from consensual.http.peer import handshake
 from consensual.machines import KeyValueStore, Lock
 from consensual.machines.kv import store
 from consensual.machines.kv.transactions import Transaction
@@ -49,8 +51,8 @@ ROOTS = (
     MemberReport,
     NodeStatus,
     Transaction,
-    *get_args(client_protocol.Request),
-    client_protocol.Answers,
+    *get_args(protocol.Request),
+    protocol.Answers,
 )
 """The records that contain all others."""
 
@@ -153,7 +155,7 @@ def _records() -> Iterator[tuple[str, list[str]]]:
                 ending = f' = {each.default!r}'
             items.append(f'{each.encode_name}: {_describe(each.type)}{ending}')
             waiting += _structs_in(each.type)
-        is_for_clients = record.__module__ == client_protocol.__name__
+        is_for_clients = record.__module__ == protocol.__name__
         yield f'{"client " * is_for_clients}{record.__name__}', items
 
 

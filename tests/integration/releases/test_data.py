@@ -12,7 +12,7 @@ import pytest
 from msgspec import msgpack
 from yarl import URL
 
-from consensual.http.client_protocol import decode_answers, decode_requests
+from consensual.http.client.protocol import decode_answers, decode_requests
 from consensual.machines import KeyValueStore, Lock
 from consensual.raft import Node, communication
 from consensual.raft.core.message_codec import decode_request_from_msgpack

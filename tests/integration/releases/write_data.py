@@ -18,7 +18,7 @@ from msgspec import Struct
 from msgspec.structs import fields, replace
 from yarl import URL
 
-from consensual.http import client_protocol
+from consensual.http.client import protocol
 from consensual.raft import Node, communication
 from consensual.raft.core.log import Entry, Payload
 from consensual.raft.core.messages import REQUEST_TYPES, MessageKind, Reply
@@ -125,13 +125,13 @@ def write_messages(path: Path) -> None:
     first = int(MessageKind.APPEND_ENTRIES)
     requests[first] = replace(requests[first], entries=entries)
     replies = [make_example(type_) for type_ in get_args(Reply)]
-    client_requests = [make_example(type_) for type_ in get_args(client_protocol.Request)]
+    client_requests = [make_example(type_) for type_ in get_args(protocol.Request)]
     encode = msgspec.msgpack.Encoder().encode
     found = {
         'requests': {kind: encode(request).hex() for kind, request in requests.items()},
         'replies': [encode(reply).hex() for reply in replies],
         'of clients': encode(client_requests).hex(),
-        'to clients': encode(make_example(client_protocol.Answers)).hex(),
+        'to clients': encode(make_example(protocol.Answers)).hex(),
     }
     path.write_text(json.dumps(found, indent=2))
 

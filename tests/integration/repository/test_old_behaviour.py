@@ -76,7 +76,7 @@ def test_fault_with_both_names_is_injected_by_the_new_one() -> None:
 @pytest.mark.parametrize(
     ('package', 'name'),
     [
-        ('consensual.http', 'consensual.http.client.ClientClosed'),
+        ('consensual.http', 'consensual.http.client.client.ClientClosed'),
         ('consensual.http', 'consensual.raft.Node'),
         ('consensual.machines', 'consensual.machines.kv.machine.KeyValueStore'),
     ],

@@ -9,8 +9,8 @@ from functools import partial
 import pytest
 from aiohttp import web
 
-from consensual.http import accepted_connections
-from consensual.http.accepted_connections import AcceptedConnections, HTTPProtocol
+from consensual._net import connections as accepted_connections
+from consensual._net.connections import AcceptedConnections, HTTPProtocol
 from tests.integration.processes.program import Program, killed_at_the_end
 from tests.system.network import namespaces
 

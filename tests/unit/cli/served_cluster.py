@@ -11,8 +11,8 @@ from aiohttp import web
 from yarl import URL
 
 from consensual.cli import main
-from consensual.http.client_server import ClientServer
-from consensual.http.rest import Rest
+from consensual.http.client.server import ClientServer
+from consensual.http.rest.routes import Rest
 from consensual.machines import KeyValueStore
 from consensual.raft import Node, communication
 from tests.unit.http.serving import Open

@@ -10,8 +10,8 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
+from consensual._net.messages import json_response
 from consensual.cli import admin
-from consensual.http.responses import json_response
 from consensual.machines import KeyValueStore
 from consensual.raft import MessageKind, Node, NodeStatus, Write
 from consensual.raft.core.effects import HardState

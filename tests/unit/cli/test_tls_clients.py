@@ -11,7 +11,7 @@ from aiohttp import web
 from aiohttp.test_utils import TestServer
 from yarl import URL
 
-from consensual.http.rest import Rest
+from consensual.http.rest.routes import Rest
 from consensual.machines import KeyValueStore
 from consensual.tls import TLS
 from tests.support.cluster import Cluster

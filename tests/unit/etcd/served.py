@@ -7,10 +7,10 @@ from typing import Any, NamedTuple, Optional
 
 from grpc import aio
 
+from consensual._net.access import Access
+from consensual._net.backpressure import UnreadAnswers
 from consensual.etcd import EtcdApi
 from consensual.etcd.grpc import GrpcServer
-from consensual.http.access import Access
-from consensual.http.unread_answers import UnreadAnswers
 from consensual.raft import Node
 from consensual.testing.free_ports import free_url
 from tests.system.etcd.grpc_connection import OPTIONS, GrpcClient

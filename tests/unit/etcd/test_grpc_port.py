@@ -15,9 +15,9 @@ import pytest
 import trustme
 from grpc import aio
 
+from consensual._net.access import Access
+from consensual._net.backpressure import UnreadAnswers
 from consensual.etcd.grpc.relay import GOAWAY, Frames
-from consensual.http.access import Access
-from consensual.http.unread_answers import UnreadAnswers
 from consensual.machines.parameters import REQUEST_LIMIT
 from consensual.tls import TLS
 from tests.support.waiting import until

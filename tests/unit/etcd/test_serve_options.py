@@ -51,7 +51,7 @@ def test_invalid_setting_is_explained(serve: Serve, options: list[str], text: st
 
 def test_network_address_needs_protection(serve: Serve, monkeypatch: pytest.MonkeyPatch) -> None:
     """Also if the HTTP port needs none. The test lets the loopback address count as a network."""
-    monkeypatch.setattr('consensual.http.access.is_loopback', lambda _: False)
+    monkeypatch.setattr('consensual._net.access.is_loopback', lambda _: False)
     text = 'refusing to listen on 127.0.0.1 without tokens or mutual TLS: set token-file,'
     assert text in serve('--grpc', f'127.0.0.1:{free_url().port}')
 

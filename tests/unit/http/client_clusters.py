@@ -12,8 +12,8 @@ import pytest
 from aiohttp import web
 from yarl import URL
 
-from consensual.http.client import Client
-from consensual.http.client_server import ClientServer
+from consensual.http.client.client import Client
+from consensual.http.client.server import ClientServer
 from consensual.raft import Node, communication
 from consensual.raft.errors import NoLeader, OutcomeUnknown
 from consensual.testing.free_ports import free_url

@@ -23,11 +23,11 @@ import msgspec
 from multidict import CIMultiDict
 from yarl import URL
 
-from consensual.http import client_protocol
-from consensual.http.client_server import ClientServer
-from consensual.http.connection import Connection
-from consensual.http.handshake import HandshakeServer
-from consensual.http.peer_server import PeerServer
+from consensual._net.framing import Connection
+from consensual.http.client import protocol
+from consensual.http.client.server import ClientServer
+from consensual.http.peer.handshake import HandshakeServer
+from consensual.http.peer.server import PeerServer
 from consensual.raft import MessageKind, Node, communication
 from consensual.raft.errors import ConsensualError
 from tests.unit.http.fake_transports import FakeTransport
@@ -65,9 +65,9 @@ MESSAGES: tuple[tuple[MessageKind, dict[str, Any]], ...] = (
         },
     ),
 )
-REQUESTS: tuple[client_protocol.Request, ...] = (
-    client_protocol.OpenSession(1, timeout=5.0),
-    client_protocol.Execute(
+REQUESTS: tuple[protocol.Request, ...] = (
+    protocol.OpenSession(1, timeout=5.0),
+    protocol.Execute(
         2,
         session=7,
         sequence=3,
@@ -76,17 +76,15 @@ REQUESTS: tuple[client_protocol.Request, ...] = (
         parameters='{"key": "k", "value": [1, 2.5, null]}',
         timeout=1.5,
     ),
-    client_protocol.Query(
-        3, name='get', parameters='{"key": "ü"}', is_linearizable=True, timeout=1.5
-    ),
-    client_protocol.Status(4),
-    client_protocol.Disconnect(5),
+    protocol.Query(3, name='get', parameters='{"key": "ü"}', is_linearizable=True, timeout=1.5),
+    protocol.Status(4),
+    protocol.Disconnect(5),
 )
-ANSWERS: tuple[client_protocol.Result | client_protocol.Failure, ...] = (
-    client_protocol.Result(1, '{"version": 12}'),
-    client_protocol.Failure(2, 'NoLeader', 'no leader is known'),
-    client_protocol.Failure(3, 'StorageCorrupted', ''),
-    client_protocol.Failure(4, 'Exception', 'not a ConsensualError'),
+ANSWERS: tuple[protocol.Result | protocol.Failure, ...] = (
+    protocol.Result(1, '{"version": 12}'),
+    protocol.Failure(2, 'NoLeader', 'no leader is known'),
+    protocol.Failure(3, 'StorageCorrupted', ''),
+    protocol.Failure(4, 'Exception', 'not a ConsensualError'),
 )
 
 
@@ -111,9 +109,9 @@ def connect(transport: FakeTransport) -> 'asyncio.Future[Any]':
     """Let a client that decodes all answers use the transport."""
 
     def handle_message(kind: int, number: int, data: bytes) -> None:
-        for answer in client_protocol.decode_answers(data).answers:
-            if isinstance(answer, client_protocol.Failure):
-                assert isinstance(client_protocol.error_of(answer), ConsensualError)
+        for answer in protocol.decode_answers(data).answers:
+            if isinstance(answer, protocol.Failure):
+                assert isinstance(protocol.error_of(answer), ConsensualError)
         connection.send(kind, number, b'')
 
     connection = Connection('', handle_message, message_limit=1 << 20, silence_limit=60.0)
@@ -136,8 +134,7 @@ def target_of(name: str, node: Node) -> tuple[OpenConnection, list[tuple[int, by
         messages += [(0, encode(REQUESTS[:count])) for count in range(4)]
         return partial(accept, ClientServer(node, Open()).serve), messages
     messages = [
-        (0, encode(client_protocol.Answers('http://a:1', 'x', ANSWERS[:count])))
-        for count in range(5)
+        (0, encode(protocol.Answers('http://a:1', 'x', ANSWERS[:count]))) for count in range(5)
     ]
     return connect, messages
 

@@ -7,9 +7,9 @@ from typing import Any, NamedTuple, Optional
 from aiohttp import ClientResponse, web
 from aiohttp.test_utils import TestClient, TestServer
 
-from consensual.http.access import Access
-from consensual.http.event_streams import EventStreams
-from consensual.http.rest import Rest
+from consensual._net.access import Access
+from consensual.http.rest.routes import Rest
+from consensual.http.rest.streams import EventStreams
 from consensual.raft import Node
 
 Client = TestClient[web.Request, web.Application]

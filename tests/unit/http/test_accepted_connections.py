@@ -10,10 +10,10 @@ import pytest
 from aiohttp import ClientSession, web
 from aiohttp.test_utils import TestClient, TestServer
 
+from consensual._net import connections as accepted_connections
+from consensual._net.connections import LOSS_TIMEOUT
 from consensual.etcd import EtcdApi
-from consensual.http import accepted_connections
-from consensual.http.accepted_connections import LOSS_TIMEOUT
-from consensual.http.rest import Rest
+from consensual.http.rest.routes import Rest
 from tests.support.waiting import until
 from tests.unit.etcd.json_api.test_etcd_api import Stores
 from tests.unit.http.peers import listening

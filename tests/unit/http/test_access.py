@@ -13,8 +13,8 @@ import pytest
 from aiohttp import ClientSession, web
 from aiohttp.test_utils import TestServer, make_mocked_request
 
+from consensual._net.access import SESSION_COOKIE
 from consensual.http import Access, Receiver, Sender
-from consensual.http.access import SESSION_COOKIE
 from consensual.machines import KeyValueStore
 from consensual.raft import Node
 from consensual.raft.errors import InvalidParameters

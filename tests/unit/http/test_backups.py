@@ -12,8 +12,8 @@ from aiohttp.test_utils import TestClient, TestServer
 from msgspec.structs import replace
 
 from consensual.etcd import EtcdApi
-from consensual.http import rest
-from consensual.http.backups import Backups
+from consensual.http.rest import routes
+from consensual.http.rest.streams import Backups
 from consensual.machines import KeyValueStore
 from consensual.raft import Node, Stored, communication
 from consensual.raft.driver.operations import Operations
@@ -105,7 +105,7 @@ async def test_incomplete_or_wrong_reply_leaves_no_file(
 @pytest.mark.more
 async def test_client_that_does_not_read_is_disconnected(monkeypatch: pytest.MonkeyPatch) -> None:
     """A node sends one backup at a time. A client that stopped must not prevent the next one."""
-    monkeypatch.setattr(rest, 'Backups', partial(Backups, send_timeout=2.0))
+    monkeypatch.setattr(routes, 'Backups', partial(Backups, send_timeout=2.0))
     async with Cluster('a') as cluster, served(cluster['a']) as client:
 
         async def is_sent() -> bool:
@@ -157,7 +157,7 @@ async def test_node_sends_one_backup_at_a_time_by_all_its_apis(
     async with Stores('ab') as cluster, asyncio.timeout(60):
         app = web.Application()
         EtcdApi(cluster['a'], Open()).install(app)
-        rest.Rest(cluster['a'], Open()).install(app)
+        routes.Rest(cluster['a'], Open()).install(app)
         async with TestClient(TestServer(app)) as client, served(cluster['b']) as other:
             sending = asyncio.create_task(is_refused(first))
             await slow.has_begun.wait()

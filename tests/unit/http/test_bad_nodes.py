@@ -9,7 +9,7 @@ import pytest
 from yarl import URL
 
 from consensual.http import Client
-from consensual.http.client_protocol import ANSWER_LIMIT, Answers, Result, encode
+from consensual.http.client.protocol import ANSWER_LIMIT, Answers, Result, encode
 from consensual.testing.free_ports import free_url
 from tests.support.waiting import until
 from tests.unit.http.client_clusters import ServedCluster
@@ -84,7 +84,7 @@ async def test_client_that_is_closed_while_it_changes_to_the_leader_leaves_no_co
 ) -> None:
     """The follower does not react when the client disconnects from it."""
     # A connection that was left open must not end by itself.
-    monkeypatch.setattr('consensual.http.client_connection.LOSS_LIMIT', 3600.0)
+    monkeypatch.setattr('consensual.http.client.connection.LOSS_LIMIT', 3600.0)
     leader, open_connections = free_url(), set[RawConnection]()
     is_disconnecting = asyncio.Event()
 

@@ -10,8 +10,8 @@ from aiohttp.test_utils import TestServer
 from yarl import URL
 
 from consensual.http import Receiver, Sender
-from consensual.http.peer_server import CALL_LIMIT
-from consensual.http.sender import MESSAGE_LIMIT, UNSENT_LIMIT
+from consensual.http.peer.sender import MESSAGE_LIMIT, UNSENT_LIMIT
+from consensual.http.peer.server import CALL_LIMIT
 from consensual.raft import Node, ReceiverUnavailable
 from consensual.testing.conformance.transport_under_test import FakeNode, echo
 from consensual.testing.free_ports import free_url

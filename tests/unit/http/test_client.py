@@ -14,9 +14,8 @@ from typing import Any
 import pytest
 from yarl import URL
 
-from consensual.http.client import Client, ClientClosed
-from consensual.http.client_protocol import LARGE_TEXT, MESSAGE_LENGTH
-from consensual.http.pending_calls import PendingCall
+from consensual.http.client.client import Client, ClientClosed, PendingCall
+from consensual.http.client.protocol import LARGE_TEXT, MESSAGE_LENGTH
 from consensual.raft.errors import (
     ConsensualError,
     InvalidAddress,
@@ -206,7 +205,9 @@ async def test_node_that_shuts_down_counts_as_a_missing_leader(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """`NodeStopped` would end a watch, although the node may be started again."""
-    monkeypatch.setattr('consensual.http.client.RETRY_DELAY', 60)  # no time for another attempt
+    monkeypatch.setattr(
+        'consensual.http.client.client.RETRY_DELAY', 60
+    )  # no time for another attempt
     async with ServedCluster(1) as cluster, Client(cluster.seeds, timeout=60) as client:
         (member,) = cluster.members
         assert await client.execute('add', 0) == 1  # opens the session of the client

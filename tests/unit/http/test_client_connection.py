@@ -3,8 +3,9 @@
 import pytest
 from yarl import URL
 
-from consensual.http.client_connection import ClientConnection, Unreachable
-from consensual.http.client_protocol import (
+from consensual._net.upgrade import PROTOCOL, UPGRADE
+from consensual.http.client.connection import ClientConnection, Unreachable
+from consensual.http.client.protocol import (
     LARGE_TEXT,
     MESSAGE_LENGTH,
     Answers,
@@ -12,7 +13,6 @@ from consensual.http.client_protocol import (
     decode_requests,
     encode,
 )
-from consensual.http.upgrade import PROTOCOL, UPGRADE
 from tests.unit.http.client_clusters import ServedCluster
 from tests.unit.http.raw_connections import RawConnection, fake_server
 from tests.unit.http.wires import query

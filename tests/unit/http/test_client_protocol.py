@@ -7,7 +7,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from consensual.http.client_protocol import (
+from consensual._net.framing import InvalidFrame
+from consensual.http.client.protocol import (
     Failure,
     decode_answers,
     decode_requests,
@@ -15,7 +16,6 @@ from consensual.http.client_protocol import (
     error_of,
     failure_of,
 )
-from consensual.http.connection import InvalidFrame
 from consensual.raft.errors import ConsensualError, NoLeader
 
 

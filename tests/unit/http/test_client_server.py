@@ -12,7 +12,7 @@ import pytest
 from aiohttp import ClientSession
 
 from consensual.http import Client
-from consensual.http.client_protocol import (
+from consensual.http.client.protocol import (
     CALL_LIMIT,
     LARGE_TEXT,
     MESSAGE_LENGTH,
@@ -26,7 +26,7 @@ from consensual.http.client_protocol import (
     Status,
     decode_answers,
 )
-from consensual.http.query_turns import MAX_LOOP_TIME
+from consensual.http.client.server import MAX_LOOP_TIME
 from tests.support.cluster import hang
 from tests.support.waiting import until
 from tests.unit.http.client_clusters import ServedCluster

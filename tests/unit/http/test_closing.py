@@ -9,9 +9,10 @@ from typing import Any
 
 import pytest
 
-from consensual.http import Receiver, Sender, connection, receiver
-from consensual.http.connection import Connection
-from consensual.http.upgrade import open_http, serve_connection
+from consensual._net import framing
+from consensual._net.framing import Connection
+from consensual._net.upgrade import open_http, serve_connection
+from consensual.http import Receiver, Sender, receiver
 from consensual.raft import ReceiverUnavailable
 from consensual.testing.conformance.transport_under_test import FakeNode
 from consensual.testing.free_ports import free_url
@@ -39,7 +40,7 @@ async def fill_socket_buffers() -> None:
 
 @pytest.fixture(autouse=True)
 def _short_close_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(connection, 'CLOSE_TIMEOUT', 0.05)
+    monkeypatch.setattr(framing, 'CLOSE_TIMEOUT', 0.05)
 
 
 async def test_receiver_stops_although_a_peer_does_not_read() -> None:

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from consensual.http.dashboard.cluster_view import IDLE_TIME, INTERVAL, MAX_GAP, ClusterView
+from consensual.http.dashboard.view import IDLE_TIME, INTERVAL, MAX_GAP, ClusterView
 from consensual.raft import MessageKind
 from tests.support.cluster import Cluster, cut, urls_of
 from tests.support.waiting import until

@@ -13,7 +13,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from consensual.http.connection import CLOSE_TIMEOUT, FRAME_SIZE, Connection, InvalidFrame
+from consensual._net.framing import CLOSE_TIMEOUT, FRAME_SIZE, Connection, InvalidFrame
 from tests.unit.http.fake_transports import FakeTransport
 from tests.unit.http.raw_connections import CLOSE, HEAD, PART, PING, PONG, Message, frames_of
 

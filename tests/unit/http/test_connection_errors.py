@@ -12,8 +12,8 @@ import pytest
 import trustme
 from yarl import URL
 
+from consensual._net.errors import explain
 from consensual.http import Client
-from consensual.http.connection_errors import explain
 from consensual.raft import ReceiverUnavailable
 from tests.support.waiting import until
 from tests.unit.http.client_clusters import error_of_calls

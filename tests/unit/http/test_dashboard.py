@@ -6,10 +6,10 @@ import re
 import pytest
 from aiohttp import ClientSession, CookieJar
 
-from consensual.http import port
-from consensual.http.access import Access
-from consensual.http.dashboard import sessions
-from consensual.http.dashboard.files import load_page
+from consensual._net import listener
+from consensual._net.access import Access
+from consensual.http.dashboard import routes
+from consensual.http.dashboard.routes import load_page
 from consensual.machines import KeyValueStore
 from consensual.raft import Node, communication
 from tests.support.cluster import Cluster
@@ -120,7 +120,7 @@ async def test_logins_to_two_clusters_on_one_host_do_not_end_each_other() -> Non
 
 
 async def test_number_of_sessions_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sessions, 'SESSION_LIMIT', 2)
+    monkeypatch.setattr(routes, 'SESSION_LIMIT', 2)
     async with make_node() as node, served(node, access=Guarded()) as client:
         cookies = [await log_in(client) for _ in range(3)]
         answers = [await ask(client, 'GET', '/page/state', headers=it) for it in cookies]
@@ -191,7 +191,7 @@ async def test_reading_the_files_does_not_authorise_a_connection(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Otherwise, connections without a token could take the places of all clients."""
-    monkeypatch.setattr(port, 'count_descriptors', lambda: 32)  # 4 unauthorised connections
+    monkeypatch.setattr(listener, 'count_descriptors', lambda: 32)  # 4 unauthorised connections
     async with listening(client_token='sesame') as (node, _):  # noqa: S106
         streams = []
         for _ in range(5):

@@ -13,8 +13,8 @@ import pytest
 from aiohttp import ClientConnectionResetError, web
 from aiohttp.test_utils import make_mocked_request
 
-from consensual.http import requests
-from consensual.http.responses import json_errors
+from consensual._net import messages
+from consensual._net.messages import json_errors
 from consensual.machines import KeyValueStore
 from tests.support.cluster import Cluster, hang, swallow_reply
 from tests.unit.http.fuzz import raft_state_of
@@ -22,7 +22,7 @@ from tests.unit.http.serving import ask, served
 
 pytestmark = pytest.mark.asyncio
 
-LIMIT = requests.BODY_LIMIT
+LIMIT = messages.BODY_LIMIT
 
 
 async def test_connection_lost_before_the_response_is_not_a_server_error() -> None:
@@ -66,7 +66,7 @@ INVALID_REQUESTS: list[tuple[str, str, bytes]] = [
     ('POST', '/', b'"memory://b"'),
     ('POST', '/', b'["http://[::1"]'),
     ('POST', '/', b'["/path"]'),
-    ('POST', '/', json.dumps([f'memory://n{n}' for n in range(requests.URL_LIMIT + 1)]).encode()),
+    ('POST', '/', json.dumps([f'memory://n{n}' for n in range(messages.URL_LIMIT + 1)]).encode()),
     ('DELETE', '/', b'null'),
     ('DELETE', '/', b'[]'),
     ('DELETE', '/?reset=yes', b''),
@@ -222,7 +222,7 @@ async def test_unknown_outcome_is_504() -> None:
 
 
 async def test_query_is_cancelled_after_its_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr('consensual.http.rest.QUERY_GRACE', 0.05)
+    monkeypatch.setattr('consensual.http.rest.routes.QUERY_GRACE', 0.05)
     is_cancelled = asyncio.Event()
 
     class SlowQuery(KeyValueStore):

@@ -9,9 +9,9 @@ import pytest
 from aiohttp import ClientResponse, web
 from aiohttp.test_utils import TestServer
 
-from consensual.http import event_streams
-from consensual.http.event_streams import EventStreams
-from consensual.http.rest import Rest
+from consensual.http.rest import streams as event_streams
+from consensual.http.rest.routes import Rest
+from consensual.http.rest.streams import EventStreams
 from tests.support.cluster import Cluster
 from tests.unit.http.serving import Open, ask, served
 

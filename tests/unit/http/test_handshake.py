@@ -15,8 +15,9 @@ from aiohttp import web
 from multidict import CIMultiDict
 from yarl import URL
 
+from consensual._net.upgrade import PROTOCOL, UPGRADE, Response
 from consensual.http import Receiver
-from consensual.http.handshake import (
+from consensual.http.peer.handshake import (
     CHALLENGE_HEADER,
     CHALLENGE_TIMEOUT,
     NODE_HEADER,
@@ -26,7 +27,6 @@ from consensual.http.handshake import (
     HandshakeFailed,
     HandshakeServer,
 )
-from consensual.http.upgrade import PROTOCOL, UPGRADE, Response
 from consensual.raft import ReceiverUnavailable
 from consensual.testing.conformance.transport_under_test import FakeNode, echo
 from consensual.testing.free_ports import free_url

@@ -12,8 +12,8 @@ from typing import Any, Optional
 import pytest
 from yarl import URL
 
-from consensual.http.client_connection import Unreachable
-from consensual.http.leader_tracker import IDLE_DELAYS, PATIENCE, LeaderTracker
+from consensual.http.client.connection import Unreachable
+from consensual.http.client.leader_tracker import IDLE_DELAYS, PATIENCE, LeaderTracker
 from tests.support.waiting import until
 
 pytestmark = [

@@ -5,7 +5,7 @@ import sys
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from consensual.http.prometheus import BOUNDS, Histogram
+from consensual.http.rest.prometheus import BOUNDS, Histogram
 from consensual.machines import KeyValueStore
 from consensual.storage import SQLiteStorage
 from tests.support.cluster import Cluster
@@ -122,7 +122,7 @@ async def test_each_application_of_a_node_has_its_own_counters() -> None:
 async def test_metrics_without_prometheus_client_are_501(monkeypatch: pytest.MonkeyPatch) -> None:
     """The error names the package to install. All other routes work."""
     monkeypatch.setitem(sys.modules, 'prometheus_client', None)
-    monkeypatch.delitem(sys.modules, 'consensual.http.prometheus', raising=False)
+    monkeypatch.delitem(sys.modules, 'consensual.http.rest.prometheus', raising=False)
     async with Cluster('a') as cluster, served(cluster['a']) as client:
         answer = await ask(client, 'GET', '/metrics')
         assert answer.status == 501

@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
+from consensual._net.dns import find_addresses
 from consensual.etcd import EtcdApi
 from consensual.etcd.grpc.services import Members
-from consensual.http.name_lookup import find_addresses
 from consensual.raft import Node, communication
 from consensual.testing.conformance.killed_writes import run_in_fork
 from consensual.testing.free_ports import free_url

@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 from aiohttp import ClientSession, web
 
+from consensual._net.messages import Handler
 from consensual.cli.rest_client import DONE
 from consensual.http import Access, Receiver
-from consensual.http.responses import Handler
 from consensual.raft import Node, communication
 from consensual.testing.free_ports import free_url
 from tests.unit.cli.served_cluster import Output, cluster_served, consensual

@@ -20,9 +20,9 @@ from aiohttp import ClientSession, web
 from yarl import URL
 
 from consensual._host.takeover import TAKEOVER_TIMEOUT
-from consensual.http import port
-from consensual.http.port import Port
-from consensual.http.sender import PEER_PATH
+from consensual._net import listener
+from consensual._net.listener import Port
+from consensual.http.peer.sender import PEER_PATH
 from consensual.testing.free_ports import free_url
 
 pytestmark = pytest.mark.asyncio
@@ -35,7 +35,7 @@ AUTHORISED = {'Authorization': 'Bearer sesame'}
 
 @pytest.fixture(autouse=True)
 def _limit_descriptors(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(port, 'count_descriptors', lambda: 2 * CLIENT_LIMIT)
+    monkeypatch.setattr(listener, 'count_descriptors', lambda: 2 * CLIENT_LIMIT)
 
 
 class SlowRequest:
@@ -140,7 +140,7 @@ async def test_closed_client_is_found_although_only_some_are_checked_for_each_ne
     closed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Checking 30,000 connections for each refused client would block the event loop."""
-    monkeypatch.setattr(port, 'PURGE', UNAUTHORISED_LIMIT)
+    monkeypatch.setattr(listener, 'PURGE', UNAUTHORISED_LIMIT)
     request = b'GET / HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer sesame\r\n\r\n'
     async with served() as (url, _):
         opened: list[Any] = []

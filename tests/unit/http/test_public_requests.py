@@ -12,8 +12,9 @@ import pytest
 from aiohttp import ClientSession
 from yarl import URL
 
+from consensual._net import listener
 from consensual.etcd.api import LOGIN_LIMIT
-from consensual.http import Receiver, port
+from consensual.http import Receiver
 from consensual.machines import KeyValueStore
 from consensual.raft import Node, communication
 from consensual.testing.free_ports import free_url
@@ -30,8 +31,8 @@ CLIENT_LIMIT = 16
 @asynccontextmanager
 async def served_node(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[URL]:
     """Serve a node that has a token and accepts `CLIENT_LIMIT` clients; yield its URL."""
-    monkeypatch.setattr(port, 'count_descriptors', lambda: 2 * CLIENT_LIMIT)
-    monkeypatch.setattr(port, 'UNAUTHORISED_SHARE', 2.0)  # so that none of them is closed
+    monkeypatch.setattr(listener, 'count_descriptors', lambda: 2 * CLIENT_LIMIT)
+    monkeypatch.setattr(listener, 'UNAUTHORISED_SHARE', 2.0)  # so that none of them is closed
     url = free_url()
     sender = communication.Sender([url], {})
     node = Node.from_url(url, sender=sender, state_machine=KeyValueStore())

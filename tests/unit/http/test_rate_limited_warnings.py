@@ -2,7 +2,7 @@
 
 import pytest
 
-from consensual.http.rate_limited_warnings import INTERVAL, RateLimitedWarnings
+from consensual._net.rate_limited_warnings import INTERVAL, RateLimitedWarnings
 
 
 def test_next_warning_contains_the_number_of_suppressed_ones(

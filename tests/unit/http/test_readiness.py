@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from consensual.http.rest import why_not_ready
+from consensual.http.rest.routes import why_not_ready
 from consensual.raft.errors import ClusterForming
 from tests.support.cluster import ELECTION_TIMEOUT, Cluster, names_of, urls_of
 from tests.support.marks import in_virtual_time

@@ -11,8 +11,8 @@ from aiohttp import web
 from aiohttp.test_utils import TestClient, TestServer
 
 from consensual.cli.status import table
-from consensual.http.dashboard.cluster_view import ClusterView
-from consensual.http.rest import Rest
+from consensual.http.dashboard.view import ClusterView
+from consensual.http.rest.routes import Rest
 from consensual.machines import KeyValueStore
 from consensual.raft import MessageKind
 from consensual.storage import MemoryStorage

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from consensual.http.responses import STATUSES, status_of
-from consensual.http.rest import Rest
+from consensual._net.messages import STATUSES, status_of
+from consensual.http.rest.routes import Rest
 from consensual.raft import errors
 from tests.support.cluster import Cluster
 from tests.unit.http.serving import Open, served

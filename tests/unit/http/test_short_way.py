@@ -16,9 +16,10 @@ import pytest
 import trustme
 from aiohttp import web
 
+from consensual._net import backpressure, fast_path, listener, messages
+from consensual._net.fast_path import ShortWayProtocol
 from consensual.etcd.responses import base64
-from consensual.http import Receiver, Sender, port, receiver, requests, short_way, unread_answers
-from consensual.http.short_way import ShortWayProtocol
+from consensual.http import Receiver, Sender, receiver
 from consensual.machines import KeyValueStore
 from consensual.raft import Node
 from consensual.testing.free_ports import free_url
@@ -152,7 +153,7 @@ async def is_closed(connection: RawConnection) -> bool:
 @pytest.fixture(params=[False, True], ids=['aiohttp', 'short way'])
 def is_short(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> bool:
     if not request.param:
-        monkeypatch.setattr(short_way, 'HEAD_LIMIT', 0)
+        monkeypatch.setattr(fast_path, 'HEAD_LIMIT', 0)
     return bool(request.param)
 
 
@@ -162,7 +163,7 @@ Serve = Callable[..., Any]
 @pytest.fixture
 def serve(monkeypatch: pytest.MonkeyPatch, is_short: bool) -> Serve:  # noqa: ARG001
     """Return a context manager that runs a `Server`. No task or error may be left at its end."""
-    monkeypatch.setattr(short_way, 'WAIT_TIME', 1000)
+    monkeypatch.setattr(fast_path, 'WAIT_TIME', 1000)
     pass_on, parse = ShortWayProtocol.data_received, web.RequestHandler.data_received
 
     @asynccontextmanager
@@ -268,7 +269,7 @@ CASES = {
     'another cluster': Case([rest_put('a', 'Consensual-Cluster: other'), 421] * 2),
     'an invalid timeout': Case([rest_put('a', path='/put?timeout=0'), 400] * 2),
     'a large body': Case([put('a', size=100_000), 200], 'a'),
-    'a body that is too large': Case([post('/put', b' ' * (requests.BODY_LIMIT + 1)), 413]),
+    'a body that is too large': Case([post('/put', b' ' * (messages.BODY_LIMIT + 1)), 413]),
     'a login that is too large': Case(
         [
             *(post('/v3/auth/authenticate', b'{"password":"sesame"}'), 200),
@@ -344,7 +345,7 @@ async def test_limit_of_clients_holds_also_after_a_login(
     serve: Serve, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A login is a public request, which gives its connection no place among those of clients."""
-    monkeypatch.setattr(port, 'CLIENT_SHARE', 1.5 / port.count_descriptors())
+    monkeypatch.setattr(listener, 'CLIENT_SHARE', 1.5 / listener.count_descriptors())
     login = post('/v3/auth/authenticate', b'{"password":"sesame"}')
     async with serve() as server, server.connect(A, A), server.connect(login, login) as other:
         assert (await server.ask(other, B)).status == 503
@@ -369,8 +370,8 @@ async def test_cluster_is_checked_in_each_request(serve: Serve) -> None:
 
 async def test_slow_body_times_out(serve: Serve, monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise slow clients could keep requests open for ever."""
-    monkeypatch.setattr(short_way, 'WAIT_TIME', 0.05)
-    monkeypatch.setattr(requests, 'BODY_TIMEOUT', 0.01)
+    monkeypatch.setattr(fast_path, 'WAIT_TIME', 0.05)
+    monkeypatch.setattr(messages, 'BODY_TIMEOUT', 0.01)
     async with serve() as server, server.connect(rest_put('a')) as connection:
         assert (await server.ask(connection, rest_put('b')[:-1])).status == 408
         assert await server.keys() == 'a'
@@ -378,7 +379,7 @@ async def test_slow_body_times_out(serve: Serve, monkeypatch: pytest.MonkeyPatch
 
 @pytest.mark.more
 async def test_idle_connection_is_closed(serve: Serve, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(short_way, 'WAIT_TIME', 0.01)
+    monkeypatch.setattr(fast_path, 'WAIT_TIME', 0.01)
     monkeypatch.setattr(receiver, 'IDLE_TIMEOUT', 2.0)
     async with serve() as server, server.connect(A) as connection:
         assert await is_closed(connection)
@@ -449,7 +450,7 @@ async def test_large_answer_is_counted_until_it_is_read(
     serve: Serve, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     sizes = []
-    monkeypatch.setattr(unread_answers.UnreadAnswers, 'add', lambda _, __, size: sizes.append(size))
+    monkeypatch.setattr(backpressure.UnreadAnswers, 'add', lambda _, __, size: sizes.append(size))
     read = post('/v3/kv/range', pair('a'))
     async with serve() as server, server.connect(read, put('a', size=500_000)) as connection:
         await server.ask(connection, read)
@@ -465,7 +466,7 @@ async def test_answers_do_not_pile_up_for_a_client_that_does_not_read(
 ) -> None:
     """The client sends each request after the previous one was handled, so it does not pipeline."""
     transports, is_handled, is_paused = [], asyncio.Event(), asyncio.Event()
-    pause, send = ShortWayProtocol.pause_writing, unread_answers.UnreadAnswers.send
+    pause, send = ShortWayProtocol.pause_writing, backpressure.UnreadAnswers.send
 
     def pause_writing(protocol: ShortWayProtocol) -> None:
         is_paused.set()
@@ -477,7 +478,7 @@ async def test_answers_do_not_pile_up_for_a_client_that_does_not_read(
         return send(unread, request, response)
 
     monkeypatch.setattr(ShortWayProtocol, 'pause_writing', pause_writing)
-    monkeypatch.setattr(unread_answers.UnreadAnswers, 'send', note_answer)
+    monkeypatch.setattr(backpressure.UnreadAnswers, 'send', note_answer)
     read = post('/v3/kv/range', pair('a'))
     async with (
         serve(has_tls=has_tls) as server,

@@ -8,7 +8,7 @@ from asyncio.sslproto import SSLProtocol
 import pytest
 import trustme
 
-from consensual.http.port import Port
+from consensual._net.listener import Port
 from consensual.testing.free_ports import free_url
 from tests.support.heap import only_new_objects
 from tests.support.waiting import until
@@ -21,7 +21,9 @@ async def test_memory_of_silent_tls_handshakes_is_free_without_the_garbage_colle
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Each handshake has a buffer of 256 KiB. The garbage collector may run much later."""
-    monkeypatch.setattr('consensual.http.port.HANDSHAKE_TIMEOUT', 3600.0)  # it must not free them
+    monkeypatch.setattr(
+        'consensual._net.listener.HANDSHAKE_TIMEOUT', 3600.0
+    )  # it must not free them
     url, context = free_url(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     trustme.CA().issue_cert('127.0.0.1').configure_cert(context)
     port = Port('127.0.0.1', url.port or 0, context)

@@ -5,7 +5,7 @@ from typing import NoReturn
 import pytest
 
 from consensual.cli.status import table
-from consensual.http.dashboard.members import find_problems, make_members
+from consensual.http.dashboard.view import find_problems, make_members
 from consensual.raft.errors import SnapshotFailed, SnapshotUnsupported
 from tests.support.cluster import Cluster
 from tests.support.ledger import LedgerWithoutSnapshots

@@ -14,7 +14,7 @@ from aiohttp import ClientSession
 from yarl import URL
 
 from consensual.http import Client, InsecureAddress, Receiver, Sender
-from consensual.http.sender import MESSAGE_LIMIT
+from consensual.http.peer.sender import MESSAGE_LIMIT
 from consensual.raft import Node, ReceiverUnavailable
 from consensual.raft.errors import InvalidParameters
 from consensual.testing.conformance.transport_under_test import FakeNode, echo

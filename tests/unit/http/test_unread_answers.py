@@ -15,11 +15,11 @@ from aiohttp import ClientSession, web
 from aiohttp.test_utils import TestClient, TestServer
 from yarl import URL
 
+from consensual._net.backpressure import STALL_TIMEOUT, UnreadAnswers
 from consensual.etcd import EtcdApi
 from consensual.etcd.responses import base64
-from consensual.http.client_server import ClientServer
-from consensual.http.rest import Rest
-from consensual.http.unread_answers import STALL_TIMEOUT, UnreadAnswers
+from consensual.http.client.server import ClientServer
+from consensual.http.rest.routes import Rest
 from consensual.machines import KeyValueStore
 from consensual.raft.errors import Overloaded
 from tests.support.cluster import Cluster

@@ -4,7 +4,7 @@ from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from typing import Any
 
-from consensual.http.client_protocol import Execute, OpenSession, Query, decode_answers, encode
+from consensual.http.client.protocol import Execute, OpenSession, Query, decode_answers, encode
 from tests.unit.http.raw_connections import RawConnection, connection_to
 
 

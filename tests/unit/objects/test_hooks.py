@@ -9,13 +9,13 @@ import attrs
 import pytest
 from msgspec import Struct, json
 
+from consensual.http.client.proxy import MARK
 from consensual.objects import command, query
 from consensual.objects.codec.codec import Copier
 from consensual.objects.machine import SET_INITIAL_STATE, ObjectMachine
 from consensual.raft.core.versions import Program
 from consensual.raft.errors import InvalidParameters
 from consensual.raft.handlers import text_for_log
-from consensual.remote_object import MARK
 from tests.unit.objects.test_machine import apply
 
 

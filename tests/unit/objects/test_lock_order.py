@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from consensual.leases import PREFIX, NodeLease, hold
+from consensual._locks.leases import PREFIX, NodeLease, hold
 from consensual.machines import Lock
 from consensual.objects import Cluster
 from tests.support.marks import in_virtual_time

@@ -9,8 +9,8 @@ from typing import Any, Optional
 
 import pytest
 
-from consensual.leases import PREFIX, NodeLease, hold
-from consensual.locks import ACQUIRE
+from consensual._locks.api import ACQUIRE
+from consensual._locks.leases import PREFIX, NodeLease, hold
 from consensual.machines import Lock
 from consensual.objects import Cluster
 from consensual.raft.errors import InvalidParameters, LockLost, NodeStopped, NotMember

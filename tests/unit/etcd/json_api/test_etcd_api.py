@@ -16,10 +16,10 @@ import pytest
 from aiohttp import ClientResponse, web
 from aiohttp.test_utils import TestClient, TestServer
 
+from consensual._net.access import Access
 from consensual.etcd import EtcdApi, api, responses
 from consensual.etcd.requests import read_transaction
 from consensual.etcd.responses import base64
-from consensual.http.access import Access
 from consensual.machines import KeyValueStore
 from consensual.raft import Node
 from consensual.storage import MemoryStorage

@@ -6,7 +6,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from consensual.http.rest import why_not_ready
+from consensual.http.rest.routes import why_not_ready
 from consensual.raft import MessageKind, Node
 from consensual.raft.errors import (
     InvariantViolated,

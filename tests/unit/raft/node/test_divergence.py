@@ -9,7 +9,7 @@ from typing import Any, Self
 
 import pytest
 
-from consensual.http.rest import why_not_ready
+from consensual.http.rest.routes import why_not_ready
 from consensual.raft import MessageKind, Node
 from consensual.raft.driver.background.divergence import PAUSE
 from consensual.raft.errors import InvariantViolated, OutcomeUnknown, Overloaded, ProcessorFailed

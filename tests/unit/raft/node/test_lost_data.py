@@ -11,7 +11,7 @@ import logging
 
 import pytest
 
-from consensual.http.rest import why_not_ready
+from consensual.http.rest.routes import why_not_ready
 from consensual.raft import NodeStatus
 from consensual.raft.errors import NotMember
 from tests.support.cluster import ELECTION_TIMEOUT, Cluster, names_of, urls_of

@@ -26,10 +26,10 @@ from aiohttp import web
 from yarl import URL
 
 from consensual._host.fork import close_in_children
-from consensual.http.connection import Connection
-from consensual.http.connection_errors import InvalidResponse, NoResponse
-from consensual.http.name_lookup import find_addresses
-from consensual.http.responses import access_denied
+from consensual._net.dns import find_addresses
+from consensual._net.errors import InvalidResponse, NoResponse
+from consensual._net.framing import Connection
+from consensual._net.messages import access_denied
 
 PROTOCOL = 'consensual/1'
 """The version of the framing, as the header `Upgrade` names it. Messages have their own versions.

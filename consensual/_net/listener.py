@@ -28,12 +28,12 @@ from yarl import URL
 from consensual._host.fork import close_in_children
 from consensual._host.resources import count_descriptors
 from consensual._host.takeover import take_over
-from consensual.http.connection_errors import explain
-from consensual.http.name_lookup import find_addresses
-from consensual.http.public_requests import is_public
-from consensual.http.rate_limited_warnings import RateLimitedWarnings
-from consensual.http.responses import Handler, error_response
-from consensual.http.sender import PEER_PATH
+from consensual._net.access import is_public
+from consensual._net.dns import find_addresses
+from consensual._net.errors import explain
+from consensual._net.messages import Handler, error_response
+from consensual._net.rate_limited_warnings import RateLimitedWarnings
+from consensual.http.peer.sender import PEER_PATH
 
 UNAUTHORISED_SHARE, CLIENT_SHARE = 1 / 8, 1 / 2
 """Largest shares of the file descriptors for unauthorised connections, and for those of clients.

@@ -1,4 +1,4 @@
-"""The commands with which a client holds a lock; see `consensual.leases` for the base classes.
+"""The commands with which a client holds a lock; see `consensual._locks.leases` for the base classes.
 
 `ClientLease` is for nodes of a `Cluster`, and for nodes with the state machine `Lock`, because both
 have the same commands. `KeyValueLease` is for nodes with a `KeyValueStore`.
@@ -8,7 +8,7 @@ from asyncio import get_running_loop, sleep
 from hashlib import sha256
 from typing import TYPE_CHECKING, Any, Optional
 
-from consensual.leases import PREFIX, RELEASE_TIMEOUT, Lease, LockLease
+from consensual._locks.leases import PREFIX, RELEASE_TIMEOUT, Lease, LockLease
 from consensual.machines.kv.store import parse_record, to_latin
 from consensual.machines.lock import TURN
 from consensual.raft.errors import (
@@ -21,7 +21,7 @@ from consensual.raft.errors import (
 )
 
 if TYPE_CHECKING:
-    from consensual.http.client import Client
+    from consensual.http.client.client import Client
 
 POLL_INTERVAL = 0.2
 """Seconds between two queries of a client that waits for a lock."""

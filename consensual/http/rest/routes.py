@@ -12,29 +12,31 @@ from aiohttp import web
 
 from consensual import raft
 from consensual._host.logs import describe_error
-from consensual.http.access import DASHBOARD_CHECK, Access, OwnAccess, refuse_foreign_page
-from consensual.http.backups import Backups
-from consensual.http.event_streams import EventStreams
-from consensual.http.limits import ATTACH_LIMIT, MAX_LAG
-from consensual.http.public_requests import mark_as_public
-from consensual.http.requests import (
+from consensual._net.access import (
+    DASHBOARD_CHECK,
+    Access,
+    OwnAccess,
+    mark_as_public,
+    refuse_foreign_page,
+)
+from consensual._net.backpressure import UnreadAnswers
+from consensual._net.limits import ATTACH_LIMIT, MAX_LAG
+from consensual._net.messages import (
     NO_BODY,
+    Handler,
     bool_parameter,
     check_cluster,
-    parse_url,
-    parse_urls,
-    read_json,
-    timeout_of,
-)
-from consensual.http.responses import (
-    Handler,
     error_response,
     hide_node_failure,
     json_errors,
     json_response,
+    parse_url,
+    parse_urls,
+    read_json,
     status_of,
+    timeout_of,
 )
-from consensual.http.unread_answers import UnreadAnswers
+from consensual.http.rest.streams import Backups, EventStreams
 from consensual.raft.errors import (
     ConsensualError,
     InvalidParameters,
@@ -44,7 +46,7 @@ from consensual.raft.errors import (
 from consensual.raft.validation import VERIFICATION_TIMEOUT
 
 if TYPE_CHECKING:
-    from consensual.http.prometheus import PrometheusCollector
+    from consensual.http.rest.prometheus import PrometheusCollector
 
 CALL_TIMEOUT, CHANGE_TIMEOUT = 5.0, 30.0
 """Default timeouts in seconds: for commands and queries, and for all other operations."""
@@ -393,7 +395,7 @@ async def _within(timeout: float, what: str, call: Coroutine[Any, Any, Any]) -> 
 def _prometheus_collector(node: 'raft.Node') -> Optional['PrometheusCollector']:
     """Return the collector for `GET /metrics`, or None if prometheus-client is missing."""
     try:
-        from consensual.http.prometheus import PrometheusCollector  # noqa: PLC0415 - optional
+        from consensual.http.rest.prometheus import PrometheusCollector  # noqa: PLC0415 - optional
     except ImportError:
         return None
     return PrometheusCollector(node)

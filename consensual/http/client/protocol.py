@@ -16,7 +16,7 @@ import msgspec
 from msgspec import Struct
 
 from consensual._host.logs import describe_error
-from consensual.http.connection import InvalidFrame
+from consensual._net.framing import InvalidFrame
 from consensual.raft import errors
 from consensual.raft.errors import ConsensualError
 from consensual.raft.parameters import SIZE_LIMIT as COMMAND_SIZE_LIMIT
@@ -47,7 +47,7 @@ ANSWER_LIMIT = 5 * RESULT_LIMIT  # a character takes up to 4 bytes
 CALL_LIMIT, SIZE_LIMIT = 4096, 16 << 20
 """Largest number of concurrent calls on one connection, and of characters of their parameters.
 
-A client uses at most half of both; see `pending_calls`.
+A client uses at most half of both; see `client`.
 """
 
 TIMEOUT_LIMIT = 60.0

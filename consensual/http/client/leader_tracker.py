@@ -12,7 +12,7 @@ from typing import Optional
 from msgspec import Struct
 from yarl import URL
 
-from consensual.http.client_connection import ClientConnection, Unreachable
+from consensual.http.client.connection import ClientConnection, Unreachable
 from consensual.raft.validation import hide_credentials
 
 BACK_OFF, LONGEST_BACK_OFF = 0.03, 1.0

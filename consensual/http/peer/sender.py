@@ -1,6 +1,6 @@
 """The sender: one permanent connection to each other node, with concurrent calls.
 
-See `connection` for how messages are sent, and `peer_server` for the other side.
+See `connection` for how messages are sent, and `server` for the other side.
 """
 
 import ssl
@@ -14,11 +14,11 @@ import msgspec
 from yarl import URL
 
 from consensual._host.owning_loop import HomeLoop
-from consensual.http.connection import REPLY, Connection
-from consensual.http.connection_errors import explain
-from consensual.http.handshake import HandshakeClient
-from consensual.http.rate_limited_warnings import RateLimitedWarnings
-from consensual.http.upgrade import open_http
+from consensual._net.errors import explain
+from consensual._net.framing import REPLY, Connection
+from consensual._net.rate_limited_warnings import RateLimitedWarnings
+from consensual._net.upgrade import open_http
+from consensual.http.peer.handshake import HandshakeClient
 from consensual.raft import MessageKind, ReceiverUnavailable
 from consensual.raft import Sender as _Sender
 from consensual.raft.errors import ConsensualError

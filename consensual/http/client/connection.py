@@ -12,7 +12,10 @@ from typing import Optional, Union
 from aiohttp import BasicAuth
 from yarl import URL
 
-from consensual.http.client_protocol import (
+from consensual._net.errors import explain
+from consensual._net.framing import Connection
+from consensual._net.upgrade import UPGRADE, open_http
+from consensual.http.client.protocol import (
     ANSWER_LIMIT,
     CLIENT_PATH,
     LARGE_TEXT,
@@ -24,9 +27,6 @@ from consensual.http.client_protocol import (
     decode_answers,
     encode,
 )
-from consensual.http.connection import Connection
-from consensual.http.connection_errors import explain
-from consensual.http.upgrade import UPGRADE, open_http
 from consensual.raft.validation import hide_credentials
 
 CONNECT_TIMEOUT = 10.0

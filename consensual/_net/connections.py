@@ -14,7 +14,7 @@ from typing import Any, Optional
 
 from aiohttp import web
 
-from consensual.http.responses import Handler
+from consensual._net.messages import Handler
 
 LOSS_TIMEOUT = 240
 """Seconds after which a connection is closed if the other end has vanished, for example because its

@@ -15,8 +15,8 @@ from typing import Any, Optional
 from aiohttp import web
 
 from consensual._compat import with_old_names
-from consensual.http.responses import access_denied
-from consensual.http.tokens import check_token
+from consensual._net.limits import check_token
+from consensual._net.messages import Handler, access_denied
 from consensual.raft.errors import InvalidParameters
 
 # HOST or [IPV6], each with or without a port, or a bare IPv6 address. One group matches the host.
@@ -278,3 +278,21 @@ def is_loopback(host: str) -> bool:
         return ip_address(host.strip('[]')).is_loopback
     except ValueError:
         return host == 'localhost'
+
+
+# Requests that need no token, such as `GET /health`.
+#
+# `port.Port` limits the number of client connections. Public requests bypass that limit, and their
+# connections count as unauthorised. Otherwise, anybody could use up the limit without a token. And
+# at the limit, `/health` would be refused, so a supervisor would restart a healthy node.
+
+
+def mark_as_public(handler: Handler) -> Handler:
+    """Mark the handler of a route whose requests need no token; return it."""
+    handler.is_public = True  # type: ignore[attr-defined]
+    return handler
+
+
+def is_public(request: web.Request) -> bool:
+    """Return whether the route of a request needs no token."""
+    return getattr(request.match_info.handler, 'is_public', False)

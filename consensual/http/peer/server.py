@@ -13,12 +13,12 @@ from aiohttp import web
 from yarl import URL
 
 from consensual import raft
-from consensual.http.access import Access
-from consensual.http.connection import FAILURE, REPLY, Connection, close_all
-from consensual.http.handshake import NODE_HEADER, HandshakeServer
-from consensual.http.responses import error_response
-from consensual.http.sender import MESSAGE_LIMIT, PEER_PATH, SILENCE_LIMIT, UNSENT_LIMIT
-from consensual.http.upgrade import check_upgrade, serve_connection
+from consensual._net.access import Access
+from consensual._net.framing import FAILURE, REPLY, Connection, close_all
+from consensual._net.messages import error_response
+from consensual._net.upgrade import check_upgrade, serve_connection
+from consensual.http.peer.handshake import NODE_HEADER, HandshakeServer
+from consensual.http.peer.sender import MESSAGE_LIMIT, PEER_PATH, SILENCE_LIMIT, UNSENT_LIMIT
 from consensual.raft import MessageKind
 from consensual.raft.errors import ConsensualError
 from consensual.raft.interfaces import DirectEndpoint, Endpoint

@@ -23,11 +23,10 @@ from typing import Any, Optional
 from aiohttp import HttpVersion11, web
 from aiohttp.typedefs import Middleware
 
-from consensual.http.accepted_connections import END_OF_HEADERS, HTTPProtocol
-from consensual.http.connection import limit_reads
-from consensual.http.requests import BODY
-from consensual.http.responses import Handler
-from consensual.http.unread_answers import PIECE
+from consensual._net.backpressure import PIECE
+from consensual._net.connections import END_OF_HEADERS, HTTPProtocol
+from consensual._net.framing import limit_reads
+from consensual._net.messages import BODY, Handler
 
 HEAD_LIMIT, HEAD_COUNT = 1 << 13, 8
 """Largest size of a cached head, in bytes, and largest number of cached heads per connection."""

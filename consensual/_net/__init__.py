@@ -1,0 +1,1 @@
+"""Sockets and HTTP, as `consensual.http` and etcd's API share them."""

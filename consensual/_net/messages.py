@@ -1,0 +1,340 @@
+"""Reads and checks REST requests: body, timeout, and cluster id.
+
+See `rest` for how the requests are handled.
+"""
+
+from asyncio import timeout as time_limit
+from collections.abc import Awaitable, Callable, Mapping
+from math import isfinite
+from typing import TYPE_CHECKING, Any, Optional
+
+import msgspec
+from aiohttp import ClientPayloadError, web
+from aiohttp.http_exceptions import HttpProcessingError
+from yarl import URL
+
+from consensual import raft
+from consensual._host.logs import sendable
+from consensual.http.client.protocol import TIMEOUT_LIMIT
+from consensual.raft import errors
+from consensual.raft.errors import (
+    ConsensualError,
+    InvalidAddress,
+    InvalidParameters,
+    NotMember,
+    TooLarge,
+)
+from consensual.raft.validation import hide_credentials
+
+if TYPE_CHECKING:
+    from consensual.raft import Node  # not at run time: clients import this module, too
+
+
+BODY_LIMIT = 1 << 20
+"""Largest request body, in bytes."""
+
+URL_LIMIT = 64
+"""Largest number of URLs in the body of one request."""
+
+BODY_TIMEOUT = 10.0
+"""Seconds within which the whole body must arrive."""
+
+TIMEOUT_HEADER = 'Request-Timeout'
+CLUSTER_HEADER = 'Consensual-Cluster'
+
+NO_BODY = object()
+"""Returned by `read_json` for a request without a body. None stands for the JSON value `null`."""
+
+BODY = web.RequestKey('body', bytes)
+"""Key under which a request caches its body. `fast_path` sets it when it reuses the request."""
+
+_decode = msgspec.json.Decoder().decode
+
+
+async def read_json(request: web.Request) -> Any:
+    """Return the JSON value in the request body, or `NO_BODY`.
+
+    Raises `TooLarge` if the body is larger than `BODY_LIMIT`, `InvalidParameters` if it is
+    incomplete, not JSON, or nested too deeply, `HTTPRequestTimeout` if it does not arrive within
+    `BODY_TIMEOUT`, and `HTTPUnsupportedMediaType` if it is compressed.
+    """
+    body = await read_body(request)
+    if not body:
+        return NO_BODY
+    try:
+        return _decode(body)
+    except RecursionError:
+        raise InvalidParameters('the JSON in the body is nested too deeply') from None
+    except (ValueError, msgspec.MsgspecError) as error:
+        raise InvalidParameters(f'the body is not valid JSON: {error}') from error
+
+
+async def read_body(request: web.Request, limit: int = BODY_LIMIT) -> bytes:
+    """Return the request body. Raises the errors of `read_json`.
+
+    limit: the largest size, in bytes.
+    """
+    body = request.get(BODY)
+    if body is None:
+        body = request[BODY] = await _receive_body(request, limit)
+    if len(body) > limit:
+        raise _too_large(limit)
+    return body
+
+
+async def _receive_body(request: web.Request, limit: int) -> bytes:
+    if request.headers.get('Content-Encoding', 'identity') != 'identity':
+        raise web.HTTPUnsupportedMediaType(
+            reason='compressed bodies are not supported: send the body without compression'
+        )
+    if (request.content_length or 0) > limit:
+        raise _too_large(limit)
+    chunks: list[bytes] = []
+    size = 0
+    try:
+        if request.content.is_eof() and request.content_length is not None:
+            return request.content.read_nowait()  # the whole body is here, as usual if it is short
+        async with time_limit(BODY_TIMEOUT):
+            while not request.content.at_eof():
+                chunk = await request.content.readany()
+                size += len(chunk)
+                if size > limit:
+                    raise _too_large(limit)
+                chunks.append(chunk)
+    except TimeoutError:
+        raise web.HTTPRequestTimeout(
+            reason=f'the body did not arrive within {BODY_TIMEOUT:g} s'
+        ) from None
+    except (ClientPayloadError, HttpProcessingError, web.RequestPayloadError, OSError) as error:
+        raise InvalidParameters(f'the body did not arrive completely: {error}') from error
+    return b''.join(chunks)
+
+
+def _too_large(limit: int) -> TooLarge:
+    return TooLarge(
+        f'the body is larger than {limit} bytes: store large values elsewhere, and '
+        'replicate only references to them'
+    )
+
+
+def parse_urls(value: Any) -> list[URL]:
+    """Return the URLs in a JSON list. Raises `InvalidParameters` and `InvalidAddress`."""
+    if not isinstance(value, list) or not all(isinstance(item, str) for item in value):
+        raise InvalidParameters(
+            'invalid body: send a JSON list of URLs like ["http://host:8000"], or no body'
+        )
+    if len(value) > URL_LIMIT:
+        raise InvalidParameters(
+            f'too many nodes in one request: {len(value)}, at most {URL_LIMIT}; send more requests'
+        )
+    return [parse_url(item) for item in value]
+
+
+def parse_url(value: Any) -> URL:
+    """Return the URL in a JSON string. Raises `InvalidParameters` and `InvalidAddress`."""
+    if not isinstance(value, str):
+        raise InvalidParameters('invalid body: send a URL as a JSON string, or no body')
+    try:
+        return URL(value)
+    except ValueError as error:
+        raise InvalidAddress(hide_credentials(f'invalid URL {value!r}: {error}')) from None
+
+
+def timeout_of(request: web.Request, default: float, limit: float = TIMEOUT_LIMIT) -> float:
+    """Return the timeout of a request, in seconds.
+
+    The client sets it with the query parameter `timeout`, or with the header `Request-Timeout`.
+    default: returned if the request has no timeout.
+    limit: the longest timeout allowed.
+
+    Raises `InvalidParameters` if the timeout is not a number, or out of bounds.
+    """
+    text = request.query.get('timeout') or request.headers.get(TIMEOUT_HEADER)
+    if text is None:
+        return default
+    try:
+        seconds = float(text)
+    except ValueError:
+        seconds = float('nan')  # refused below
+    if not isfinite(seconds) or not 0 < seconds <= limit:
+        raise InvalidParameters(f'invalid timeout {text!r}: use seconds above 0, at most {limit:g}')
+    return seconds
+
+
+def bool_parameter(request: web.Request, name: str) -> bool:
+    """Return whether a query parameter is `true`; false if it is missing.
+
+    Raises `InvalidParameters` for values other than `true` and `false`.
+    """
+    text = request.query.get(name, 'false')
+    if text not in ('true', 'false'):
+        raise InvalidParameters(f'invalid {name}={text!r}: use true or false')
+    return text == 'true'
+
+
+def check_cluster(request: web.Request, node: 'raft.Node') -> None:
+    """Raise `NotMember` if the request contains a cluster id, and this node is not in that cluster.
+
+    The id is in the query parameter `cluster`, or in the header `Consensual-Cluster`.
+    """
+    requested = request.query.get('cluster') or request.headers.get(CLUSTER_HEADER)
+    if requested is None:
+        return
+    cluster_id = node.status.cluster_id
+    if requested != cluster_id:
+        raise NotMember(
+            f'the request is for cluster {requested!r}, but this node is in '
+            f'{cluster_id or "no cluster"}: use another node'
+        )
+
+
+# JSON responses: `{"error": null | text, "result": …}`, with the HTTP status for each error.
+
+
+Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
+
+STATUSES: Mapping[type[ConsensualError], int] = {
+    ConsensualError: 500,
+    errors.CallerError: 400,
+    errors.TooLarge: 413,
+    errors.UnknownAction: 404,
+    errors.UnknownQuery: 404,
+    errors.AlreadyMember: 409,
+    errors.UnknownMember: 409,
+    errors.WaitingInsideProcessor: 500,
+    errors.SnapshotUnsupported: 501,
+    errors.NodeStopped: 503,
+    errors.WrongLoop: 500,
+    errors.ProcessorFailed: 422,
+    errors.ClusterError: 503,
+    errors.NotMember: 421,
+    errors.NodeUnreachable: 502,
+    errors.NodeNotEmpty: 409,
+    errors.AttachFailed: 502,
+    errors.NotInUse: 503,
+    errors.ProgramOutdated: 409,
+    errors.MembershipChangeInProgress: 409,
+    errors.OutcomeUnknown: 504,
+    errors.StorageFull: 507,
+}
+"""HTTP status of each error class. Other classes have the status of their nearest base class."""
+
+_NODE_FAILURES = errors.InvariantViolated, errors.StorageError, errors.UnknownAction
+"""Errors that can stop a node. Each later call of the stopped node raises the same error again.
+
+`UnknownAction` stops a node if it has to apply a committed command for which it has no processor,
+the function that applies commands of that name.
+"""
+
+RETRY_AFTER = 1
+"""Seconds in the `Retry-After` header of a 503. After this time, an election is usually over."""
+
+
+def status_of(error: ConsensualError) -> int:
+    """Return the HTTP status for an error."""
+    return next(STATUSES[kind] for kind in type(error).__mro__ if kind in STATUSES)
+
+
+def hide_node_failure(node: 'Node', error: ConsensualError) -> ConsensualError:
+    """Return `NodeStopped` in place of the error that has stopped the node.
+
+    A stopped node raises that error for every new call, although the error has nothing to do with
+    the call: for example, `UnknownAction` for an action that exists. `NodeStopped` says that the
+    call was not done. Other errors are returned unchanged, also `OutcomeUnknown` for a command that
+    may have been applied before the failure.
+    """
+    if isinstance(error, _NODE_FAILURES) and node.status.failure is not None:
+        return errors.NodeStopped(f'the node has stopped because of an error: {error}')
+    return error
+
+
+def _encode_url(value: Any) -> str:
+    """Encode a URL; msgspec calls this for types that JSON does not have."""
+    if isinstance(value, URL):
+        return str(value)
+    raise TypeError(f'cannot encode a {type(value).__name__}')
+
+
+_encode = msgspec.json.Encoder(enc_hook=_encode_url).encode
+
+
+def encode_result(result: Any) -> bytes:
+    """Encode the result of a processor or a query as JSON.
+
+    Raises `ConsensualError` if JSON cannot represent it.
+    """
+    try:
+        return _encode(result)
+    except (TypeError, ValueError, OverflowError, RecursionError) as error:
+        raise ConsensualError(
+            f'the call succeeded, but its result cannot be sent as JSON: {error}'
+        ) from error
+
+
+def json_response(result: Any) -> web.Response:
+    """Return the response for a successful request. Raises the error of `encode_result`."""
+    body = encode_result({'error': None, 'result': result})
+    return web.Response(body=body, content_type='application/json')
+
+
+def error_response(
+    status: int, text: str, *, result: Any = None, headers: Optional[Mapping[str, str]] = None
+) -> web.Response:
+    """Return the response for a failed request. A 503 gets a `Retry-After` header."""
+    all_headers = {**headers} if headers else {}
+    if status == 503:
+        all_headers['Retry-After'] = str(RETRY_AFTER)
+    body = _encode({'error': sendable(text), 'result': result})
+    return web.Response(
+        body=body, status=status, content_type='application/json', headers=all_headers
+    )
+
+
+def access_denied(
+    kind: type[web.HTTPException], text: str, *, headers: Optional[Mapping[str, str]] = None
+) -> web.HTTPException:
+    """Return an exception that makes aiohttp send the text as a JSON response.
+
+    kind: the exception class, which decides the HTTP status.
+    """
+    body = error_response(kind.status_code, text).text
+    return kind(text=body, content_type='application/json', headers=headers)
+
+
+async def write_part(
+    request: web.Request, response: web.StreamResponse, data: bytes | memoryview, timeout: float
+) -> None:
+    """Send a part of a long response. The first call also sends the status line and the headers.
+
+    timeout: seconds after which a client that does not read is disconnected.
+
+    Raises `OSError` after that timeout, or if the client has disconnected.
+    """
+    try:
+        async with time_limit(timeout):
+            if not response.prepared:
+                await response.prepare(request)
+            await response.write(data)
+    except OSError:
+        if request.transport is not None:
+            request.transport.abort()
+        raise
+
+
+@web.middleware
+async def json_errors(request: web.Request, handler: Handler) -> web.StreamResponse:
+    """Send errors of aiohttp as JSON, too: unknown routes and methods that are not allowed."""
+    try:
+        return await handler(request)
+    except web.HTTPException as error:
+        # A JSON error comes from `access_denied`; below 400 it is a redirect, not an error.
+        if error.content_type == 'application/json' or error.status < 400:
+            raise
+        headers = {
+            name: value
+            for name, value in error.headers.items()
+            if name.lower() not in ('content-type', 'content-length')
+        }
+        return error_response(error.status, error.reason, headers=headers)
+    except ConnectionResetError:  # the client has disconnected, and gets no response
+        return error_response(499, 'the client closed the connection before the response')

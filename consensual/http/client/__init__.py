@@ -1,0 +1,18 @@
+"""Clients, which use a cluster without running a node, and their server on the nodes."""
+
+from typing import TYPE_CHECKING
+
+from consensual._compat import load_lazily
+
+if TYPE_CHECKING:
+    from consensual.http.client.client import Client, ClientClosed
+else:
+    __getattr__, __dir__ = load_lazily(
+        __name__,
+        {
+            'Client': 'consensual.http.client.client',
+            'ClientClosed': 'consensual.http.client.client',
+        },
+    )
+
+__all__ = ['Client', 'ClientClosed']

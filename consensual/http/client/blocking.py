@@ -1,0 +1,109 @@
+"""The client for programs without an event loop: the calls of `Client`, but blocking."""
+
+import ssl
+from collections.abc import Collection, Iterator
+from typing import Any, Optional, Self, Union
+
+from yarl import URL
+
+from consensual._host.portal import LoopThread
+from consensual._locks.api import BlockingLocks
+from consensual.http.client.client import Client, ClientClosed, Consistency
+from consensual.http.client.proxy import RemoteObject, send
+from consensual.machines import KeyChange
+from consensual.raft import NodeStatus
+
+
+class BlockingClient(BlockingLocks):
+    """A `Client` for programs without an event loop: its calls block. Threads may share it.
+
+    seeds: URLs of some nodes of the cluster. One that is reachable is enough.
+    token: the client token, if the nodes require one.
+    ssl: the `SSLContext` for `https` URLs; see `Client`.
+    timeout: seconds after which a call fails, unless the call sets its own timeout.
+
+    Use it as `with BlockingClient(seeds) as client:`. It runs an event loop in a thread of its own.
+    After a fork, open a new client in the child process: calls of the inherited one raise
+    `ClientClosed` there.
+
+    Raises `InvalidParameters` and `InvalidAddress`.
+    """
+
+    def __init__(
+        self,
+        seeds: Collection[Union[URL, str]],
+        *,
+        token: Optional[str] = None,
+        ssl: Optional[ssl.SSLContext] = None,
+        timeout: float = 5.0,
+    ) -> None:
+        self._client = Client(seeds, token=token, ssl=ssl, timeout=timeout)
+        self._thread = LoopThread('client', ClientClosed)
+        self._connect_locks(self._client, self._thread)
+
+    def __repr__(self) -> str:
+        return f'Blocking{self._client!r}'
+
+    @property
+    def url(self) -> Optional[URL]:
+        """The URL of the node that the client is connected to, or None."""
+        return self._client.url
+
+    def __enter__(self) -> Self:
+        self._thread.open()
+        self._thread.run(self._client.__aenter__())
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._thread.close(self._client.__aexit__())
+
+    def execute(
+        self, action: str, parameters: Any = None, *, timeout: Optional[float] = None
+    ) -> Any:
+        """Apply a command once on every node, and return its result.
+
+        action, parameters, timeout: see `Client.execute`, also for the errors raised.
+        """
+        return self._thread.run(self._client.execute(action, parameters, timeout=timeout))
+
+    def query(
+        self,
+        name: str,
+        parameters: Any = None,
+        *,
+        consistency: Consistency = 'linearizable',
+        timeout: Optional[float] = None,
+    ) -> Any:
+        """Return the result of a read-only query of the state machine.
+
+        name, parameters, consistency, timeout: see `Client.query`, also for the errors raised.
+        """
+        return self._thread.run(
+            self._client.query(name, parameters, consistency=consistency, timeout=timeout)
+        )
+
+    def object(self, type_: type) -> Any:
+        """Return a proxy for the replicated object, with its commands and queries.
+
+        type_: see `Client.object`, also for the errors raised.
+
+        The methods of the proxy block and return their results: `client.object(Counter).add(1)`.
+        Type checkers do not know these methods: for them, the proxy is `Any`.
+        """
+
+        def call(*arguments: Any) -> Any:
+            return self._thread.run(send(self._client, *arguments))
+
+        return RemoteObject(type_, call)
+
+    def watch(
+        self, prefix: str = '', *, since: Union[KeyChange, int, None] = None
+    ) -> Iterator[KeyChange]:
+        """Yield the changes of the keys with that prefix as they happen. See `Client.watch`."""
+        changes = self._client.watch(prefix, since=since)
+        while True:
+            yield self._thread.run(anext(changes))
+
+    def status(self, *, timeout: Optional[float] = None) -> NodeStatus:
+        """Return the status of the connected node. See `Client.status`."""
+        return self._thread.run(self._client.status(timeout=timeout))

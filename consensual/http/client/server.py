@@ -1,0 +1,548 @@
+"""The server side of the connections of clients: handles their requests in batches.
+
+See `client_protocol` for the requests. Commands are numbered in a client session, so that the
+cluster applies a command once even if the client sends it again: see `ClientSessions`.
+"""
+
+from asyncio import CancelledError, Future, Task, ensure_future, get_running_loop, sleep, wait
+from collections import deque
+from collections.abc import Awaitable
+from contextlib import suppress
+from functools import partial
+from inspect import iscoroutine
+from operator import attrgetter
+from time import perf_counter
+from typing import Any, Optional
+
+import msgspec
+from aiohttp import web
+
+from consensual import raft
+from consensual._host.logs import describe_error
+from consensual._net.access import Access
+from consensual._net.backpressure import PIECE, UnreadAnswers
+from consensual._net.framing import Connection, InvalidFrame, close_all
+from consensual._net.messages import encode_result, error_response, hide_node_failure
+from consensual._net.upgrade import check_upgrade, serve_connection
+from consensual.http.client.protocol import (
+    CALL_LIMIT,
+    CLIENT_PATH,
+    LARGE_TEXT,
+    MESSAGE_LENGTH,
+    REQUEST_LIMIT,
+    RESULT_LIMIT,
+    SIZE_LIMIT,
+    TIMEOUT_LIMIT,
+    Answers,
+    Disconnect,
+    Execute,
+    Failure,
+    OpenSession,
+    Query,
+    Request,
+    Result,
+    decode_requests,
+    encode,
+    failure_of,
+)
+from consensual.raft import PendingCommand
+from consensual.raft.errors import (
+    ConsensualError,
+    InvalidParameters,
+    NodeStopped,
+    NoLeader,
+    NotMember,
+    OutcomeUnknown,
+    Overloaded,
+    ProcessorFailed,
+    UnknownQuery,
+)
+from consensual.raft.parameters import decode
+
+# Shares the time of the event loop between the queries of all clients of a node.
+#
+# A turn is one iteration of the loop, which runs everything that is ready. Without a limit, if 200
+# clients send 50 queries each, the node could send no heartbeat until all queries are done.
+
+
+MAX_LOOP_TIME = 0.005
+"""Seconds for which queries may block the event loop at a time."""
+
+TASK_LIMIT = 50
+"""Tasks that queries may start or cancel in one turn. They run later, so they cannot be timed."""
+
+
+class QueryTurns:
+    """Decides which queries may begin in the present turn of the event loop."""
+
+    def __init__(self) -> None:
+        self._end: Optional[float] = None  # when the turn's time is up; None until its first query
+        self._tasks = 0
+        self._waiting: deque[Future[None]] = deque()
+        # Queries that were woken, but found the turn full. They come first in the next turn.
+        self._again: list[Future[None]] = []
+        self._is_scheduled = False
+
+    def has_room(self) -> bool:
+        """Return whether another query may begin in this turn. The first one always may."""
+        now = perf_counter()
+        if self._end is None:
+            self._end = now + MAX_LOOP_TIME
+            self._schedule()
+        return now < self._end and self._tasks < TASK_LIMIT
+
+    def count_task(self) -> None:
+        """Count a task that a query starts, or that is cancelled."""
+        self._tasks += 1
+
+    async def wait(self) -> None:
+        """Wait until a query may begin. Queries that have waited longer begin first."""
+        if not self._waiting and self.has_room():
+            return
+        future: Future[None] = get_running_loop().create_future()
+        self._waiting.append(future)
+        self._schedule()
+        await future
+        while not self.has_room():
+            future = get_running_loop().create_future()
+            self._again.append(future)
+            await future
+
+    def _schedule(self) -> None:
+        if not self._is_scheduled:
+            self._is_scheduled = True
+            get_running_loop().call_soon(self._begin_turn)
+
+    def _begin_turn(self) -> None:
+        self._end, self._tasks, self._is_scheduled = None, 0, False
+        self._waiting.extendleft(reversed(self._again))
+        self._again.clear()
+        for _ in range(min(TASK_LIMIT, len(self._waiting))):
+            future = self._waiting.popleft()
+            if not future.done():
+                future.set_result(None)
+        if self._waiting:
+            self._schedule()
+
+
+# The server side of the connections of clients: handles their requests in batches.
+
+
+SILENCE_LIMIT = 7.5
+"""Seconds without any data from a client, until its connection counts as lost."""
+
+UNSENT_LIMIT = 1 << 22
+"""Bytes that may wait to be sent to one client. Above this number, the node reads no more requests
+from this client."""
+
+REPORTS = 50
+"""The node sends a new leader's URL to this many clients, and then lets other tasks run."""
+
+
+class ClientServer:
+    """Serves the clients of one node in an aiohttp application.
+
+    access: checks each connection before anything is read from it.
+    unread: counts the answers that clients have not read yet. Other routes of the node share it.
+    """
+
+    def __init__(
+        self, node: 'raft.Node', access: Access, *, unread: Optional[UnreadAnswers] = None
+    ) -> None:
+        self._node = node
+        self._access = access
+        self._unread = UnreadAnswers() if unread is None else unread
+        self._turns = QueryTurns()
+        self._clients: set[_Client] = set()
+        self._is_draining = False
+        self._watch_task: Optional[Task[None]] = None
+
+    def __repr__(self) -> str:
+        return f'ClientServer({len(self._clients)} of {self._node.url})'
+
+    def install(self, app: web.Application) -> None:
+        """Add the route to an application that is not running yet."""
+        app.add_routes([web.get(f'/{CLIENT_PATH}', self.serve, allow_head=False)])
+        app.on_shutdown.append(self._shut_down)
+
+    async def drain(self, timeout: float) -> None:
+        """Refuse new calls, and close each connection when its calls in progress are finished.
+
+        Refused calls have no effect, so the clients can safely send them to another node.
+        timeout: seconds to wait until all connections are closed.
+        """
+        self._is_draining = True
+        for client in self._clients:
+            client.drain()
+        if self._clients:
+            await wait([client.connection.ended for client in self._clients], timeout=timeout)
+
+    async def _shut_down(self, _: web.Application) -> None:
+        if self._watch_task is not None:
+            self._watch_task.cancel()
+            await wait([self._watch_task])
+        await close_all(
+            [client.connection for client in self._clients], 'the node is shutting down'
+        )
+
+    async def serve(self, request: web.Request) -> web.StreamResponse:
+        """Serve one client until its connection ends."""
+        self._access.check_client(request)
+        if self._is_draining:
+            return error_response(503, 'the node is shutting down: use another node')
+        if 'Origin' in request.headers:  # only browsers send this header
+            return error_response(403, 'connections from web pages are not allowed')
+        check_upgrade(request)
+        if self._watch_task is None:
+            self._watch_task = get_running_loop().create_task(self._watch())
+        client = _Client(self._node, self._unread, self._turns)
+        self._clients.add(client)
+        try:
+            return await serve_connection(request, client.connection, {})
+        finally:  # aiohttp cancels this handler when the connection is lost
+            self._clients.discard(client)
+            cancelling = get_running_loop().create_task(client.cancel())
+            while not cancelling.done():
+                with suppress(CancelledError):  # aiohttp may cancel the handler a second time
+                    await wait([cancelling])
+
+    async def _watch(self) -> None:
+        """Report each change of the leader to all clients. Disconnect them when the node stops."""
+        try:
+            async for _ in self._node.watch():
+                for number, client in enumerate([*self._clients]):
+                    client.report_leader()
+                    if number % REPORTS == REPORTS - 1:
+                        await sleep(0)
+        except ConsensualError as error:
+            self._node.logger.info(
+                'closing all client connections of %s: %s', self._node.url, error
+            )
+        finally:
+            self._watch_task = None
+        for client in self._clients:
+            client.close('the node was stopped')
+
+
+class _Client:
+    """The connection of one client: its open calls, and the answers that wait to be sent.
+
+    The client sends the first message. The answer to it reports the cluster and the leader.
+    """
+
+    def __init__(self, node: 'raft.Node', unread: UnreadAnswers, turns: QueryTurns) -> None:
+        self._node = node
+        self._sessions = node.client_sessions
+        self._turns = turns
+        self._unread = unread
+        self._loop = get_running_loop()
+        self._sent_leader: Optional[str] = None  # None until the first message is sent
+        self._cluster = node.client_sessions.cluster_id
+        self._answers: list[Result | Failure] = []  # sent by `_flush`
+        self._is_draining = False
+        # The requests without an answer, by number. Each value is a pair: the pending command (None
+        # for a query), and the number of characters of the parameters.
+        self._in_flight: dict[int, tuple[Optional[PendingCommand], int]] = {}
+        self._size = 0  # characters of all parameters in `_in_flight`
+        self._tasks: set[Future[Any]] = set()
+        self.connection = Connection(
+            f'{node.url}: the connection of a client',
+            self._handle_message,
+            message_limit=REQUEST_LIMIT,
+            silence_limit=SILENCE_LIMIT,
+            unsent_limit=UNSENT_LIMIT,
+        )
+
+    async def cancel(self) -> None:
+        """Cancel all calls, because their answers can no longer be sent."""
+        for call, _ in self._in_flight.values():
+            if call is not None:
+                call.abandon()
+        for task in [*self._tasks]:
+            await self._turns.wait()
+            task.cancel()
+            self._turns.count_task()
+        if self._tasks:
+            await wait(self._tasks)
+
+    @property
+    def _has_changed_cluster(self) -> bool:
+        """Whether the node has changed its cluster. Then the client's session is invalid."""
+        return self._sessions.cluster_id != self._cluster
+
+    def report_leader(self) -> None:
+        """Send the URL of the leader to the client if the leader has changed.
+
+        Close the connection if the node has changed its cluster.
+        """
+        if self._has_changed_cluster:
+            self.close('the node has changed its cluster')
+        elif self._sent_leader not in (None, self._leader):
+            self._flush()
+
+    @property
+    def _leader(self) -> str:
+        return self._sessions.leader or ''
+
+    def _flush(self) -> None:
+        """Send all answers that are ready, and the leader if it has changed."""
+        if self._answers or self._sent_leader != self._leader:
+            answers, self._answers = self._answers, []
+            self._send(answers)
+
+    def _send(self, answers: list[Result | Failure]) -> None:
+        self._sent_leader = self._leader
+        data = encode(Answers(self._sent_leader, self._cluster, answers))
+        self.connection.send(0, 0, data)
+        self._unread.add(self.connection, len(data))
+
+    def close(self, reason: str) -> None:
+        """Close the connection after all answers have been sent."""
+        self._flush()
+        self.connection.close(reason)
+
+    # requests
+
+    def _handle_message(self, _kind: int, _number: int, data: bytes) -> None:
+        """Handle the requests of one message. Raises `InvalidFrame`.
+
+        The linearizable queries of a message are run together, so that the leader has to confirm
+        only once that it is still the leader.
+        """
+        requests = decode_requests(data)
+        if self._has_changed_cluster:
+            for request in requests:
+                self._fail(request.number, NotMember('the node has joined another cluster'))
+            return self.close('the node has changed its cluster')
+        linearizable: list[Query] = []
+        for request in requests:
+            if request.number in self._in_flight:
+                raise InvalidFrame(f'the request number {request.number} is in use')
+            try:
+                self._handle_request(request, linearizable)
+            except ConsensualError as error:
+                self._fail(request.number, error)
+        if linearizable:
+            self._start_task(self._run_linearizable(linearizable))
+        if self._sent_leader is None:
+            self._flush()
+        return None
+
+    def _handle_request(self, request: Request, linearizable: list[Query]) -> None:
+        """Start a call. A linearizable query is only appended to `linearizable`.
+
+        Raises `ConsensualError` if the call is refused.
+        """
+        number, call = request.number, None
+        if type(request) is Execute:
+            self._check_limits(request.timeout, size := len(request.parameters))
+            call = self._sessions.execute(
+                request.action,
+                request.parameters,
+                session=request.session,
+                sequence=request.sequence,
+                lowest=request.lowest,
+                timeout=request.timeout,
+            )
+        elif type(request) is Query:
+            self._check_limits(request.timeout, size := len(request.parameters))
+            if request.name not in self._node.queries:
+                raise UnknownQuery(
+                    f'unknown query {request.name!r} on {self._node.url}; '
+                    f'available: {sorted(self._node.queries)}'
+                )
+            if request.is_linearizable:
+                linearizable.append(request)
+            else:
+                self._start_query(request, self._run_local(request))
+        elif isinstance(request, OpenSession):
+            self._check_limits(request.timeout, size := 0)
+            call = self._sessions.open_session(request.timeout)
+        elif isinstance(request, Disconnect):
+            if request.session:
+                self._sessions.close_session(request.session)
+            return self._cancel_all()
+        else:  # `Status`
+            return self._answer(number, self._node.status)
+        self._in_flight[number] = call, size
+        self._size += size
+        if call is not None:
+            call.future.add_done_callback(partial(self._answer_when_done, number, ''))
+
+    def _check_limits(self, timeout: float, size: int) -> None:
+        """Raise `ConsensualError` if a call with parameters of that size must be refused."""
+        if self._is_draining:
+            raise NodeStopped(f'{self._node.url} is shutting down: use another node')
+        if not 0 < timeout <= TIMEOUT_LIMIT:
+            raise InvalidParameters(
+                f'invalid timeout {timeout!r}: use seconds above 0, at most {TIMEOUT_LIMIT:g}'
+            )
+        if len(self._in_flight) >= CALL_LIMIT or self._size + size > SIZE_LIMIT:
+            raise Overloaded(
+                f'too many calls on this connection ({len(self._in_flight)} of {CALL_LIMIT}, with '
+                f'{self._size} of {SIZE_LIMIT} characters): nothing was done; wait for answers, '
+                'then retry'
+            )
+
+    def _cancel_all(self) -> None:
+        """Cancel all commands, and report for each whether it may have been applied.
+
+        The client is disconnecting. It sends commands that were not applied to another node.
+        """
+        for number, (call, _) in list(self._in_flight.items()):
+            if call is not None and not call.future.done():
+                if call.abandon():  # the command was sent to a leader
+                    self._fail(
+                        number,
+                        OutcomeUnknown('the client disconnected before the command was finished'),
+                    )
+                else:
+                    self._fail(number, NoLeader('the call was not done: the client disconnected'))
+        self.close('the client has disconnected')
+
+    def drain(self) -> None:
+        """Refuse new calls, and close the connection when no call is in progress."""
+        self._is_draining = True
+        self._close_when_idle()
+
+    def _close_when_idle(self) -> None:
+        if self._is_draining and not self._in_flight:
+            self.close('the node is shutting down')
+
+    def _start_task(self, work: Awaitable[Any]) -> 'Future[Any]':
+        task = ensure_future(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return task
+
+    # answers
+
+    def _answer_when_done(self, number: int, name: str, future: 'Future[Any]') -> None:
+        """Answer a request whose future is done. `name` is the query's name; '' for a command."""
+        if future.cancelled():
+            # A command was cancelled by `abandon`: `_cancel_all` answers it, or the client is gone.
+            # For a query, either its function raised `CancelledError`, or the client is gone.
+            if name:
+                self._fail(number, _error_of(name, CancelledError()))
+            return
+        error = future.exception()
+        if error is None:
+            self._answer(number, future.result())
+        elif isinstance(error, Exception):
+            self._fail(number, _error_of(name, error))
+
+    def _answer(self, number: int, value: Any) -> None:
+        """Queue the result of a call for sending, or an error if it cannot be sent."""
+        try:
+            result = encode_result(value).decode()
+            # Only a query (None in `_in_flight`) may be refused now, because it changed nothing.
+            # The default `(True,)` is for `Status`, which is never in `_in_flight`.
+            if len(result) > PIECE and self._in_flight.get(number, (True,))[0] is None:
+                self._unread.check_room(len(result))
+        except ConsensualError as error:
+            return self._fail(number, error)
+        if len(result) > RESULT_LIMIT:
+            text = (
+                f'the call succeeded, but its result is too large: {len(result)} characters, at '
+                f'most {RESULT_LIMIT}; request less data'
+            )
+            return self._fail(number, ConsensualError(text))
+        return self._queue(Result(number, result), len(result))
+
+    def _fail(self, number: int, error: Exception) -> None:
+        if isinstance(error, ConsensualError):
+            error = hide_node_failure(self._node, error)
+        failure = failure_of(number, error)
+        self._queue(failure, len(failure.text))
+
+    def _queue(self, answer: Result | Failure, size: int) -> None:
+        """Batch an answer of `size` characters with the other answers of this loop iteration."""
+        if (ended := self._in_flight.pop(answer.number, None)) is not None:
+            self._size -= ended[1]
+        if size > LARGE_TEXT:
+            self._send([answer])
+        else:
+            self._answers.append(answer)
+            if len(self._answers) == 1:
+                self._loop.call_soon(self._flush)
+            elif len(self._answers) == MESSAGE_LENGTH:
+                self._flush()
+        if self._is_draining:
+            self._close_when_idle()
+
+    # queries
+
+    async def _run_linearizable(self, queries: list[Query]) -> None:
+        """Run linearizable queries that arrived together, after one read index (thesis §6.4).
+
+        They run between two commands, so they never see a command that is half applied.
+        """
+        try:
+            resets = await self._sessions.begin_read(max(map(attrgetter('timeout'), queries)))
+            remaining = queries[::-1]  # reversed, because `_run_some` takes them from the end
+            while remaining:
+                await self.connection.wait_writable()
+                await self._turns.wait()
+                await self._sessions.between_commands(lambda: self._run_some(remaining), resets)
+        except ConsensualError as error:
+            for query in queries:
+                if query.number in self._in_flight:  # not answered yet
+                    self._fail(query.number, error)
+
+    def _run_some(self, remaining: list[Query]) -> None:
+        """Run queries from the end of the list, up to the limits for time and unsent answers."""
+        is_first, functions = True, self._node.queries
+        while remaining and (is_first or self._turns.has_room()):
+            if self.connection.unsent > UNSENT_LIMIT:
+                return
+            query, is_first = remaining.pop(), False
+            try:
+                value = functions[query.name](_parameters_of(query))
+            except (Exception, CancelledError, SystemExit) as error:  # noqa: BLE001 - user's code
+                self._fail(query.number, _error_of(query.name, error))
+            else:
+                if hasattr(type(value), '__await__'):  # the query is an async function
+                    self._start_query(query, value)
+                    self._turns.count_task()
+                else:
+                    self._answer(query.number, value)
+
+    async def _run_local(self, query: Query) -> Any:
+        """Run a query on the present state of this node, which may be old. Return its result."""
+        await self.connection.wait_writable()
+        await self._turns.wait()
+        return await self._node.query(
+            query.name, _parameters_of(query), consistency='local', timeout=query.timeout
+        )
+
+    def _start_query(self, query: Query, result: Awaitable[Any]) -> None:
+        """Answer a query when its result is ready."""
+        answer = partial(self._answer_when_done, query.number, query.name)
+        task = self._start_task(_without_exit(query.name, result))
+        if iscoroutine(result):  # never awaited if the task is cancelled before its first step
+            task.add_done_callback(lambda _: result.close())
+        task.add_done_callback(answer)
+
+
+async def _without_exit(name: str, result: Awaitable[Any]) -> Any:
+    """Await a query's result. Turn `SystemExit` into an error, or it would end the process."""
+    try:
+        return await result
+    except SystemExit as error:
+        raise _error_of(name, error) from error
+
+
+def _error_of(name: str, error: BaseException) -> ConsensualError:
+    """Return the error for the client: `ProcessorFailed` if the user's query function raised."""
+    if isinstance(error, ConsensualError):
+        return error
+    return ProcessorFailed(f'query {name!r} raised {describe_error(error)}')
+
+
+def _parameters_of(query: Query) -> Any:
+    try:
+        return decode(query.parameters)
+    except (ValueError, RecursionError, msgspec.MsgspecError) as error:
+        raise InvalidParameters(
+            f'the parameters of {query.name!r} are not valid JSON: {error}'
+        ) from error

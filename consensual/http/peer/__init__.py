@@ -1,0 +1,1 @@
+"""Messages between nodes: the sender, the server, and the proof of the peer token."""
