@@ -11,7 +11,7 @@ from consensual._compat import load_lazily
 if TYPE_CHECKING:
     from consensual.testing import faults
     from consensual.testing import hash_order as hash_order
-    from consensual.testing.copies.check import CopiesDiffer, check_commands
+    from consensual.testing.determinism.check import CopiesDiffer, check_commands
     from consensual.testing.faults.schedules import ScheduledFault, draw_schedule, schedule_faults
     from consensual.testing.invariants.checker import InvariantViolation
     from consensual.testing.invariants.liveness import settle
@@ -22,22 +22,23 @@ if TYPE_CHECKING:
         Violation,
         check,
     )
-    from consensual.testing.linearizability.history import History, outcome_of
-    from consensual.testing.linearizability.operation import (
+    from consensual.testing.linearizability.history import (
+        History,
         NotDone,
         Operation,
         Outcome,
         Raised,
         Returned,
         Unknown,
+        outcome_of,
     )
     from consensual.testing.models import Counter, KeyValue, Lock, Model, Queue, Register
     from consensual.testing.simulation.call import Call, ProcessCrashed
     from consensual.testing.simulation.clients import ClientRequest, Clients
     from consensual.testing.simulation.disk import Disk
     from consensual.testing.simulation.network import LinkConditions, Network
+    from consensual.testing.simulation.node import SimulatedNode
     from consensual.testing.simulation.process import Process
-    from consensual.testing.simulation.simulated_node import SimulatedNode
     from consensual.testing.simulation.simulation import InvariantsBroken, Simulation
     from consensual.testing.simulation.virtual_clock import Deadlock, VirtualClock
     from consensual.testing.traces.recorder import Trace, TraceRecorder
@@ -48,7 +49,7 @@ else:
             'Call': 'consensual.testing.simulation.call',
             'ClientRequest': 'consensual.testing.simulation.clients',
             'Clients': 'consensual.testing.simulation.clients',
-            'CopiesDiffer': 'consensual.testing.copies.check',
+            'CopiesDiffer': 'consensual.testing.determinism.check',
             'Counter': 'consensual.testing.models',
             'Deadlock': 'consensual.testing.simulation.virtual_clock',
             'Disk': 'consensual.testing.simulation.disk',
@@ -61,27 +62,27 @@ else:
             'Lock': 'consensual.testing.models',
             'Model': 'consensual.testing.models',
             'Network': 'consensual.testing.simulation.network',
-            'NotDone': 'consensual.testing.linearizability.operation',
-            'Operation': 'consensual.testing.linearizability.operation',
-            'Outcome': 'consensual.testing.linearizability.operation',
+            'NotDone': 'consensual.testing.linearizability.history',
+            'Operation': 'consensual.testing.linearizability.history',
+            'Outcome': 'consensual.testing.linearizability.history',
             'Process': 'consensual.testing.simulation.process',
             'ProcessCrashed': 'consensual.testing.simulation.call',
             'Queue': 'consensual.testing.models',
-            'Raised': 'consensual.testing.linearizability.operation',
+            'Raised': 'consensual.testing.linearizability.history',
             'Register': 'consensual.testing.models',
             'Result': 'consensual.testing.linearizability.check',
-            'Returned': 'consensual.testing.linearizability.operation',
+            'Returned': 'consensual.testing.linearizability.history',
             'ScheduledFault': 'consensual.testing.faults.schedules',
-            'SimulatedNode': 'consensual.testing.simulation.simulated_node',
+            'SimulatedNode': 'consensual.testing.simulation.node',
             'Simulation': 'consensual.testing.simulation.simulation',
             'Trace': 'consensual.testing.traces.recorder',
             'TraceRecorder': 'consensual.testing.traces.recorder',
             'Undecided': 'consensual.testing.linearizability.check',
-            'Unknown': 'consensual.testing.linearizability.operation',
+            'Unknown': 'consensual.testing.linearizability.history',
             'Violation': 'consensual.testing.linearizability.check',
             'VirtualClock': 'consensual.testing.simulation.virtual_clock',
             'check': 'consensual.testing.linearizability.check',
-            'check_commands': 'consensual.testing.copies.check',
+            'check_commands': 'consensual.testing.determinism.check',
             'draw_schedule': 'consensual.testing.faults.schedules',
             'faults': 'consensual.testing.faults',
             'hash_order': 'consensual.testing.hash_order',

@@ -13,8 +13,8 @@ from collections.abc import Callable, Mapping
 from typing import Any, Optional
 
 from consensual.raft import Context
-from consensual.testing.copies import comparison, definitions
-from consensual.testing.copies.process import Call, Request
+from consensual.testing.determinism import comparison, definitions
+from consensual.testing.determinism.process import Call, Request
 from consensual.testing.invariants.records import Applied
 
 MOST_COMMANDS = 1000

@@ -27,7 +27,7 @@ from collections.abc import Hashable
 from dataclasses import dataclass
 from typing import Any, Generic, NoReturn, TypeVar
 
-from consensual.testing.linearizability.operation import Raised, frozen
+from consensual.testing.linearizability.history import Raised, frozen
 
 State = TypeVar('State', bound=Hashable)
 

@@ -14,7 +14,7 @@ import pytest
 from consensual import testing  # imports each of its names at the first use
 
 if TYPE_CHECKING:
-    from consensual.testing.simulation.simulated_node import Made
+    from consensual.testing.simulation.node import Made
     from consensual.testing.simulation.simulation import Simulation
 
 _CHECK_COMMANDS = 'consensual_check_commands'

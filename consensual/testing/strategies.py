@@ -17,7 +17,7 @@ from consensual.testing import faults
 from consensual.testing.faults import LEADER, AnyFault
 from consensual.testing.faults.schedules import ScheduledFault
 from consensual.testing.simulation.network import LinkConditions
-from consensual.testing.simulation.simulated_node import Made
+from consensual.testing.simulation.node import Made
 from consensual.testing.simulation.simulation import Simulation
 
 NAMES = ('n1', 'n2', 'n3')

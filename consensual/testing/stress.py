@@ -23,10 +23,9 @@ from consensual.testing.faults import LEADER, Isolate, TakeSnapshot
 from consensual.testing.faults.late_messages import LateMessages
 from consensual.testing.invariants.fingerprint import fingerprint
 from consensual.testing.invariants.records import CommandKey
-from consensual.testing.linearizability.history import outcome_of
-from consensual.testing.linearizability.operation import NotDone
+from consensual.testing.linearizability.history import NotDone, outcome_of
 from consensual.testing.simulation.call import Call
-from consensual.testing.simulation.simulated_node import SimulatedNode
+from consensual.testing.simulation.node import SimulatedNode
 from consensual.testing.simulation.simulation import Simulation
 
 TINY_LIMITS: Mapping[str, tuple[int, ...]] = {

@@ -3,7 +3,7 @@
 They need pytest and pytest-asyncio.
 """
 
-from consensual.testing.conformance.storage import StorageConformance
-from consensual.testing.conformance.transport import TransportConformance
+from consensual.testing.conformance.storage.suite import StorageConformance
+from consensual.testing.conformance.transport.suite import TransportConformance
 
 __all__ = ['StorageConformance', 'TransportConformance']

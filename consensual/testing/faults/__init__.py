@@ -22,7 +22,7 @@ from consensual.testing.faults.disk_faults import (
 )
 from consensual.testing.faults.fault import LEADER, Fault, call_later, find_running
 from consensual.testing.simulation.network import QUIET, Link, LinkConditions
-from consensual.testing.simulation.simulated_node import SimulatedNode
+from consensual.testing.simulation.node import SimulatedNode
 from consensual.testing.simulation.simulation import Simulation
 
 

@@ -16,7 +16,7 @@ from consensual.raft import Write
 from consensual.raft.records import Incarnation
 from consensual.raft.sansio import Leader
 from consensual.testing.faults.fault import Fault, call_later, find_running
-from consensual.testing.simulation.simulated_node import SimulatedNode
+from consensual.testing.simulation.node import SimulatedNode
 from consensual.testing.simulation.simulation import Simulation
 
 POLL_INTERVAL = 0.002

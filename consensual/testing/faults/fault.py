@@ -9,7 +9,7 @@ from typing import Optional
 from msgspec import Struct
 
 from consensual._compat import with_old_names
-from consensual.testing.simulation.simulated_node import SimulatedNode
+from consensual.testing.simulation.node import SimulatedNode
 from consensual.testing.simulation.simulation import Simulation
 
 LEADER = 'leader'

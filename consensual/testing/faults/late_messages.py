@@ -13,7 +13,7 @@ from msgspec import Struct
 from consensual.raft import MessageKind
 from consensual.raft.sansio import Leader
 from consensual.testing.simulation.network import Exchange, Link
-from consensual.testing.simulation.simulated_node import SimulatedNode
+from consensual.testing.simulation.node import SimulatedNode
 from consensual.testing.simulation.simulation import Simulation
 
 POLL_INTERVAL = 0.02

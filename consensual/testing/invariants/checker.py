@@ -47,8 +47,7 @@ from consensual.testing.invariants.records import (
     configurations_of,
     first_change,
 )
-from consensual.testing.linearizability.history import outcome_of
-from consensual.testing.linearizability.operation import NotDone
+from consensual.testing.linearizability.history import NotDone, outcome_of
 from consensual.testing.simulation.call import Call, ProcessCrashed
 from consensual.testing.simulation.disk import Disk
 

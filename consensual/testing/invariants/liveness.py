@@ -11,7 +11,7 @@ from typing import Optional
 from consensual.raft.records import Configuration
 from consensual.raft.sansio import State, is_discovering
 from consensual.testing.invariants.checker import InvariantChecker
-from consensual.testing.simulation.simulated_node import SimulatedNode
+from consensual.testing.simulation.node import SimulatedNode
 from consensual.testing.simulation.simulation import Simulation
 
 CALL_TIMEOUT = 70.0

@@ -15,7 +15,7 @@ from time import monotonic
 from typing import Any, ClassVar, Optional, Self, Union
 
 from consensual.testing.linearizability.counterexample import explain
-from consensual.testing.linearizability.operation import NotDone, Operation, Unknown
+from consensual.testing.linearizability.history import NotDone, Operation, Unknown
 from consensual.testing.linearizability.search import Search
 from consensual.testing.models import Model
 

@@ -26,7 +26,7 @@ from collections import deque
 from collections.abc import Hashable, Iterator, Sequence
 from typing import Any, NamedTuple, Optional
 
-from consensual.testing.linearizability.operation import Operation, Unknown
+from consensual.testing.linearizability.history import Operation, Unknown
 from consensual.testing.models import Model
 
 Configuration = tuple[int, int, Hashable]

@@ -22,7 +22,7 @@ from consensual.raft.records import Program
 
 if TYPE_CHECKING:
     from consensual.testing.simulation.environment import Environment
-    from consensual.testing.simulation.simulated_node import SimulatedNode
+    from consensual.testing.simulation.node import SimulatedNode
 
 _contexts: WeakKeyDictionary['Environment', str] = WeakKeyDictionary()
 """The `decimal` context of each simulation: that at the start of its first node, as in a log."""

@@ -20,7 +20,7 @@ from yarl import URL
 
 from consensual.raft.interfaces import Endpoint
 from consensual.testing.conformance import TransportConformance
-from consensual.testing.conformance.transport_under_test import TransportUnderTest
+from consensual.testing.conformance.transport.harness import TransportUnderTest
 from consensual.testing.free_ports import free_url
 from tests.support.pages import ROOT, blocks, environment, write_file
 

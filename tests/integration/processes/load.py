@@ -12,7 +12,7 @@ from yarl import URL
 from consensual.cli.rest_client import UNKNOWN, RequestError, RestClient
 from consensual.testing import History
 from consensual.testing.linearizability.check import check
-from consensual.testing.linearizability.operation import NotDone, Outcome, Unknown
+from consensual.testing.linearizability.history import NotDone, Outcome, Unknown
 from consensual.testing.models import KeyValue
 
 CLIENTS, KEYS = 4, 6

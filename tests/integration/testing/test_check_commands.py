@@ -15,9 +15,9 @@ import pytest
 from consensual import command, context, query
 from consensual.raft import Context
 from consensual.testing import CopiesDiffer, check_commands
-from consensual.testing.copies.definitions import dumps
-from consensual.testing.copies.hosts import Host
-from consensual.testing.copies.process import Call, Request
+from consensual.testing.determinism.definitions import dumps
+from consensual.testing.determinism.hosts import Host
+from consensual.testing.determinism.process import Call, Request
 from tests.unit.testing.careless_state import CASES
 from tests.unit.testing.programs import run_python
 

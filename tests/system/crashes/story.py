@@ -12,7 +12,7 @@ from msgspec import Struct
 from consensual.raft import ConsensualError, NodeStatus
 from consensual.testing import Call, ProcessCrashed, Simulation, settle
 from consensual.testing.invariants.liveness import state_of
-from consensual.testing.simulation.simulated_node import SimulatedNode
+from consensual.testing.simulation.node import SimulatedNode
 from tests.system.crashes.ledger import SummarisingLedger, numbers_of
 
 SEED = 1

@@ -8,7 +8,7 @@ from yarl import URL
 
 from consensual.http import Receiver, Sender
 from consensual.raft import MessageKind
-from consensual.testing.conformance.transport_under_test import FakeNode, echo
+from consensual.testing.conformance.transport.harness import FakeNode, echo
 from consensual.testing.free_ports import free_url
 
 Send = Callable[[Any], Coroutine[Any, Any, Any]]

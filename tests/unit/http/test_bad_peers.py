@@ -13,7 +13,7 @@ from consensual.http import Receiver, Sender
 from consensual.http.peer.sender import MESSAGE_LIMIT, UNSENT_LIMIT
 from consensual.http.peer.server import CALL_LIMIT
 from consensual.raft import Node, ReceiverUnavailable
-from consensual.testing.conformance.transport_under_test import FakeNode, echo
+from consensual.testing.conformance.transport.harness import FakeNode, echo
 from consensual.testing.free_ports import free_url
 from tests.support.host_names import resolve_names
 from tests.unit.http.peers import listening, sending_to

@@ -14,7 +14,7 @@ from consensual._net.framing import Connection
 from consensual._net.upgrade import open_http, serve_connection
 from consensual.http import Receiver, Sender, receiver
 from consensual.raft import ReceiverUnavailable
-from consensual.testing.conformance.transport_under_test import FakeNode
+from consensual.testing.conformance.transport.harness import FakeNode
 from consensual.testing.free_ports import free_url
 from tests.support.heap import only_new_objects
 from tests.unit.http.fake_transports import FakeTransport

@@ -28,7 +28,7 @@ from consensual.http.peer.handshake import (
     HandshakeServer,
 )
 from consensual.raft import ReceiverUnavailable
-from consensual.testing.conformance.transport_under_test import FakeNode, echo
+from consensual.testing.conformance.transport.harness import FakeNode, echo
 from consensual.testing.free_ports import free_url
 from tests.unit.http.peers import listening, reply_of, sending_to
 from tests.unit.http.raw_connections import RawConnection, fake_server, tcp_connection_to

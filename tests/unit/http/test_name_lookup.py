@@ -13,7 +13,7 @@ from consensual._net.dns import find_addresses
 from consensual.etcd import EtcdApi
 from consensual.etcd.grpc.services import Members
 from consensual.raft import Node, communication
-from consensual.testing.conformance.killed_writes import run_in_fork
+from consensual.testing.conformance.storage.killed_writes import run_in_fork
 from consensual.testing.free_ports import free_url
 from tests.support.host_names import resolve_names
 from tests.support.waiting import until

@@ -17,7 +17,7 @@ from consensual.http import Client, InsecureAddress, Receiver, Sender
 from consensual.http.peer.sender import MESSAGE_LIMIT
 from consensual.raft import Node, ReceiverUnavailable
 from consensual.raft.errors import InvalidParameters
-from consensual.testing.conformance.transport_under_test import FakeNode, echo
+from consensual.testing.conformance.transport.harness import FakeNode, echo
 from consensual.testing.free_ports import free_url
 from tests.support.host_names import resolve_names
 from tests.support.waiting import until

@@ -12,8 +12,7 @@ from consensual.raft.core.versions import find_incompatible
 from consensual.raft.errors import ProgramOutdated
 from consensual.raft.handlers import handler_of
 from consensual.raft.schema.compatibility import commands_of
-from consensual.testing.linearizability.history import outcome_of
-from consensual.testing.linearizability.operation import NotDone
+from consensual.testing.linearizability.history import NotDone, outcome_of
 from consensual.testing.simulation.call import Call
 from consensual.testing.simulation.network import Network
 from consensual.testing.simulation.virtual_clock import VirtualClock

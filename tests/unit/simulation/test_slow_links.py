@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from consensual.testing.simulation.network import LinkConditions
-from consensual.testing.simulation.simulated_node import SimulatedNode
+from consensual.testing.simulation.node import SimulatedNode
 from consensual.testing.simulation.simulation import Simulation
 from tests.support.ledger import Ledger
 

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from consensual.raft.core.effects import Stored, Write
 from consensual.raft.errors import StorageError
 from consensual.storage.sqlite import reader, writer
-from consensual.testing.conformance.storage_under_test import StorageModel, random_write
+from consensual.testing.conformance.storage.harness import StorageModel, random_write
 from consensual.testing.faults import Crash, CrashAtWrite, FailWrite, Fault, FillDisk, Stop
 from consensual.testing.faults.schedules import ScheduledFault
 from consensual.testing.simulation.simulation import InvariantsBroken, Simulation

@@ -25,8 +25,8 @@ from consensual.objects.machine import MethodMachine
 from consensual.raft import Context, Entry, SupportsSnapshot
 from consensual.raft.handlers import ProcessorCall, current_processor, handler_of
 from consensual.raft.records import NoOp
-from consensual.testing.copies import another_host, definitions
-from consensual.testing.copies.hidden_state import HiddenState
+from consensual.testing.determinism import another_host, definitions
+from consensual.testing.determinism.hidden_state import HiddenState
 from consensual.testing.invariants.fingerprint import fingerprint
 from consensual.testing.invariants.outside_inputs import OutsideInputs
 from consensual.testing.simulation.simulated_object import plain_machine

@@ -14,8 +14,8 @@ import pytest
 from consensual.raft import Entry
 from consensual.raft.errors import StorageLocked
 from consensual.raft.interfaces import Write, result_of
-from consensual.testing.conformance.damaged_files import load_damaged
-from consensual.testing.conformance.killed_writes import kill_at_each_step
+from consensual.testing.conformance.storage.damage import load_damaged
+from consensual.testing.conformance.storage.killed_writes import kill_at_each_step
 
 TIMEOUT = 60.0
 """Seconds for the start of the process, and for what it does."""

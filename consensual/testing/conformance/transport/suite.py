@@ -13,9 +13,9 @@ from yarl import URL
 
 from consensual.raft.errors import ConsensualError, InvalidMessage, NodeStopped
 from consensual.raft.interfaces import Endpoint, MessageKind, Receiver, Sender
-from consensual.testing.conformance.connections import ConnectionConformance
-from consensual.testing.conformance.direct_sender import DirectSenderConformance
-from consensual.testing.conformance.transport_under_test import (
+from consensual.testing.conformance.transport.connections import ConnectionConformance
+from consensual.testing.conformance.transport.direct_sender import DirectSenderConformance
+from consensual.testing.conformance.transport.harness import (
     FakeNode,
     RealNode,
     TransportUnderTest,

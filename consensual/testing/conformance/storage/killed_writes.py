@@ -7,18 +7,21 @@ reports these calls to a profiling function, also those of other threads.
 """
 
 import asyncio
+import ctypes
 import os
 import signal
 import sys
 import threading
 from collections.abc import Callable
 from functools import partial
+from pathlib import Path
+from tempfile import TemporaryFile
 from typing import Any
 
 from msgspec.structs import replace
 
 from consensual.raft.interfaces import Write, result_of
-from consensual.testing.conformance.storage_under_test import (
+from consensual.testing.conformance.storage.harness import (
     HARD_STATE,
     StorageModel,
     check_same,
@@ -132,3 +135,63 @@ def run_in_fork(call: Callable[[], str]) -> str:
         result = pipe.read().decode()
     os.waitpid(child, 0)
     return result or 'killed'
+
+
+# Finds out whether the system has written a part of a file to the disk, or keeps it in memory.
+#
+# It asks Linux 6.5 or later, by the system call `cachestat`. Other systems do not tell.
+
+
+_NUMBER = 451
+"""The number of the system call `cachestat`."""
+
+
+class _Range(ctypes.Structure):
+    """`struct cachestat_range` of `linux/mman.h`."""
+
+    _fields_ = (('offset', ctypes.c_uint64), ('length', ctypes.c_uint64))
+
+
+class _Pages(ctypes.Structure):
+    """`struct cachestat` of `linux/mman.h`: numbers of pages."""
+
+    _fields_ = (
+        ('cached', ctypes.c_uint64),
+        ('dirty', ctypes.c_uint64),
+        ('in_writeback', ctypes.c_uint64),
+        ('evicted', ctypes.c_uint64),
+        ('recently_evicted', ctypes.c_uint64),
+    )
+
+
+def is_on_disk(path: Path, offset: int, length: int) -> bool:
+    """Return whether these bytes of a file would survive a power failure.
+
+    The answer is right only if `can_tell` returns True for the folder.
+    """
+    with path.open('rb') as file:
+        return not _is_only_in_memory(file, offset, length)
+
+
+def can_tell(folder: Path) -> bool:
+    """Return whether `is_on_disk` works for the files in this folder.
+
+    It does not work without `cachestat`, or on a file system in memory, such as tmpfs.
+    """
+    with TemporaryFile(dir=folder) as file:
+        file.write(b'only in memory')
+        file.flush()
+        was_in_memory = _is_only_in_memory(file, 0, 1)
+        os.fsync(file.fileno())
+        return was_in_memory and not _is_only_in_memory(file, 0, 1)
+
+
+def _is_only_in_memory(file: Any, offset: int, length: int) -> bool:
+    """Return whether some of the bytes must still be written to the disk. False if unknown."""
+    if os.name != 'posix':
+        return False
+    pages, asked = _Pages(), _Range(offset, length)
+    call = ctypes.CDLL(None).syscall
+    if call(_NUMBER, file.fileno(), ctypes.byref(asked), ctypes.byref(pages), 0) != 0:
+        return False
+    return bool(pages.dirty + pages.in_writeback)

@@ -18,7 +18,7 @@ from datetime import datetime, timedelta
 from types import CodeType
 from typing import Any, Optional
 
-from consensual.testing.copies import definitions
+from consensual.testing.determinism import definitions
 
 SECONDS_LATER = 643_210_987
 """How far the clocks are ahead: about 20 years, so that dates, months, ages and hours differ."""

@@ -10,8 +10,8 @@ from contextlib import suppress
 from threading import Timer
 from typing import Optional
 
-from consensual.testing.copies.definitions import is_library
-from consensual.testing.copies.process import Report, Request
+from consensual.testing.determinism.definitions import is_library
+from consensual.testing.determinism.process import Report, Request
 
 TIMEOUT = 60.0
 """Seconds that a process may take for its start and a request."""
@@ -82,7 +82,7 @@ class Host:
             [
                 sys.executable,
                 '-c',
-                'from consensual.testing.copies.process import main; main()',
+                'from consensual.testing.determinism.process import main; main()',
                 *self._arguments,
             ],
             stdin=subprocess.PIPE,

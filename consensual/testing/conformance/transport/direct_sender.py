@@ -11,7 +11,7 @@ import pytest
 
 from consensual.raft.errors import ConsensualError, InvalidMessage
 from consensual.raft.interfaces import DirectSender, MessageKind
-from consensual.testing.conformance.transport_under_test import (
+from consensual.testing.conformance.transport.harness import (
     KIND,
     LARGEST_MESSAGE,
     Answer,

@@ -13,9 +13,9 @@ from consensual.objects.decorators import Method, has_methods
 from consensual.objects.machine import MethodMachine
 from consensual.raft import RELEASE, Context
 from consensual.raft.chunks import join
-from consensual.testing.copies import definitions
-from consensual.testing.copies.comparison import find_difference
-from consensual.testing.copies.process import Call, Request, apply
+from consensual.testing.determinism import definitions
+from consensual.testing.determinism.comparison import find_difference
+from consensual.testing.determinism.process import Call, Request, apply
 from consensual.testing.simulation.simulated_object import object_machine
 
 State = TypeVar('State')

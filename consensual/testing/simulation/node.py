@@ -3,29 +3,135 @@
 The name and the disk outlive a crash. Each start is a new *life*: a new `Node` in a new process.
 """
 
-from collections.abc import Callable, Collection, Coroutine, Mapping
+from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Mapping
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, Optional, TypeVar, cast
+from uuid import UUID
 
 from msgspec.structs import replace
 from yarl import URL
 
+from consensual._locks.api import Locks
+from consensual._locks.leases import NodeLease
 from consensual.raft import Node, NodeStatus
 from consensual.raft import parameters as codec
 from consensual.raft.sansio import Recorder, Settings, State
 from consensual.testing.invariants.checker import NodeChecker
-from consensual.testing.linearizability.history import outcome_of
-from consensual.testing.linearizability.operation import Returned
+from consensual.testing.linearizability.history import Returned, outcome_of
 from consensual.testing.simulation.call import Call
 from consensual.testing.simulation.disk import Disk
 from consensual.testing.simulation.environment import Environment
-from consensual.testing.simulation.instrumented_machine import instrument
-from consensual.testing.simulation.life import Life, description_of
+from consensual.testing.simulation.instrumented_machine import InstrumentedMachine, instrument
 from consensual.testing.simulation.network import Endpoint, NetworkSender, url_of
 from consensual.testing.simulation.process import Process
-from consensual.testing.simulation.simulated_cluster import SimulatedCluster
 from consensual.testing.simulation.simulated_object import SimulatedObject, is_replicated_object
 from consensual.testing.traces.recorder import RecorderPair
+
+if TYPE_CHECKING:
+    from consensual.testing.simulation.environment import Environment
+
+
+# `Life`: one run of a simulated node's process, from its start to a crash.
+
+
+@dataclass(slots=True, eq=False)
+class Life:
+    """Everything that a crash destroys: the node, its process, its state machine, open calls."""
+
+    node: Node
+    process: Process
+    machine: InstrumentedMachine
+    checker: NodeChecker
+    # An ordered set: the calls that have not ended yet, in the order in which they began.
+    calls: dict[Call[Any], None] = field(default_factory=dict)
+    paused_until: float = 0.0  # the virtual time at which `SimulatedNode.pause` ends
+
+    @property
+    def made(self) -> Any:
+        """What the test's `make_machine` returned: a state machine, or a replicated object."""
+        machine = self.machine.machine
+        return machine.instance if isinstance(machine, SimulatedObject) else machine
+
+    def end(self) -> None:
+        """Kill the process, and end all open calls."""
+
+        def end_calls() -> None:
+            self.machine.abandon()
+            for call in [*self.calls]:  # a copy, because each call that ends is removed
+                call.end_by_crash()
+
+        if isinstance(self.machine.machine, SimulatedObject):
+            self.machine.machine.disconnect()
+        self.process.kill(end_calls)
+
+
+def description_of(context: dict[str, Any]) -> str:
+    """Describe an unhandled exception, from the `context` of asyncio's exception handler.
+
+    The task is left out, because its text has memory addresses, which differ from run to run.
+    """
+    return f'unhandled exception {context.get("exception")!r}: {context.get("message")}'
+
+
+# `SimulatedCluster`: a stand-in for `Cluster`, to run a program's own code in a simulation.
+
+
+class SimulatedCluster(Locks):
+    """Stand-in for a `Cluster` on one simulated node, with its `state`, its `node` and its locks.
+
+    state: the replicated object. Its `@command` and `@query` methods go through the node.
+    node: the real `Node` inside the simulated one.
+    """
+
+    def __init__(self, life: 'Life', world: 'Environment') -> None:
+        machine, node = life.machine.machine, life.node
+        if not isinstance(machine, SimulatedObject):
+            raise TypeError(f'{machine!r} has no cluster: only replicated objects have one')
+        self.state: Any = machine.instance
+        self.node = node
+        self._world = world
+        # The program may submit commands directly to `node`, where the checker cannot count them.
+        world.checker.knows_all_submissions = False
+        random = world.random(f'locks of {node.url} at {world.timeline.now}')
+
+        def open_lease(name: str, ttl: float) -> NodeLease:
+            lease = NodeLease(node, machine.locks, world.timeout, name, ttl)
+            lease.owner = UUID(int=random.getrandbits(128))  # the same in each run
+            return lease
+
+        self._open_lease = open_lease
+
+    def __repr__(self) -> str:
+        return f'SimulatedCluster({self.node!r})'
+
+    def lock(self, name: str, *, ttl: float = 10.0) -> AbstractAsyncContextManager[int]:
+        """See `Cluster.lock`. If two holders overlap and the test fails, its error names them."""
+        return self._observed(name, super().lock(name, ttl=ttl))
+
+    @asynccontextmanager
+    async def _observed(
+        self, name: str, lock: AbstractAsyncContextManager[int]
+    ) -> AsyncIterator[int]:
+        """Hold `lock`, and record a hint if an earlier holder is still inside its `async with`."""
+        holders = self._world.lock_holders[name]
+        async with lock as token:
+            for earlier, node in holders.items():
+                self._world.checker.hints[f'lock {name}'] = (
+                    f'{node} still worked with the lock {name!r} and the token {earlier} when '
+                    f'{self.node.url.host} got the lock with the token {token}: it had been paused '
+                    'or cut off. So what the lock protects must refuse a lower token than the last'
+                )
+            holders[token] = self.node.url.host or ''
+            try:
+                yield token
+            finally:
+                del holders[token]
+
+
+# `SimulatedNode`: a real node on a simulated process and disk, with methods that inject faults.
+
 
 if TYPE_CHECKING:  # `SimulatedNode` without a parameter means `SimulatedNode[Any]`
     from typing_extensions import TypeVar as TypeVarWithDefault

@@ -19,7 +19,7 @@ from typing import Any, Optional
 from uuid import UUID
 
 from consensual.http.client.proxy import MARK
-from consensual.testing.copies.definitions import is_library
+from consensual.testing.determinism.definitions import is_library
 
 CONTAINERS = dict, list, set, deque, bytearray
 CONSTANTS = str, int, float, bytes, date, timedelta, UUID

@@ -16,14 +16,14 @@ from typing import Any, NamedTuple, Optional
 
 from consensual.raft.errors import StorageLocked
 from consensual.raft.interfaces import Stored, Write, result_of
-from consensual.testing.conformance.killed_writes import run_in_fork
-from consensual.testing.conformance.storage_under_test import (
+from consensual.testing.conformance.storage.harness import (
     HARD_STATE,
     StorageModel,
     check_same,
     entry_of,
     is_same,
 )
+from consensual.testing.conformance.storage.killed_writes import run_in_fork
 
 LAST_TEXT = 'text of the last entry'
 

@@ -1,0 +1,1 @@
+"""The test suite for storages. `harness` has what its tests share."""

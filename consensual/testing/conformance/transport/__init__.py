@@ -1,0 +1,1 @@
+"""The test suite for transports. `harness` has what its tests share."""
