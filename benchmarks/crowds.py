@@ -20,7 +20,7 @@ from pathlib import Path
 from time import monotonic, perf_counter, thread_time
 
 from consensual.cli import main as run_command
-from consensual.cli.file_limit import raise_file_limit
+from consensual.cli.serve.main import raise_file_limit
 from consensual.http.client.client import Client
 from consensual.testing.free_ports import free_url
 

@@ -17,8 +17,7 @@ from consensual.cli.rest_client import (
     RestClient,
     add_options,
 )
-from consensual.cli.terminal import printable, progress
-from consensual.cli.text_input import path_argument
+from consensual.cli.terminal import path_argument, printable, progress
 from consensual.raft.errors import StorageError
 
 TIMEOUT = 3600.0

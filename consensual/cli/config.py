@@ -21,7 +21,7 @@ from typing import Any, Generic, Optional, TypeVar, Union
 from yarl import URL
 
 from consensual._host.logs import escape
-from consensual.cli.text_input import (
+from consensual.cli.terminal import (
     BACKSLASH_ADVICE,
     advice_on,
     as_argument,

@@ -11,10 +11,16 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from consensual.cli.demo.input_lines import DEFAULT_INPUT, BadInputError, read_lines
-from consensual.cli.demo.scenario import Demo, Display, plain_lines
+from consensual.cli.demo.scenario import (
+    DEFAULT_INPUT,
+    BadInputError,
+    Demo,
+    Display,
+    plain_lines,
+    read_lines,
+)
 from consensual.cli.rest_client import reason
-from consensual.cli.text_input import number_argument
+from consensual.cli.terminal import number_argument
 from consensual.raft import ConsensualError
 
 PORT = 8765

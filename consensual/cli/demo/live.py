@@ -14,7 +14,7 @@ from rich.progress_bar import ProgressBar
 from rich.table import Table
 from rich.text import Text
 
-from consensual.cli.demo.replica import Replica
+from consensual.cli.demo.cluster import Replica
 from consensual.cli.demo.scenario import Demo
 
 UPDATE_INTERVAL = 0.1

@@ -14,8 +14,7 @@ import pytest
 
 from consensual.cli import main
 from consensual.cli.demo import PORT
-from consensual.cli.demo.input_lines import DEFAULT_INPUT, read_lines
-from consensual.cli.demo.scenario import Demo
+from consensual.cli.demo.scenario import DEFAULT_INPUT, Demo, read_lines
 from consensual.cli.demo.web.controls import CALL_LIMIT, HEARTBEAT, NODE_LIMIT
 from consensual.cli.demo.web.server import STREAM_LIMIT
 from tests.unit.cli.served_cluster import Output

@@ -12,7 +12,6 @@ import kubernetes_validate
 import pytest
 import yaml
 
-from consensual.cli import serve
 from consensual.cli.config import (
     OPERATOR_TOKEN_VARIABLE,
     PEER_TOKEN_VARIABLE,
@@ -20,6 +19,7 @@ from consensual.cli.config import (
     Config,
     config_of,
 )
+from consensual.cli.serve import main
 from consensual.http import Receiver, Sender
 from consensual.raft import Node
 from consensual.testing.free_ports import free_url
@@ -47,7 +47,7 @@ def commands_of_kubernetes() -> list[list[str]]:
 def parse(arguments: list[str]) -> Config:
     """Return the configuration of `consensual serve` with these arguments."""
     parser = argparse.ArgumentParser()
-    serve.add_to(parser.add_subparsers())
+    main.add_to(parser.add_subparsers())
     options = parser.parse_args(arguments)
     return config_of(vars(options), options.config)
 

@@ -159,7 +159,7 @@ def test_package_works_without_extras(environment: Environment, tmp_path: Path) 
         output = run(*command, '--help', cwd=tmp_path)
         assert output.startswith('usage: consensual')
     run(python, '-W', 'error', '-c', 'from consensual.raft import Node', cwd=tmp_path)
-    text = 'from consensual.cli.demo.input_lines import *; print(len(read_lines(DEFAULT_INPUT)))'
+    text = 'from consensual.cli.demo.scenario import *; print(len(read_lines(DEFAULT_INPUT)))'
     assert int(run(python, '-c', text, cwd=tmp_path)) > 10
     for command in (
         ('status', '--node', free_url()),

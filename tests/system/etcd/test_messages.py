@@ -102,7 +102,7 @@ def test_serve_without_the_option_does_not_import_grpcio() -> None:
         '            if each.ispkg:\n'
         '                load(module)\n'
         'load(consensual)\n'
-        'assert {"consensual.cli.ports", "consensual.etcd.api"} <= sys.modules.keys()\n'
+        'assert {"consensual.cli.serve.listeners", "consensual.etcd.api"} <= sys.modules.keys()\n'
         'assert not {"grpc", "google.protobuf"} & sys.modules.keys()\n'
     )
     subprocess.run([sys.executable, '-c', code], check=True, cwd=ROOT)

@@ -15,8 +15,8 @@ from consensual.cli.config import (
     node_url,
     read_token,
 )
-from consensual.cli.reminders import FIRST_REMINDER, remind_while_unavailable
-from consensual.cli.state_machine import load_state_machine
+from consensual.cli.serve.joining import FIRST_REMINDER, remind_while_unavailable
+from consensual.cli.serve.main import load_state_machine
 from consensual.machines import KeyValueStore, Lock
 from consensual.raft import Node, communication
 from consensual.tls import TLS

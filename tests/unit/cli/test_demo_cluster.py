@@ -9,8 +9,13 @@ from typing import Any
 import pytest
 
 from consensual.cli.demo.network import Network, WireReceiver, WireSender, url_of
-from consensual.cli.demo.web.controls import CALL_LIMIT, NODE_LIMIT, Controls, OrderRefused
-from consensual.cli.demo.web.orders import decode_order
+from consensual.cli.demo.web.controls import (
+    CALL_LIMIT,
+    NODE_LIMIT,
+    Controls,
+    OrderRefused,
+    decode_order,
+)
 from consensual.cli.demo.web.picture import picture
 from consensual.raft import MessageKind, ReceiverUnavailable
 from tests.support.waiting import until

@@ -2,7 +2,7 @@
 
 import pytest
 
-from consensual.cli.file_limit import MACOS_LIMIT, raise_file_limit
+from consensual.cli.serve.main import MACOS_LIMIT, raise_file_limit
 
 resource = pytest.importorskip('resource')  # missing on Windows
 

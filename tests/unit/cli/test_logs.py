@@ -7,8 +7,8 @@ import logging
 import pytest
 
 from consensual._host.logs import FOLDER, make_safe
-from consensual.cli import logs
-from consensual.cli.logs import BURST, PERIOD, SIMILAR_LIMIT, CountingHandler, JsonFormatter
+from consensual.cli.serve import logs
+from consensual.cli.serve.logs import BURST, PERIOD, SIMILAR_LIMIT, CountingHandler, JsonFormatter
 
 
 def test_json_log_has_one_line_per_record() -> None:

@@ -6,10 +6,11 @@ from pathlib import Path
 import pytest
 from yarl import URL
 
-from consensual.cli import joining, reminders, serve
 from consensual.cli.config import Config, Secrets
-from consensual.cli.reminders import remind_while_unavailable
 from consensual.cli.rest_client import RestClient
+from consensual.cli.serve import joining, main
+from consensual.cli.serve import joining as reminders
+from consensual.cli.serve.joining import remind_while_unavailable
 from consensual.machines import KeyValueStore
 from consensual.objects.machine import ObjectMachine
 from consensual.objects.preparation import keep_prepared
@@ -137,8 +138,8 @@ async def test_node_with_data_ignores_the_peers_of_a_restore(
 @pytest.mark.parametrize(
     ('function', 'work'),
     [
-        ('consensual.cli.serve.join_or_create_cluster', 'joining a cluster'),
-        ('consensual.cli.serve.verify_regularly', 'comparing the states'),
+        ('consensual.cli.serve.main.join_or_create_cluster', 'joining a cluster'),
+        ('consensual.cli.serve.main.verify_regularly', 'comparing the states'),
         ('consensual.objects.preparation.keep_prepared', 'preparing the object'),
     ],
 )
@@ -159,7 +160,7 @@ async def test_error_of_a_background_task_is_logged_while_the_node_runs(
     monkeypatch.setattr(function, fail)
     monkeypatch.setattr('gc.freeze', lambda: None)
     config = Config(free_url(), tmp_path)
-    serving = asyncio.create_task(serve.serve(config, Secrets(), KeyValueStore()))
+    serving = asyncio.create_task(main.serve(config, Secrets(), KeyValueStore()))
     await asyncio.wait_for(has_failed.wait(), 60)
     was_logged = work in caplog.text
     assert serving.cancel()
@@ -172,7 +173,7 @@ async def test_link_of_a_program_is_used_although_its_target_is_missing(tmp_path
     """The disk may not be mounted. The node must not begin with a new file on another disk."""
     link = tmp_path / '127.0.0.1-7000.db'
     link.symlink_to(tmp_path / 'disk' / 'raft.db')
-    assert serve.find_database(Config(URL('http://127.0.0.1:7000'), tmp_path)) == link
+    assert main.find_database(Config(URL('http://127.0.0.1:7000'), tmp_path)) == link
 
 
 @pytest.mark.looptime(end=900, idle_timeout=2, noop_cycles=0)

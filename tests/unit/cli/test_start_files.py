@@ -37,7 +37,7 @@ def test_sigint_ends_a_command_that_waits_for_its_token(tmp_path: Path) -> None:
 WITHOUT_KEY = """
 import os, sys
 from consensual.cli import main
-from consensual.cli.ports import Ports
+from consensual.cli.serve.listeners import Ports
 
 async def open_without_key(self, open=Ports.open):
     os.remove('key.pem')

@@ -21,7 +21,7 @@ def serve(
     caplog: pytest.LogCaptureFixture,
 ) -> Serve:
     """Return a function that runs `serve`, which must fail, and returns its output."""
-    monkeypatch.setattr('consensual.cli.serve.set_up_logging', lambda **_: None)
+    monkeypatch.setattr('consensual.cli.serve.main.set_up_logging', lambda **_: None)
     monkeypatch.setattr('gc.freeze', lambda: None)
     monkeypatch.delenv('CONSENSUAL_TOKEN', raising=False)
 

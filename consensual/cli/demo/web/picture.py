@@ -4,7 +4,7 @@ from typing import Any, Optional
 
 from msgspec import Struct
 
-from consensual.cli.demo.replica import Replica
+from consensual.cli.demo.cluster import Replica
 from consensual.cli.demo.web.controls import NODE_LIMIT, Controls
 from consensual.raft import Entry, NodeStatus, Stored
 from consensual.raft.records import Command, NoOp, OpenSession, payload_count, split

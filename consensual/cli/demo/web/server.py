@@ -19,8 +19,7 @@ from yarl import URL
 
 from consensual._net.access import host_of, is_loopback
 from consensual._net.messages import error_response, json_errors, json_response
-from consensual.cli.demo.web.controls import Controls, OrderRefused
-from consensual.cli.demo.web.orders import decode_order
+from consensual.cli.demo.web.controls import Controls, OrderRefused, decode_order
 from consensual.cli.demo.web.picture import picture
 from consensual.http.dashboard.routes import SECURITY_HEADERS, PageFile, load_page
 from consensual.raft import ConsensualError

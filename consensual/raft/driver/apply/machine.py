@@ -1,4 +1,4 @@
-"""Resets, upgrades, reads and restores the user's state machine, by the interfaces in `ports`."""
+"""Resets, upgrades, reads and restores the user's state machine, by the interfaces in `listeners`."""
 
 from asyncio import AbstractEventLoop, Future
 from collections.abc import Awaitable, Callable, Generator, Iterator

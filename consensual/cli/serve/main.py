@@ -7,6 +7,8 @@ See `config` for the settings, `joining` for how a node without data gets into a
 import argparse
 import asyncio
 import gc
+import importlib
+import inspect
 import logging
 import signal
 import sys
@@ -27,22 +29,98 @@ from consensual.cli.config import (
     add_flags,
     config_of,
 )
-from consensual.cli.file_limit import raise_file_limit
-from consensual.cli.joining import join_or_create_cluster, read_backup_to_restore
-from consensual.cli.logs import protect_streams, set_up_logging
-from consensual.cli.ports import Ports, describe_insecure, load_grpc
 from consensual.cli.rest_client import (
     DONE,
     FAILED,
     MISUSED,
     reason,
 )
-from consensual.cli.state_machine import load_state_machine
-from consensual.cli.text_input import path_argument
+from consensual.cli.serve.joining import join_or_create_cluster, read_backup_to_restore
+from consensual.cli.serve.listeners import Ports, describe_insecure, load_grpc
+from consensual.cli.serve.logs import protect_streams, set_up_logging
+from consensual.cli.terminal import path_argument
 from consensual.objects.cluster import file_name
 from consensual.raft import Node, Sender
 from consensual.raft.errors import ConsensualError, StorageError
 from consensual.raft.regular_verification import verify_regularly
+
+# Creates the state machine of `serve` from the setting `state-machine`.
+
+
+def load_state_machine(name: str) -> Any:
+    """Return a new state machine from the factory `MODULE:FACTORY`. Raises `ConfigError`.
+
+    A state machine has `processors`. If the factory returns an object without them, that object
+    must have `@command` methods, as for `Cluster`, and is wrapped in an `ObjectMachine`.
+
+    Does not catch exceptions of the factory itself.
+    """
+    module_name, _, factory_name = name.partition(':')
+    if not module_name or not factory_name:
+        raise ConfigError(f'state-machine must be MODULE:FACTORY, not {name!r}')
+    try:
+        found: Any = importlib.import_module(module_name)
+    except ImportError as error:
+        raise ConfigError(
+            f'cannot import {module_name} for state-machine: {error}; is its folder in PYTHONPATH?'
+        ) from error
+    for part in factory_name.split('.'):  # the factory may be an attribute of a class
+        found = getattr(found, part, None)
+    if not callable(found):
+        raise ConfigError(f'state-machine: {module_name} has no class or function {factory_name!r}')
+    try:
+        inspect.signature(found).bind()
+    except TypeError as error:
+        raise ConfigError(
+            f'state-machine {name} must be callable without arguments: {error}'
+        ) from None
+    except ValueError:  # a builtin without a signature
+        pass
+    made = found()
+    if hasattr(made, 'processors'):
+        return made
+    from consensual.objects.machine import ObjectMachine  # noqa: PLC0415 - rarely needed
+
+    try:
+        return ObjectMachine(made)
+    except (TypeError, ValueError) as error:
+        raise ConfigError(
+            f'state-machine {name} cannot be replicated: {error}. If it is a state machine, '
+            'it needs `processors`'
+        ) from error
+
+
+# The limit of open files (`ulimit -n`), which also limits the connections of a node.
+
+
+MACOS_LIMIT = 10_240
+"""The highest soft limit that macOS accepts if there is no hard limit. See `OPEN_MAX` in its manual
+page setrlimit(2)."""
+
+
+def raise_file_limit() -> None:
+    """Raise the soft limit of this process to the hard one. Does nothing on Windows.
+
+    Many systems start programs with a soft limit of 1,024, because select(2) cannot handle more
+    files. asyncio does not use select(2) on these systems. See systemd.exec(5), `LimitNOFILE=`.
+    """
+    try:
+        import resource  # noqa: PLC0415 - missing on Windows
+    except ImportError:
+        return
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if soft == hard:
+        return
+    try:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+    except (ValueError, OSError):  # macOS refuses an unlimited soft limit
+        if soft < MACOS_LIMIT:
+            with suppress(ValueError, OSError):  # the node also runs with the present limit
+                resource.setrlimit(resource.RLIMIT_NOFILE, (MACOS_LIMIT, hard))
+
+
+# `serve`: run one node of a cluster as a process, and shut it down gracefully.
+
 
 DATABASE_NAME = 'node.db'
 """Name of the database file in the data folder."""

@@ -1,0 +1,1 @@
+"""`serve`: runs a node as a process. Only here does the library configure a process."""
