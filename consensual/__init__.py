@@ -1,6 +1,21 @@
 """Raft for asyncio: keeps the same state in several processes.
 
-`Cluster` is the easiest way to use it; see `consensual.objects`. For `Node` see `consensual.raft`.
+`Cluster` is the easiest way to use it, and `Node` the most general one. Each package below imports
+only those after it; `lint-imports` checks that. Names with an underscore are private.
+
+    cli        the command line; only it configures its process
+    testing    the simulator, checks of determinism and linearizability, suites for adapters
+    objects    replicated Python objects: `Cluster`, `command`, `query`
+    http       nodes on a network: the transport, clients, REST, the dashboard
+    etcd       etcd's API, by JSON and by gRPC
+    _locks     holding a lock
+    _net       sockets and HTTP, for `http` and `etcd`
+    tls        certificates
+    machines   built-in state machines: the key-value store and locks
+    storage    where the log is kept: memory and SQLite
+    raft       the library: `Node`, its interfaces, the pure core, and the driver that runs it
+    _host      everything that touches the host process
+    _compat    lazy imports, and the names of earlier releases
 """
 
 from typing import TYPE_CHECKING

@@ -1,4 +1,4 @@
-"""The commands with which a client holds a lock; see `consensual._locks.leases` for the base classes.
+"""The commands with which a client holds a lock; see `leases` for the base classes.
 
 `ClientLease` is for nodes of a `Cluster`, and for nodes with the state machine `Lock`, because both
 have the same commands. `KeyValueLease` is for nodes with a `KeyValueStore`.

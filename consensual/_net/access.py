@@ -32,6 +32,8 @@ DASHBOARD_CHECK = web.RequestKey[Callable[[Any], None]]('dashboard_check')
 class InsecureAddress(InvalidParameters):
     """The node would accept requests from the network without tokens or certificates."""
 
+    __module__ = 'consensual.http'
+
 
 class Access:
     """Access control for the routes of a node, by bearer token or else by host name.

@@ -7,8 +7,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from consensual import __version__
-from consensual.cli import admin, backup, bench, demo, kv, replay, status, storage
-from consensual.cli.serve import main as serve
+from consensual.cli import admin, backup, bench, demo, kv, replay, serve, status, storage
 from consensual.cli.terminal import refuse_tokens
 
 

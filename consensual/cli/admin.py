@@ -343,7 +343,7 @@ async def warn_of_unapplied_entries(client: RestClient, options: argparse.Namesp
         advice = (
             'It applies them when there is a leader. To read them now, stop the node, and run '
             '"consensual storage export" with its file in the data folder. If a majority of the '
-            'nodes is lost for good, see "Quorum lost" in docs/how-to/repair.md before you run '
+            'nodes is lost for good, see "Quorum lost" in the manual before you run '
             '"consensual solo"'
         )
     elif unapplied <= MAX_LAG:  # under load, a healthy node always lags a little

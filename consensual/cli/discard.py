@@ -72,7 +72,7 @@ async def discard(client: RestClient, options: argparse.Namespace) -> int:
             f'the files of {node_id} must be kept: {obstacle}. Nothing was changed. Correct this '
             'and run the command again. Until a majority has all data without this node, its files '
             'may hold the only copy of acknowledged commands. If a majority is lost for good, keep '
-            f'{path} and see docs/how-to/repair.md',
+            f'{path} and see "Quorum lost" in the manual',
             FAILED,
         )
     _read_hard_state(path)  # again: raises if a service manager has started the node meanwhile

@@ -1,4 +1,4 @@
-"""Describes the commands and the state of a Python object as a shape; see `raft.schema.compatibility`.
+"""Describes the commands and the state of a Python object as a schema; see `raft.schema`.
 
 A shape is a JSON text with the types of the commands and of the state. Nodes compare their shapes
 during an upgrade.

@@ -125,6 +125,6 @@ def read_backup(path: Path) -> Stored:
     if stored is None or stored.snapshot is None or stored.entries:
         raise StorageFailed(
             f'{path} is the database of a node, not a backup from `consensual backup`. To use such '
-            'a copy, see "Another address, or a backup" in docs/how-to/repair.md'
+            'a copy, see "Another address, or a backup" in the manual'
         )
     return stored

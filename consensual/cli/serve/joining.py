@@ -39,7 +39,7 @@ async def remind_while_unavailable(node: Node) -> None:
             logger.error(
                 '%s cannot take part in its cluster, which knows it as %s: start it again with '
                 'that URL. To change between http and https, restore a backup as a new cluster '
-                '(see docs/operations.md)',
+                '(see "Backup and restore" in the manual)',
                 node.url,
                 known,
             )
@@ -51,7 +51,7 @@ async def remind_while_unavailable(node: Node) -> None:
             logger.warning(
                 '%(url)s has no data and is not in a cluster. If it was a member and lost its '
                 'data, wait: the cluster adds it again once a majority of the voters runs, not '
-                'counting this node (in a cluster of two, see docs/how-to/repair.md). If it is '
+                'counting this node (in a cluster of two, see "Disaster recovery" in the manual). If it is '
                 'new, restart it with --peers and the URLs of all nodes, or run "consensual attach '
                 '%(url)s --node MEMBER"',
                 {'url': node.url},
@@ -60,7 +60,7 @@ async def remind_while_unavailable(node: Node) -> None:
             logger.warning(
                 'the data of %(url)s are out of date, so it does not serve requests. The cluster '
                 'adds it again once a majority of the voters runs, not counting this node (in a '
-                'cluster of two, see docs/how-to/repair.md)',
+                'cluster of two, see "Disaster recovery" in the manual)',
                 {'url': node.url},
             )
         elif status.role == 'detached':

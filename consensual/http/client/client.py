@@ -204,6 +204,8 @@ Consistency = Literal['linearizable', 'local']
 class ClientClosed(CallerError, RuntimeError):
     """The client is not open, or was closed. Use it inside `async with`, or `with`."""
 
+    __module__ = 'consensual.http.client'
+
 
 class Client(Locks):
     """Sends commands and queries to a cluster. Finds the leader, and reconnects when it changes.

@@ -55,8 +55,8 @@ a follower installs a leader's snapshot   snapshots.install                     
 a snapshot is sent in chunks              snapshots.send_chunks                     §7, Figure 13
 the cluster's clock never goes backwards  replication.cluster_time                  design §4
 a node starts a cluster of its own        solo.go_solo                              design §2
-empty nodes found a cluster together      founding.found_cluster                    design §4
-a new cluster opens once all have joined  founding.advance_founding                 design §4
-restart founding if a majority lost data  founding.has_lost_majority                design §4
+empty nodes found a cluster together      bootstrap.found_cluster                   design §4
+a new cluster opens once all have joined  bootstrap.advance_founding                design §4
+restart founding if a majority lost data  bootstrap.has_lost_majority               design §4
 ========================================  ========================================  ================
 """

@@ -400,8 +400,7 @@ def _obstacle_of_missing(state: State, address: Address) -> str:
         advice = _way_out(address.url, state.id)
         if len(state.latest_configuration.change.peers_to_join) > 1:  # a third may have more data
             advice = (
-                f'stop {state.id}, keep all files, and see "A majority is lost for good" in '
-                'docs/how-to/repair.md'
+                f'stop {state.id}, keep all files, and see "Quorum lost" in the manual'
             )
         return (
             f'{address.id} has later data of this cluster, because {state.id} has lost the end of '

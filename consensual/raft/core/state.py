@@ -150,7 +150,7 @@ def _recovered_log(stored: Stored) -> Log:
         raise StorageCorrupted(
             f'entries are missing in the storage: its snapshot covers the entries up to {covered}, '
             f'and its log has the entries {first} to {last}. Do not delete the files; see '
-            'docs/how-to/repair.md'
+            '"Disaster recovery" in the manual'
         )
     if snapshot is not None and first == snapshot.index + 1:
         base = snapshot.index, snapshot.term, snapshot.time

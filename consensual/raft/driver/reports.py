@@ -176,7 +176,7 @@ class Verification(Struct, frozen=True):
         )
 
 
-_GUIDE = 'docs/how-to/repair.md#members-with-different-states'
+_GUIDE = '"Members with different states" in the manual'
 
 
 def _join(urls: tuple[URL, ...]) -> str:

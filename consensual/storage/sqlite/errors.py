@@ -37,7 +37,8 @@ def remedy(path: Path) -> str:
         'do not delete any file of a node. If this is only a copy, such as a backup, make a new '
         'one. Otherwise, if a majority of the members is running, run `consensual storage discard '
         f'{shlex.quote(str(path))} --node URL` with the URL of one of them: it moves the files '
-        'aside only if a majority has all data without this node. If not, see docs/how-to/repair.md'
+        'aside only if a majority has all data without this node. If not, see '
+        '"Disaster recovery" in the manual'
     )
 
 

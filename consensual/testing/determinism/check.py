@@ -24,6 +24,8 @@ State = TypeVar('State')
 class CopiesDiffer(AssertionError):
     """A command does not do the same on every node, or after a restart."""
 
+    __module__ = 'consensual.testing'
+
 
 def check_commands(
     make_object: Callable[[], State], calls: Iterable[Sequence[Any] | Callable[[State], Any]]

@@ -18,6 +18,8 @@ RESULT_TIMEOUT = 120.0
 class ProcessCrashed(Exception):
     """The node's process crashed before the call returned. The call may have taken effect."""
 
+    __module__ = 'consensual.testing'
+
 
 class Call(Generic[Result]):
     """Call of a method of a simulated node. It runs in the node's process.

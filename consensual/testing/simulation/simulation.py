@@ -39,6 +39,8 @@ class InvariantsBroken(AssertionError):
     remark: a last line for the message, such as how to replay the run.
     """
 
+    __module__ = 'consensual.testing'
+
     def __init__(self, broken: Iterable[InvariantViolation], remark: str = '') -> None:
         self.broken = tuple(broken)
         counts: Counter[str] = Counter()

@@ -15,6 +15,8 @@ MOST_STEPS_AT_ONE_TIME = 1_000_000
 class Deadlock(AssertionError):
     """A test waits for a condition, but no callback is scheduled that could make it true."""
 
+    __module__ = 'consensual.testing'
+
 
 class Runnable(Protocol):
     """Something that has callbacks to run, such as the event loop of a simulated process."""

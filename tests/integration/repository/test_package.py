@@ -87,3 +87,12 @@ def test_node_can_be_imported_from_the_package() -> None:
     """`consensual.Node` is imported at its first use, because its module imports the package."""
     code = 'import consensual, consensual.raft as raft; assert consensual.Node is raft.Node'
     subprocess.run([sys.executable, '-c', code], check=True)
+
+
+@pytest.mark.parametrize('name', ['raft', 'raft.errors', 'http', 'http.client', 'testing'])
+def test_public_exceptions_show_a_public_path_in_tracebacks(name: str) -> None:
+    module = importlib.import_module(f'consensual.{name}')
+    values = [getattr(module, each) for each in getattr(module, '__all__', vars(module))]
+    errors = [it for it in values if isinstance(it, type) and issubclass(it, BaseException)]
+    assert errors
+    assert {it.__module__ for it in errors} <= {module.__name__, 'consensual.raft.errors'}

@@ -184,7 +184,7 @@ async def test_files_are_kept_when_they_may_be_needed(
     error = capsys.readouterr().err
     assert f'the files of 127.0.0.1:{dead.port} must be kept' in error
     assert reason in error
-    assert 'docs/how-to/repair.md' in error
+    assert '"Quorum lost" in the manual' in error
     assert {'node.db', 'node.db-wal'} <= {*files_beside(path)}
 
 

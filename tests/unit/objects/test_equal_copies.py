@@ -1,4 +1,4 @@
-"""The copies of an object are compared while the cluster runs; see `raft.driver.background.divergence`."""
+"""The copies of an object are compared while the cluster runs; see `divergence`."""
 
 import asyncio
 from dataclasses import dataclass, field

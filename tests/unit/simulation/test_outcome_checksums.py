@@ -1,4 +1,4 @@
-"""Random faults make no difference between the checksums of outcomes; see `driver.background.divergence`."""
+"""Random faults make no difference between the checksums of outcomes; see `divergence`."""
 
 import itertools
 from typing import Any

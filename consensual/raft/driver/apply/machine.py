@@ -1,4 +1,4 @@
-"""Resets, upgrades, reads and restores the user's state machine, by the interfaces in `listeners`."""
+"""Resets, upgrades, reads and restores the user's state machine; see `raft.interfaces`."""
 
 from asyncio import AbstractEventLoop, Future
 from collections.abc import Awaitable, Callable, Generator, Iterator

@@ -249,7 +249,7 @@ class Divergence(RunPart):
         if suspects:
             self._logger.warning(
                 '%s: the result of %s was not the same on all nodes. %s The command is not '
-                'deterministic: see docs/how-to/state-machine.md#rules-for-processors',
+                'deterministic: see "Rules for command handlers" in the manual',
                 self._runtime.state.id,
                 ', '.join(map(repr, suspects)),
                 text,
@@ -318,7 +318,7 @@ class Divergence(RunPart):
                 f'the state of {state.id} after log entry {right.index} differs from that of a '
                 f'majority: {", ".join(right.right)}. So this node does not answer any more. Keep '
                 'its files. To get the state from the other nodes, see '
-                'docs/how-to/repair.md#a-node-that-stopped-because-its-state-differs'
+                '"A node that stopped because its state differs" in the manual'
             )
             self._applier.fatal_error = error  # nothing can be applied to this state any more
             self._runtime.fail(error)

@@ -1,6 +1,6 @@
 """Sends the command `expire` from the leader when something in the state machine expires.
 
-See `Expiring` in `listeners`. Every node computes the same expiry times, but only the leader acts
+See `Expiring` in `interfaces`. Every node computes the same expiry times, but only the leader acts
 on them, and the others follow by applying its command. Any other command deletes expired data, too.
 """
 

@@ -62,7 +62,7 @@ def _log_everything(caplog: pytest.LogCaptureFixture) -> None:
 
 def reports(caplog: pytest.LogCaptureFixture) -> list[str]:
     """Return the messages about slow work."""
-    return [record.getMessage() for record in caplog.records if record.module == 'backlog_reporter']
+    return [record.getMessage() for record in caplog.records if record.module == 'backlog']
 
 
 async def test_node_reports_every_five_seconds_that_it_is_loading(

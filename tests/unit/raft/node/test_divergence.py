@@ -101,7 +101,7 @@ async def test_node_with_another_state_than_the_majority_stops(name: str, others
         await asyncio.sleep(NOTICED)
         assert cluster.failed == name
         assert await cluster['b'].execute('count') == 2
-        with pytest.raises(InvariantViolated, match='a-node-that-stopped-because') as caught:
+        with pytest.raises(InvariantViolated, match='A node that stopped because') as caught:
             await cluster[name].execute('count')
         assert f'majority: {others}' in str(caught.value)
         with pytest.raises(InvariantViolated):  # its state is still the wrong one

@@ -74,7 +74,7 @@ async def test_difference_is_logged_and_reported(caplog: pytest.LogCaptureFixtur
         await cluster['a'].execute('add', 1)
         cluster.ledgers['b'].entries.append('wrong')
         await cluster['a'].verify()
-        assert 'docs/how-to/repair.md' in caplog.text
+        assert '"Members with different states" in the manual' in caplog.text
         report = (await cluster['b'].operations.report_members())[cluster['a'].url]
         assert report.verification is not None
         assert len(report.verification['differing']) == 2
