@@ -1,7 +1,7 @@
 """Clusters for the workers to measure: nodes of this library in one process."""
 
 from collections.abc import Mapping, Sequence
-from typing import Any, Optional
+from typing import Any
 
 from yarl import URL
 
@@ -22,7 +22,7 @@ def make_node(url: URL, registry: dict[str, Node], options: Mapping[str, Any]) -
 
 
 async def create(
-    options: Sequence[Mapping[str, Any]], registry: Optional[dict[str, Node]] = None
+    options: Sequence[Mapping[str, Any]], registry: dict[str, Node] | None = None
 ) -> list[Node]:
     """Create a cluster and return its nodes. The first one is the leader.
 

@@ -2,7 +2,6 @@
 
 from collections.abc import Awaitable
 from pathlib import Path
-from typing import Optional
 
 from consensual.raft import Stored, Write
 from consensual.raft.core.log import payload_count
@@ -29,7 +28,7 @@ class CountingStorage:
         paths = self.path, self.path.with_name(f'{self.path.name}-wal')
         return sum(path.stat().st_size for path in paths if path.exists())
 
-    def load(self) -> Awaitable[Optional[Stored]]:
+    def load(self) -> Awaitable[Stored | None]:
         return self._storage.load()
 
     def write(self, write: Write) -> Awaitable[None]:
@@ -47,5 +46,5 @@ class CountingStorage:
     def stage(self, data: bytes) -> Awaitable[None]:
         return self._storage.stage(data)
 
-    def close(self) -> Optional[Awaitable[None]]:
+    def close(self) -> Awaitable[None] | None:
         return self._storage.close()

@@ -15,7 +15,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from os.path import realpath
 from pathlib import Path
-from typing import Any, NamedTuple, Optional
+from typing import Any, NamedTuple
 
 from benchmarks import limits
 from benchmarks.durable import describe_runs, file_system
@@ -57,10 +57,10 @@ class Target(NamedTuple):
     name: str
     row: str
     column: str
-    baseline: Optional[str]
+    baseline: str | None
     sign: str
     goal: float
-    aim: Optional[float] = None
+    aim: float | None = None
 
     def cells(self, figures: Figures) -> tuple[str, str, str, str, str]:
         """Return the cells of the table row: name, measured value, goal, aim, and result."""
@@ -76,7 +76,7 @@ class Target(NamedTuple):
             result = 'reached' if is_reached(value, self.goal) else 'not reached'
         return self.name, f'{value:.2f}', goal, aim, result
 
-    def value(self, figures: Figures) -> Optional[float]:
+    def value(self, figures: Figures) -> float | None:
         """Return the median or the ratio; None if it was not measured."""
         columns = [self.column] if self.baseline is None else [self.column, self.baseline]
         medians = [

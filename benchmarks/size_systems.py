@@ -8,7 +8,7 @@ import urllib.request
 from base64 import b64encode
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any, Optional
+from typing import Any
 
 from benchmarks.systems import Etcd, Members, PySyncObj, free_port, wait_for
 from benchmarks.workers import Worker
@@ -22,9 +22,7 @@ BATCH = 2_000
 """Objects that one command adds."""
 
 
-def request(
-    url: str, body: Optional[bytes] = None, method: Optional[str] = None
-) -> Iterator[bytes]:
+def request(url: str, body: bytes | None = None, method: str | None = None) -> Iterator[bytes]:
     """Send a request, and yield the response in pieces."""
     message = urllib.request.Request(url, body, {'Content-Type': 'application/json'}, method=method)
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
@@ -33,12 +31,12 @@ def request(
             yield data
 
 
-def send(url: str, body: Optional[bytes] = None, method: Optional[str] = None) -> Any:
+def send(url: str, body: bytes | None = None, method: str | None = None) -> Any:
     """Send a request, and return the response, which is JSON."""
     return json.loads(b''.join(request(url, body, method)))
 
 
-def download(url: str, body: Optional[bytes] = None) -> None:
+def download(url: str, body: bytes | None = None) -> None:
     """Receive a backup, and drop it."""
     for _ in request(url, body):
         pass
@@ -175,7 +173,7 @@ class Keys(Positions):
     steps = 'snapshot', 'verify', 'back_up', 'restart'
 
     def __init__(self) -> None:
-        self.client: Optional[Worker] = None
+        self.client: Worker | None = None
         self.urls: list[str] = []
         self.number = 0
 
@@ -242,7 +240,7 @@ class ConsensualKeys(Keys):
         return [send(f'{url}/status')['result'] for url in self.urls]
 
     def leader_number(self) -> int:
-        def find() -> Optional[tuple[int]]:  # a tuple, because `wait_for` ignores a result of 0
+        def find() -> tuple[int] | None:  # a tuple, because `wait_for` ignores a result of 0
             try:
                 roles = [status['role'] for status in self.statuses()]
             except OSError:

@@ -9,7 +9,6 @@ import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from itertools import count
-from typing import Optional
 
 clock = time.perf_counter
 
@@ -78,7 +77,7 @@ class TurnTimer:
     began: when the first turn begins, in that time. None if `begin` will be called for it.
     """
 
-    def __init__(self, began: Optional[float] = None) -> None:
+    def __init__(self, began: float | None = None) -> None:
         self._began = began
         self._longest = 0.0
 
@@ -104,7 +103,7 @@ class TimedSelector(selectors.DefaultSelector):
         super().__init__()
         self._timer = timer
 
-    def select(self, timeout: Optional[float] = None) -> list:
+    def select(self, timeout: float | None = None) -> list:
         self._timer.end()
         ready = super().select(timeout)
         self._timer.begin()
@@ -145,9 +144,9 @@ class Writer:
     timer: measures the event loop of the node, if that is in this process.
     """
 
-    def __init__(self, timer: Optional[TurnTimer] = None) -> None:
+    def __init__(self, timer: TurnTimer | None = None) -> None:
         self.timer = timer
-        self.load: Optional[SteadyLoad] = None
+        self.load: SteadyLoad | None = None
 
     async def write(self, key: str, value: int) -> None:
         """Change one item, and wait until that is acknowledged."""

@@ -12,7 +12,7 @@ import time
 import urllib.request
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any, NamedTuple, Optional
+from typing import Any, NamedTuple
 
 from benchmarks.workers import HERE, Worker
 from consensual.testing.free_ports import free_url
@@ -72,7 +72,7 @@ class Members:
     def leader(self) -> Worker:
         """Return the leader, once exactly one node says that it is the leader."""
 
-        def find() -> Optional[Worker]:
+        def find() -> Worker | None:
             leaders = [worker for worker in self.workers if worker.call('is_leader')]
             return leaders[0] if len(leaders) == 1 else None
 
@@ -137,7 +137,7 @@ class Consensual(Members):
         super().__init__()
         self.directory = directory
         self.urls = [str(free_url()) for _ in range(size)]
-        self.client: Optional[Worker] = None
+        self.client: Worker | None = None
 
     @staticmethod
     def install_command() -> str:
@@ -216,7 +216,7 @@ INSTALL_ETCD_CLIENT = 'apt-get install golang-go golang-etcd-server-dev'
 
 
 @functools.cache
-def etcd_load_program() -> Optional[Path]:
+def etcd_load_program() -> Path | None:
     """Build the program that sends load by etcd's Go client; return None if that fails.
 
     Debian's packages contain the source of that client, so nothing is downloaded.
@@ -334,7 +334,7 @@ class Etcd:
     def leader(self) -> int:
         """Return the number of the leader, once all nodes agree on it."""
 
-        def find() -> Optional[tuple[int]]:  # a tuple, because `wait_for` ignores a result of 0
+        def find() -> tuple[int] | None:  # a tuple, because `wait_for` ignores a result of 0
             statuses = [self.status(port) for port in self.ports]
             leaders = {status.get('leader') for status in statuses}
             if len(leaders) != 1 or leaders == {None}:

@@ -5,11 +5,10 @@ import ssl
 from dataclasses import dataclass, field
 from os import PathLike
 from pathlib import Path
-from typing import Optional, Union
 
 from consensual.raft.errors import InvalidParameters
 
-File = Union[str, PathLike[str]]
+File = str | PathLike[str]
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,7 +24,7 @@ class TLS:
 
     certificate: File
     key: File
-    authority: Optional[File] = None
+    authority: File | None = None
     mutual: bool = field(default=True, kw_only=True)
 
     def server_context(self) -> ssl.SSLContext:
@@ -42,7 +41,7 @@ class TLS:
 
 
 def client_context(
-    certificate: Optional[File], key: Optional[File], authority: Optional[File]
+    certificate: File | None, key: File | None, authority: File | None
 ) -> ssl.SSLContext:
     """Return the settings for connections to nodes. Raises `InvalidParameters`.
 
@@ -54,9 +53,9 @@ def client_context(
 
 def _context(
     purpose: ssl.Purpose,
-    certificate: Optional[File],
-    key: Optional[File],
-    authority: Optional[File],
+    certificate: File | None,
+    key: File | None,
+    authority: File | None,
 ) -> ssl.SSLContext:
     files = [authority]  # the files that are being loaded, for the error message
     try:

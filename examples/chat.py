@@ -7,7 +7,7 @@ program opens a new room.
 
 import asyncio
 import sys
-from typing import Any, Optional
+from typing import Any
 
 from aiohttp import ClientSession
 from yarl import URL
@@ -16,7 +16,7 @@ from consensual.http import Receiver, Sender
 from consensual.raft import Node
 
 
-async def enter(node: Node, member: Optional[URL]) -> None:
+async def enter(node: Node, member: URL | None) -> None:
     """Create a new cluster, or ask a member of an existing one to attach this node."""
     if member is None:
         error = await node.solo()
@@ -33,7 +33,7 @@ def show(line: Any) -> None:
     print(f'{line["name"]}: {line["text"]}', flush=True)
 
 
-async def main(name: str, url: URL, member: Optional[URL] = None) -> None:
+async def main(name: str, url: URL, member: URL | None = None) -> None:
     node = Node.from_url(url, sender=Sender(url), processors={'say': show})
     async with Receiver(node), node:
         await enter(node, member)

@@ -4,7 +4,7 @@ import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
-from typing import Annotated, Optional
+from typing import Annotated
 
 from fastapi import Body, FastAPI, Request
 from fastapi.responses import JSONResponse
@@ -22,7 +22,7 @@ class Store:
         self.values[key] = value
 
     @query
-    def get(self, key: str) -> Optional[str]:
+    def get(self, key: str) -> str | None:
         return self.values.get(key)
 
 
@@ -46,7 +46,7 @@ async def put(key: str, value: Annotated[str, Body()]) -> None:
 
 
 @app.get('/{key}')
-async def get(key: str) -> Optional[str]:
+async def get(key: str) -> str | None:
     return await cluster.state.get(key)  # sees all completed writes, on any node
 
 

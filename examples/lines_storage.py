@@ -9,7 +9,6 @@ import fcntl
 import os
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Optional
 from zlib import crc32
 
 import msgspec
@@ -23,7 +22,7 @@ class LinesStorage:
     def __init__(self, path: Path) -> None:
         self._path, self._opened = path, ExitStack()
 
-    def load(self) -> Optional[Stored]:
+    def load(self) -> Stored | None:
         """Lock the file, and apply all writes in it to a storage in memory."""
         with ExitStack() as stack:  # after an error, it closes the file, which unlocks it
             file = stack.enter_context(self._path.open('a+b'))

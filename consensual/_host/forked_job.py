@@ -35,7 +35,7 @@ from socket import socket, socketpair
 from struct import Struct
 from threading import Lock
 from time import monotonic
-from typing import NamedTuple, NoReturn, Optional
+from typing import NamedTuple, NoReturn
 from zlib import crc32
 
 from consensual._host.logs import describe_error
@@ -124,7 +124,7 @@ class ForkedJob:
         self._is_wanted = False
         # Keep the lines until the child ends. Freeing the state behind them would write to each of
         # its objects, so that the kernel would have to copy nearly all pages.
-        self._lines: Optional[Iterator[bytes]] = lines
+        self._lines: Iterator[bytes] | None = lines
         self._socket, of_child = socketpair()
         try:
             self._child = os.fork()

@@ -2,7 +2,6 @@
 
 from asyncio import get_running_loop
 from threading import get_ident
-from typing import Optional
 
 from consensual._host.fork import at_fork
 from consensual.raft.errors import WrongLoop
@@ -47,7 +46,7 @@ class HomeLoop:
         return self._process is not _process
 
 
-def wrong_loop_error(name: str, home: Optional[HomeLoop]) -> WrongLoop:
+def wrong_loop_error(name: str, home: HomeLoop | None) -> WrongLoop:
     """Return the error for a call that does not run on the event loop of a node.
 
     name: the node's id.

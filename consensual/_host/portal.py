@@ -28,7 +28,7 @@ from contextlib import suppress
 from queue import SimpleQueue
 from sys import is_finalizing
 from threading import RLock, Thread, current_thread
-from typing import Any, Generic, Optional, TypeVar
+from typing import Any, Generic, TypeVar
 from weakref import WeakSet
 
 from consensual._host.fork import at_fork
@@ -65,7 +65,7 @@ class LoopThread:
         self._can_reopen = can_reopen
         self._fork_advice = fork_advice
         self._opening = RLock()  # held by the thread that starts a loop
-        self._running: Optional[_RunningLoop] = None  # the latest one; it may have ended
+        self._running: _RunningLoop | None = None  # the latest one; it may have ended
         _loop_threads.add(self)
 
     def open(self) -> bool:
@@ -205,7 +205,7 @@ class _RunningLoop:
         self._loop = new_event_loop()
         self._jobs = _Jobs()
         self._loop.set_default_executor(self._jobs)
-        self._start_result: SimpleQueue[Optional[Exception]] = SimpleQueue()
+        self._start_result: SimpleQueue[Exception | None] = SimpleQueue()
         # Calls that the loop has not begun yet. Each is removed in one step, by the thread that
         # begins it or refuses it.
         self._added: dict[int, Coroutine[Any, Any, Any]] = {}
@@ -362,8 +362,8 @@ class _Call(Generic[Result]):
 
     def __init__(self, call: Coroutine[Any, Any, Result]) -> None:
         self._call = call
-        self._error: Optional[BaseException] = asyncio.CancelledError()  # until it has ended
-        self._task: Optional[Task[Any]] = None
+        self._error: BaseException | None = asyncio.CancelledError()  # until it has ended
+        self._task: Task[Any] | None = None
         self._end: SimpleQueue[None] = SimpleQueue()
 
     async def run(self) -> None:

@@ -1,9 +1,9 @@
 """Reads the limits and the memory of the host process."""
 
 import os
+import sys
 from contextlib import suppress
 from pathlib import Path
-from typing import Optional
 
 DESCRIPTOR_LIMIT = 1 << 16
 """Number of file descriptors that is assumed if the system allows more, or does not tell."""
@@ -22,9 +22,19 @@ def count_descriptors() -> int:
     return DESCRIPTOR_LIMIT if limit == resource.RLIM_INFINITY else min(limit, DESCRIPTOR_LIMIT)
 
 
-def measure_memory() -> Optional[int]:
+def measure_memory() -> int | None:
     """Return the resident memory of this process in bytes; None if this is not Linux."""
     with suppress(OSError, ValueError, IndexError):
         pages = int(Path('/proc/self/statm').read_text(encoding='ascii').split()[1])
         return pages * PAGE_SIZE
     return None
+
+
+def file_size_limit() -> int:
+    """Return the size in bytes that a file of this process may have; -1 for no limit."""
+    if sys.platform == 'win32':
+        return -1
+    import resource  # noqa: PLC0415 - not on every platform
+
+    limit = resource.getrlimit(resource.RLIMIT_FSIZE)[0]
+    return -1 if limit == resource.RLIM_INFINITY else limit

@@ -3,7 +3,7 @@
 from asyncio import AbstractEventLoop, Future, Handle
 from collections.abc import Callable, Generator
 from math import inf
-from typing import Any, Optional, Protocol, TypeVar
+from typing import Any, Protocol, TypeVar
 
 RESOLUTION = 0.05
 """Minimum seconds between two searches for expired calls. A call may expire this much too late."""
@@ -23,12 +23,12 @@ class Timer:
     def __init__(self, loop: AbstractEventLoop, callback: Callable[[], None]) -> None:
         self._loop = loop
         self._callback = callback
-        self._handle: Optional[Handle] = None
+        self._handle: Handle | None = None
         # When `_handle` fires. Stored here, because some event loops have handles without `when()`.
         self._fires_at = 0.0
-        self.time: Optional[float] = None
+        self.time: float | None = None
 
-    def set(self, time: Optional[float]) -> None:
+    def set(self, time: float | None) -> None:
         """Set the time at which the callback is due. None cancels the timer."""
         self.time = time
         if time is None:

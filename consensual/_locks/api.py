@@ -17,7 +17,7 @@ from contextlib import (
 from functools import partial
 from inspect import isawaitable, iscoroutinefunction, signature
 from queue import Empty, SimpleQueue
-from typing import TYPE_CHECKING, Any, Optional, Self, TypeVar, Union
+from typing import TYPE_CHECKING, Any, Self, TypeVar
 from weakref import ref
 
 from msgspec import Struct
@@ -56,7 +56,7 @@ class ThreadLock(ContextDecorator, AbstractContextManager[int]):
 
     def __init__(self, thread: LoopThread, open_lock: OpenLock, ttl: float) -> None:
         self._thread, self._open_lock, self._ttl = thread, open_lock, ttl
-        self._holding: Optional[_Holding] = None  # None outside of the `with` statement
+        self._holding: _Holding | None = None  # None outside of the `with` statement
 
     def _recreate_cm(self) -> Self:
         """Return the lock for one call of a decorated function."""
@@ -77,7 +77,7 @@ class ThreadLock(ContextDecorator, AbstractContextManager[int]):
                 self._thread.submit(holding.end())
             raise
 
-    def __exit__(self, error_type: Optional[type[BaseException]], *_: object) -> None:
+    def __exit__(self, error_type: type[BaseException] | None, *_: object) -> None:
         # The event loop releases the lock even if this method is interrupted. Before the next line:
         # this object is soon garbage, and `_Holding` has only a weak reference to it. After that
         # line: `is_held_by` returns False.
@@ -98,7 +98,7 @@ class ThreadLock(ContextDecorator, AbstractContextManager[int]):
             with suppress(Empty):
                 self._receive(self._holding, max(0, seconds))
 
-    def _receive(self, holding: '_Holding', seconds: Optional[float] = None) -> int:
+    def _receive(self, holding: '_Holding', seconds: float | None = None) -> int:
         """Return the next message of the event loop, or raise it if it is an error."""
         message = holding.messages.get(timeout=seconds)
         if isinstance(message, CancelledError):  # the event loop was closed, and may be open again
@@ -117,11 +117,11 @@ class _Holding:
     """
 
     def __init__(self, lock: ThreadLock, open_lock: OpenLock, ttl: float) -> None:
-        self.messages: SimpleQueue[Union[int, BaseException]] = SimpleQueue()
+        self.messages: SimpleQueue[int | BaseException] = SimpleQueue()
         self._lock = ref(lock)
         self._open_lock, self._ttl = open_lock, ttl
         self._is_over = Event()
-        self._acquiring: Optional[Task[Any]] = None  # the task of `run`, until it has the lock
+        self._acquiring: Task[Any] | None = None  # the task of `run`, until it has the lock
 
     async def run(self) -> None:
         """Hold the lock while it is needed."""
@@ -169,7 +169,7 @@ class _Arguments(Struct):
 
     name: str
     ttl: Seconds
-    every: Optional[Seconds] = None
+    every: Seconds | None = None
 
     def __post_init__(self) -> None:
         check_key(self.name, 'name')
@@ -217,7 +217,7 @@ class Locks:
         name: str,
         job: Callable[[int], Awaitable[Result]],
         *,
-        every: Optional[float] = None,
+        every: float | None = None,
         ttl: float = 10.0,
     ) -> Result:
         """Run a job in one process at a time: `await cluster.run_exclusively('mails', send_mails)`.
@@ -279,7 +279,7 @@ class BlockingLocks:
         name: str,
         job: Callable[[int], Result],
         *,
-        every: Optional[float] = None,
+        every: float | None = None,
         ttl: float = 10.0,
     ) -> Result:
         """Run a job in one process at a time: `cluster.run_exclusively('mails', send_mails)`.
@@ -321,7 +321,7 @@ class _JobFailed(Exception):
         )
 
 
-def _check_job(name: str, job: Any, every: Optional[float], ttl: float) -> None:
+def _check_job(name: str, job: Any, every: float | None, ttl: float) -> None:
     """Raise `InvalidParameters` if one of the arguments is invalid."""
     decode('run_exclusively', {'name': name, 'ttl': ttl, 'every': every}, _Arguments)
     try:
@@ -340,7 +340,7 @@ def _next_pause(last_pause: float, duration: float) -> float:
 
 
 async def _run(
-    name: str, job: Callable[[int], Awaitable[Result]], token: int, every: Optional[float]
+    name: str, job: Callable[[int], Awaitable[Result]], token: int, every: float | None
 ) -> Result:
     """Run a job once and return its result; or run it regularly, for ever."""
     clock = get_running_loop().time
@@ -362,7 +362,7 @@ async def _run(
 
 
 def _run_in_thread(
-    name: str, job: Callable[[int], Result], token: int, every: Optional[float], lock: ThreadLock
+    name: str, job: Callable[[int], Result], token: int, every: float | None, lock: ThreadLock
 ) -> Result:
     """Do the same as `_run` with an ordinary function."""
     while True:

@@ -6,7 +6,7 @@ have the same commands. `KeyValueLease` is for nodes with a `KeyValueStore`.
 
 from asyncio import get_running_loop, sleep
 from hashlib import sha256
-from typing import TYPE_CHECKING, Any, Optional
+from typing import TYPE_CHECKING, Any
 
 from consensual._locks.leases import PREFIX, RELEASE_TIMEOUT, Lease, LockLease
 from consensual.machines.kv.store import parse_record, to_latin
@@ -47,7 +47,7 @@ class ClientLease(LockLease):
         super().__init__(client.execute, timeout, name, ttl, prefix=prefix)
         self._client = client
 
-    async def read(self) -> Optional[tuple[float, float]]:
+    async def read(self) -> tuple[float, float] | None:
         """Return when this client can get the lock, and the present time, by the cluster's clock.
 
         Reads the connected node's copy of the lock. None tells the caller to try to acquire the
@@ -157,7 +157,7 @@ class KeyValueLease(Lease):
     async def wait_until_free(self) -> None:
         """See `Lease`."""
         clock = get_running_loop().time
-        free_at: Optional[float] = None
+        free_at: float | None = None
         read_keys = {'op': 'range', 'sort_by': 'create_revision', 'has_values': False}
         query = {
             'compare': [_is_absent({'key': self._key})],

@@ -19,7 +19,7 @@ from asyncio import (
 )
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
-from typing import TYPE_CHECKING, Any, Optional
+from typing import TYPE_CHECKING, Any
 from uuid import uuid4
 
 from consensual._host.logs import describe_error
@@ -127,7 +127,7 @@ class LockLease(Lease):
         self._execute = execute
 
     @abstractmethod
-    async def read(self) -> Optional[tuple[float, float]]:
+    async def read(self) -> tuple[float, float] | None:
         """Read one node's copy of the lock. Return when this caller can get the lock, and the time.
 
         The second value is the time of the latest command in that copy. Both are in seconds of the
@@ -192,7 +192,7 @@ class NodeLease(LockLease):
         super().__init__(node.execute, timeout, name, ttl)
         self._node, self._locks = node, locks
 
-    async def read(self) -> Optional[tuple[float, float]]:
+    async def read(self) -> tuple[float, float] | None:
         """Read the copy of this node."""
         if self._node.status.role == 'detached':  # stopped or removed, so the next command fails
             return None
@@ -261,7 +261,7 @@ async def _acquire(lease: Lease) -> tuple[Lease, float]:
     """
     has_warned = False
     pause = 0.0
-    call: Optional[Task[bool]] = None
+    call: Task[bool] | None = None
     while True:
         try:
             if pause:
@@ -293,7 +293,7 @@ async def _acquire(lease: Lease) -> tuple[Lease, float]:
             pause = RETRY_DELAY
 
 
-async def _give_up(lease: Lease, call: Optional[Task[bool]]) -> None:
+async def _give_up(lease: Lease, call: Task[bool] | None) -> None:
     """Release the lock or leave the queue, because the caller was cancelled.
 
     call: the latest attempt to acquire the lock. It may still be running, and may get the lock.

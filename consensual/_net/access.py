@@ -10,7 +10,7 @@ import ssl
 from collections.abc import Callable, Collection
 from functools import lru_cache
 from ipaddress import ip_address
-from typing import Any, Optional
+from typing import Any
 
 from aiohttp import web
 
@@ -58,9 +58,9 @@ class Access:
     def __init__(
         self,
         *,
-        client_token: Optional[str] = None,
-        operator_token: Optional[str] = None,
-        hosts: Optional[Collection[str]] = (),
+        client_token: str | None = None,
+        operator_token: str | None = None,
+        hosts: Collection[str] | None = (),
     ) -> None:
         client = encode_token(client_token, 'client')
         operator = encode_token(operator_token, 'operator')
@@ -99,7 +99,7 @@ class Access:
         self.check_host(request)
         _check_token(request, self._client_tokens, 'client')
 
-    def accepts(self, header: Optional[str], *, as_operator: bool = False) -> bool:
+    def accepts(self, header: str | None, *, as_operator: bool = False) -> bool:
         """Return whether a client may make requests with that `Authorization` header.
 
         header: the token, with or without `Bearer` before it. Clients of etcd send it without.
@@ -179,7 +179,7 @@ class OwnAccess(Access):
         return bool(getattr(self._access, 'needs_token', False))
 
 
-def encode_token(token: Optional[str], kind: str) -> Optional[bytes]:
+def encode_token(token: str | None, kind: str) -> bytes | None:
     """Return a token as bytes, or None. Raises `InvalidParameters` if a header cannot contain it.
 
     kind: 'client', 'operator' or 'peer', for the error message.
@@ -256,7 +256,7 @@ def host_of(request: web.BaseRequest) -> str:
 
 
 @lru_cache(64)  # most requests have the same few hosts
-def _host_in(text: str) -> Optional[str]:
+def _host_in(text: str) -> str | None:
     """Return the host of `HOST`, `HOST:PORT`, `[IPV6]:PORT` or a bare IPv6 address.
 
     None if the text has another form. A dot at the end is dropped: `node.example.` is the same name
@@ -266,7 +266,7 @@ def _host_in(text: str) -> Optional[str]:
     return None if match is None else next(filter(None, match.groups())).removesuffix('.')
 
 
-def needs_certificate(context: Optional[ssl.SSLContext]) -> bool:
+def needs_certificate(context: ssl.SSLContext | None) -> bool:
     """Return whether clients must present a certificate (mutual TLS)."""
     return context is not None and context.verify_mode == ssl.CERT_REQUIRED
 

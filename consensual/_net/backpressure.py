@@ -9,13 +9,14 @@ from contextlib import contextmanager
 from math import inf
 from time import monotonic
 from typing import Protocol
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, WeakSet
 
 from aiohttp import web
 from aiohttp.abc import AbstractStreamWriter
 from aiohttp.payload import Payload
 from msgspec import Struct
 
+from consensual import raft
 from consensual.raft.errors import Overloaded
 
 TOTAL_LIMIT = 256 << 20
@@ -40,7 +41,7 @@ class Reader(Protocol):
     """
 
     @property
-    def unsent(self) -> int: ...  # noqa: D102 - see above
+    def unsent(self) -> int: ...
 
     def abort(self) -> None:
         """Close the connection immediately."""
@@ -181,3 +182,19 @@ class _Body(Payload):
             await writer.write(piece)
             self._sent += len(piece)
             await sleep(0)  # let other tasks run: `write` does not yield on a fast connection
+
+
+_busy_nodes: 'WeakSet[raft.Node]' = WeakSet()
+"""The nodes that are making or sending a backup, for this route or for etcd's API."""
+
+
+def reserve_backup(node: 'raft.Node') -> Callable[[], None]:
+    """Reserve the node for one backup; return the function that ends the reservation.
+
+    A node has one backup at a time, because each one is a copy of the whole state. Raises
+    `Overloaded` during another one.
+    """
+    if node in _busy_nodes:
+        raise Overloaded('this node is sending another backup: retry later, or ask another one')
+    _busy_nodes.add(node)
+    return lambda: _busy_nodes.discard(node)

@@ -10,7 +10,7 @@ import sys
 from asyncio import BaseTransport, get_running_loop
 from collections.abc import Mapping
 from contextlib import suppress
-from typing import Any, Optional
+from typing import Any
 
 from aiohttp import web
 
@@ -53,7 +53,7 @@ def loss_options() -> Mapping[int, int]:
     return options
 
 
-def detect_loss(transport: Optional[BaseTransport]) -> None:
+def detect_loss(transport: BaseTransport | None) -> None:
     """Let the system close a connection if the other end has vanished.
 
     Streaming handlers call this, too: they have no timeout, and may run without `HTTPProtocol`.
@@ -144,7 +144,7 @@ class HTTPProtocol(web.RequestHandler):
                 self._last_bytes = received[1 - len(END_OF_HEADERS) :]
                 self._connections.count(self, len(data))
 
-    def connection_lost(self, exc: Optional[BaseException]) -> None:
+    def connection_lost(self, exc: BaseException | None) -> None:
         """Cancel the request in progress."""
         self._connections.forget(self)
         super().connection_lost(exc)

@@ -10,7 +10,7 @@ from asyncio import wrap_future
 from collections.abc import Sequence
 from concurrent.futures import Future
 from os import getpid
-from typing import Any, Optional
+from typing import Any
 
 from aiohttp.abc import AbstractResolver, ResolveResult
 
@@ -24,9 +24,7 @@ _lookups: 'dict[tuple[object, ...], Future[Sequence[AddressInfo]]]' = {}
 of its parent, because it does not inherit the thread."""
 
 
-async def find_addresses(
-    host: Optional[str], port: int, *, flags: int = 0
-) -> Sequence[AddressInfo]:
+async def find_addresses(host: str | None, port: int, *, flags: int = 0) -> Sequence[AddressInfo]:
     """Return the TCP addresses of a host, as `socket.getaddrinfo` does.
 
     host: a name or an IP address. None means this machine.
@@ -46,7 +44,7 @@ async def find_addresses(
     return await wrap_future(lookup)
 
 
-def _look_up(host: Optional[str], port: int, flags: int) -> Sequence[AddressInfo]:
+def _look_up(host: str | None, port: int, flags: int) -> Sequence[AddressInfo]:
     return socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=flags)
 
 

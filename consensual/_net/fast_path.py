@@ -18,7 +18,7 @@ from collections.abc import Sequence
 from email.utils import formatdate
 from functools import lru_cache, partial
 from time import time
-from typing import Any, Optional
+from typing import Any
 
 from aiohttp import HttpVersion11, web
 from aiohttp.typedefs import Middleware
@@ -93,8 +93,8 @@ class ShortWayProtocol(HTTPProtocol):
         self._calls: dict[Head, Call] = {}
         self._passed = 0
         self._start = self._received = b''
-        self._next: Optional[Future[Optional[Call]]] = None
-        self._timer: Optional[TimerHandle] = None
+        self._next: Future[Call | None] | None = None
+        self._timer: TimerHandle | None = None
         self._is_closing = False
 
     async def serve(
@@ -129,7 +129,7 @@ class ShortWayProtocol(HTTPProtocol):
             request[BODY] = b''
             self._timer.cancel()
 
-    def _end_request(self, request: web.Request) -> Optional[Head]:
+    def _end_request(self, request: web.Request) -> Head | None:
         """Return the head of a request that aiohttp has handled; None if it cannot be repeated.
 
         Resets `_passed` if aiohttp has got no bytes but those of this request.
@@ -201,7 +201,7 @@ class ShortWayProtocol(HTTPProtocol):
         self._start += data[: HEAD_LIMIT - len(self._start)]
         super().data_received(data)
 
-    def _check_progress(self, earlier: Optional[Future[Optional[Call]]]) -> None:
+    def _check_progress(self, earlier: Future[Call | None] | None) -> None:
         """End the loop if it still waits for the same request as in the previous call."""
         if self._next is earlier:
             self._end_loop()
@@ -220,7 +220,7 @@ class ShortWayProtocol(HTTPProtocol):
         self._end_loop()
         super().close()
 
-    def connection_lost(self, exc: Optional[BaseException]) -> None:
+    def connection_lost(self, exc: BaseException | None) -> None:
         """Cancel the request in progress."""
         self._calls.clear()  # break the reference cycle: the cached requests refer to this object
         super().connection_lost(exc)

@@ -21,7 +21,7 @@ from contextlib import suppress
 from logging import getLogger
 from math import inf
 from struct import Struct
-from typing import Any, Optional
+from typing import Any
 
 HEAD = Struct('>IQb')
 
@@ -83,7 +83,7 @@ class Connection(asyncio.Protocol):
         message_limit: int,
         silence_limit: float,
         unsent_limit: float = inf,
-        on_silence: Optional[Callable[[float], None]] = None,
+        on_silence: Callable[[float], None] | None = None,
     ) -> None:
         self._name = name
         self._on_message = on_message
@@ -108,7 +108,7 @@ class Connection(asyncio.Protocol):
         self._silent_intervals = 0  # consecutive calls of `_check_alive` that found no sign of life
         self._last_buffered = 0  # bytes in the transport at the last `_check_alive`
         self._timer: TimerHandle  # set by `connection_made`
-        self._own_close_reason: Optional[str] = None  # None until `close` is called
+        self._own_close_reason: str | None = None  # None until `close` is called
         self.ended: Future[None] = self._loop.create_future()
         self.close_reason = ''
 
@@ -336,7 +336,7 @@ class Connection(asyncio.Protocol):
         if self._transport is not None:
             self._transport.abort()
 
-    def connection_lost(self, _: Optional[Exception]) -> None:
+    def connection_lost(self, _: Exception | None) -> None:
         """Report that the connection has ended."""
         self._timer.cancel()
         self._large.clear()

@@ -8,6 +8,19 @@ ATTACH_LIMIT = 86_400.0
 MAX_LAG = 1000
 """A member has caught up if it is at most this many log entries behind."""
 
+CLOSE_DELAY = 0.25
+"""Seconds that `drain` still waits after all requests are finished.
+
+A request that is already on its way is refused with 503 in this time. If `stop` closed its
+connection at once, the client would not know whether the request was done.
+"""
+
+PEER_PATH = 'raft'
+"""The path for the connections of other nodes, below the URL of a node."""
+
+TIMEOUT_LIMIT = 60.0
+"""Longest timeout of a request, in seconds."""
+
 SEND_TIMEOUT = 30.0
 """Seconds after which a client that does not read a long response is disconnected."""
 

@@ -19,7 +19,6 @@ from contextlib import suppress
 from errno import EADDRINUSE, EADDRNOTAVAIL, EAFNOSUPPORT
 from socket import AI_PASSIVE, SHUT_RDWR, create_server, socket
 from traceback import clear_frames
-from typing import Optional
 from weakref import WeakValueDictionary
 
 from aiohttp import web
@@ -31,9 +30,9 @@ from consensual._host.takeover import take_over
 from consensual._net.access import is_public
 from consensual._net.dns import find_addresses
 from consensual._net.errors import explain
+from consensual._net.limits import PEER_PATH
 from consensual._net.messages import Handler, error_response
 from consensual._net.rate_limited_warnings import RateLimitedWarnings
-from consensual.http.peer.sender import PEER_PATH
 
 UNAUTHORISED_SHARE, CLIENT_SHARE = 1 / 8, 1 / 2
 """Largest shares of the file descriptors for unauthorised connections, and for those of clients.
@@ -113,7 +112,7 @@ class Port:
     connections of clients, new clients are refused. Connections of other nodes are not limited.
     """
 
-    def __init__(self, host: str, port: int, context: Optional[ssl.SSLContext]) -> None:
+    def __init__(self, host: str, port: int, context: ssl.SSLContext | None) -> None:
         self._host = host
         self._port = port
         self._context = context
@@ -165,7 +164,7 @@ class Port:
         """Return a listening socket for each address of the host that this machine has."""
         addresses = await find_addresses(self._host or None, self._port, flags=AI_PASSIVE)
         listeners: list[socket] = []
-        unavailable: Optional[OSError] = None
+        unavailable: OSError | None = None
         for family, _, _, _, address in dict.fromkeys(addresses):
             try:
                 listener = create_server(address, family=family, backlog=BACKLOG)

@@ -6,7 +6,7 @@ See `rest` for how the requests are handled.
 from asyncio import timeout as time_limit
 from collections.abc import Awaitable, Callable, Mapping
 from math import isfinite
-from typing import TYPE_CHECKING, Any, Optional
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 from aiohttp import ClientPayloadError, web
@@ -15,7 +15,7 @@ from yarl import URL
 
 from consensual import raft
 from consensual._host.logs import sendable
-from consensual.http.client.protocol import TIMEOUT_LIMIT
+from consensual._net.limits import TIMEOUT_LIMIT
 from consensual.raft import errors
 from consensual.raft.errors import (
     ConsensualError,
@@ -278,7 +278,7 @@ def json_response(result: Any) -> web.Response:
 
 
 def error_response(
-    status: int, text: str, *, result: Any = None, headers: Optional[Mapping[str, str]] = None
+    status: int, text: str, *, result: Any = None, headers: Mapping[str, str] | None = None
 ) -> web.Response:
     """Return the response for a failed request. A 503 gets a `Retry-After` header."""
     all_headers = {**headers} if headers else {}
@@ -291,7 +291,7 @@ def error_response(
 
 
 def access_denied(
-    kind: type[web.HTTPException], text: str, *, headers: Optional[Mapping[str, str]] = None
+    kind: type[web.HTTPException], text: str, *, headers: Mapping[str, str] | None = None
 ) -> web.HTTPException:
     """Return an exception that makes aiohttp send the text as a JSON response.
 

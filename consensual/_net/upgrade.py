@@ -18,7 +18,7 @@ from email.message import Message
 from functools import cache
 from http.client import HTTPException, parse_headers
 from io import BytesIO
-from typing import Any, NamedTuple, Optional
+from typing import Any, NamedTuple
 
 import msgspec
 from aiohappyeyeballs import start_connection  # aiohttp depends on it
@@ -137,7 +137,7 @@ class HTTPConnection:
         self._transport.abort()
 
 
-async def open_http(url: URL, context: Optional[ssl.SSLContext]) -> HTTPConnection:
+async def open_http(url: URL, context: ssl.SSLContext | None) -> HTTPConnection:
     """Connect to the host of a URL. Raises `OSError`, and `ValueError` for an invalid host name.
 
     context: for an `https` URL; None trusts the usual certificate authorities.

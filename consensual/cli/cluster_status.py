@@ -6,7 +6,7 @@ connections between the members, or on the version of this library that they run
 
 import asyncio
 from collections.abc import Callable
-from typing import Any, Optional
+from typing import Any
 
 from yarl import URL
 
@@ -69,7 +69,7 @@ async def wait_for_cluster(
     why_not: Callable[[Status], str],
     timeout: float,
     *,
-    final_status: Optional[int] = None,
+    final_status: int | None = None,
 ) -> str:
     """Fetch the status of the cluster until it is as wanted; return '' then.
 
@@ -140,6 +140,6 @@ def describe_obstacles(status: Status) -> str:
     return f'waits: {obstacles}' if obstacles else ''
 
 
-def is_same(one: Optional[str], other: Optional[str]) -> bool:
+def is_same(one: str | None, other: str | None) -> bool:
     """Return whether two URLs name the same node, with or without a slash at the end."""
     return one is not None and other is not None and URL(one) == URL(other)

@@ -16,7 +16,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import MISSING, dataclass, field, fields
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from pathlib import Path
-from typing import Any, Generic, Optional, TypeVar, Union
+from typing import Any, Generic, TypeVar
 
 from yarl import URL
 
@@ -53,9 +53,9 @@ class ConfigError(Exception):
 class Secrets:
     """The tokens of clients, operators and peers; None where none is set. `repr` hides them."""
 
-    client: Optional[str] = field(default=None, repr=False)
-    operator: Optional[str] = field(default=None, repr=False)
-    peer: Optional[str] = field(default=None, repr=False)
+    client: str | None = field(default=None, repr=False)
+    operator: str | None = field(default=None, repr=False)
+    peer: str | None = field(default=None, repr=False)
 
 
 def node_url(text: str) -> URL:
@@ -79,7 +79,7 @@ url_argument = as_argument(node_url)
 """Return the URL of a node, like `node_url`. A type for argparse."""
 
 
-def _ip_address_of(url: URL) -> Union[IPv4Address, IPv6Address, None]:
+def _ip_address_of(url: URL) -> IPv4Address | IPv6Address | None:
     """Return the IP address in a URL, also if written as 0 for 0.0.0.0; None for a host name."""
     host = url.host or ''
     try:
@@ -104,7 +104,7 @@ def why_unreachable(url: URL) -> str:
     )
 
 
-def duration(value: Union[float, str]) -> float:
+def duration(value: float | str) -> float:
     """Return seconds, from a number or from a text such as '90s', '15m', '1h' or '1d'.
 
     Raises `ValueError`, also for 0.
@@ -160,7 +160,7 @@ NODE_URLS = _list_of(NODE_URL, 'a list of URLs')
 
 
 def setting(
-    kind: Kind[T], help_text: str, metavar: Optional[str] = None, *, default: Any = MISSING
+    kind: Kind[T], help_text: str, metavar: str | None = None, *, default: Any = MISSING
 ) -> T:
     """Return a field for `Config`.
 
@@ -192,10 +192,10 @@ class Config:
         'name of the node, so it must stay the same',
     )
     data_dir: Path = setting(PATH, "folder for the node's data; created if missing", 'DIR')
-    bind: Optional[str] = setting(
+    bind: str | None = setting(
         TEXT, 'address to listen on (default: host and port of --url)', 'HOST:PORT', default=None
     )
-    grpc: Optional[str] = setting(
+    grpc: str | None = setting(
         TEXT,
         "also serve etcd's gRPC API at this address, with the same tokens and TLS. Needs the extra "
         '`grpc`',
@@ -218,7 +218,7 @@ class Config:
     join: tuple[URL, ...] = setting(
         NODE_URLS, 'join the cluster of these nodes if this node has no data', 'URL', default=()
     )
-    restore: Optional[Path] = setting(
+    restore: Path | None = setting(
         PATH,
         'begin a new cluster with a backup from `consensual backup` if this node has no data. With '
         '--join, only if none of those nodes is in a cluster; otherwise join theirs. With --peers, '
@@ -239,18 +239,18 @@ class Config:
         'SECONDS',
         default=0.1,
     )
-    verify_every: Optional[float] = setting(
+    verify_every: float | None = setting(
         DURATION,
         'how often the leader checks that all members have the same state, such as 1h (default: '
         'once a day, and a few times after a start). A difference is logged as an error',
         'DURATION',
         default=None,
     )
-    tls_cert: Optional[Path] = setting(
+    tls_cert: Path | None = setting(
         PATH, 'certificate of this node, for an https URL', 'FILE', default=None
     )
-    tls_key: Optional[Path] = setting(PATH, 'private key for --tls-cert', 'FILE', default=None)
-    tls_ca: Optional[Path] = setting(
+    tls_key: Path | None = setting(PATH, 'private key for --tls-cert', 'FILE', default=None)
+    tls_ca: Path | None = setting(
         PATH,
         'certificate of the authority that signed those of all nodes (default: the authorities '
         'that this system trusts). Peers and clients then need one, too: this is mutual TLS',
@@ -263,21 +263,21 @@ class Config:
         'need tokens then',
         default=True,
     )
-    token_file: Optional[Path] = setting(
+    token_file: Path | None = setting(
         PATH,
         'file with the token that clients must send. Without an operator token, operators send it, '
         f'too (default: the token in {TOKEN_VARIABLE}, if set)',
         'FILE',
         default=None,
     )
-    operator_token_file: Optional[Path] = setting(
+    operator_token_file: Path | None = setting(
         PATH,
         'file with the token that operators must send to change the cluster (default: the token in '
         f'{OPERATOR_TOKEN_VARIABLE}, if set)',
         'FILE',
         default=None,
     )
-    peer_token_file: Optional[Path] = setting(
+    peer_token_file: Path | None = setting(
         PATH,
         'file with the token by which nodes authenticate each other, the same on every node '
         f'(default: the token in {PEER_TOKEN_VARIABLE}, if set)',
@@ -336,7 +336,7 @@ class Config:
             )
 
     @property
-    def tls(self) -> Optional[TLS]:
+    def tls(self) -> TLS | None:
         """The TLS files of this node; None without TLS."""
         if self.tls_cert is None or self.tls_key is None:
             return None
@@ -348,7 +348,7 @@ class Config:
             return self.url.host or '', self.url.port or 0
         return _host_and_port('bind', self.bind, '0.0.0.0:8000')
 
-    def grpc_address(self) -> Optional[tuple[str, int]]:
+    def grpc_address(self) -> tuple[str, int] | None:
         """Return the host and port for gRPC; None without gRPC. Raises `ConfigError`."""
         return None if self.grpc is None else _host_and_port('grpc', self.grpc, '127.0.0.1:2379')
 
@@ -388,7 +388,7 @@ def _host_and_port(name: str, text: str, example: str) -> tuple[str, int]:
     return match[1].strip('[]'), int(match[2])
 
 
-def read_token(path: Optional[Path], variable: str) -> Optional[str]:
+def read_token(path: Path | None, variable: str) -> str | None:
     """Return the token in the file, or else in the environment variable; None without either.
 
     Raises `ConfigError`. Its message never contains the token.
@@ -430,7 +430,7 @@ def add_flags(parser: Any) -> None:
         parser.add_argument(f'--{name}', **item.metadata['argparse_keywords'])
 
 
-def config_of(flags: Mapping[str, Any], path: Optional[Path]) -> Config:
+def config_of(flags: Mapping[str, Any], path: Path | None) -> Config:
     """Return the configuration from flags and a TOML file. Raises `ConfigError`.
 
     flags: values by field name, as argparse returns them; None means that the flag was not given.

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from contextlib import closing
 from datetime import datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Optional
+from typing import TYPE_CHECKING, Any
 
 from yarl import URL
 
@@ -119,7 +119,7 @@ def _files_of(path: Path) -> list[Path]:
     return [file for file in (wal_of(path), shared_memory_of(path), path) if file.exists()]
 
 
-def _read_hard_state(path: Path) -> 'Optional[HardState]':
+def _read_hard_state(path: Path) -> 'HardState | None':
     """Return the hard state in the file, which names the node and its cluster.
 
     Returns None if the file cannot be read, or if nothing was written to it. Raises `RequestError`
@@ -152,7 +152,7 @@ def _read_hard_state(path: Path) -> 'Optional[HardState]':
     return None if node is None else node[0]
 
 
-def _id_of_node(path: Path, hard_state: 'Optional[HardState]', url: Optional[URL]) -> str:
+def _id_of_node(path: Path, hard_state: 'HardState | None', url: URL | None) -> str:
     """Return the id of the node that the file belongs to.
 
     url: the value of --url. It is needed if the file does not name the node.

@@ -6,7 +6,7 @@ Values are read and printed as JSON; with `--text`, as plain strings.
 import argparse
 import sys
 from math import inf
-from typing import Any, Optional
+from typing import Any
 
 from consensual.cli.admin import (
     json_argument,
@@ -200,7 +200,7 @@ async def range_(client: RestClient, options: argparse.Namespace) -> int:
     """Print keys and values. Fetch them in pages, as the size of a reply is limited."""
     await warn_of_unapplied_entries(client, options)
     after: str = options.after
-    remaining: Optional[int] = options.limit
+    remaining: int | None = options.limit
     while remaining is None or remaining > 0:
         parameters: dict[str, Any] = {'prefix': options.prefix, 'after': after}
         if remaining is not None:

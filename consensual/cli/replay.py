@@ -11,7 +11,7 @@ import argparse
 import sys
 from collections.abc import Sequence
 from functools import cache
-from typing import Any, NamedTuple, Optional, Union
+from typing import Any, NamedTuple
 
 from msgspec import Struct, structs
 
@@ -232,7 +232,7 @@ class ReplayPrinter:
 
     def is_last(self, replayed: ReplayedRecord) -> bool:
         """Return whether the line is the last one that the option --to selects."""
-        last: Optional[int] = self.options.last
+        last: int | None = self.options.last
         return last is not None and replayed.line >= last
 
     def wait_for_user(self, replayed: ReplayedRecord) -> bool:
@@ -290,7 +290,7 @@ class Summary(NamedTuple):
             describe_configuration(state.configuration),
         )
 
-    def describe(self, before: Optional['Summary']) -> str:
+    def describe(self, before: 'Summary | None') -> str:
         """Return the summary as a line; with the members only if they have changed.
 
         before: the previous summary of the same life, or None.
@@ -354,7 +354,7 @@ def describe_event(event: Event) -> str:
     return f'{name.removesuffix("Requested").lower()} requested'
 
 
-def describe_fields(message: Union[Request, Reply]) -> str:
+def describe_fields(message: Request | Reply) -> str:
     """Return the fields of a message, such as ': term=4, granted=True'; '' if there are none.
 
     Leaves out the route, and fields that have their default value.
@@ -442,7 +442,7 @@ def _name_in(record: Record) -> str:
     return record.node if record.life == 1 else f'{record.node}/{record.life}'
 
 
-def _is_violation(error: Optional[Exception]) -> bool:
+def _is_violation(error: Exception | None) -> bool:
     """Return whether an error shows a bug: `InvariantViolated`, or not a `ConsensualError`."""
     return isinstance(error, InvariantViolated) or not isinstance(error, ConsensualError | None)
 

@@ -12,11 +12,12 @@ import ssl
 import sys
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from types import MappingProxyType, TracebackType
-from typing import Any, Optional, Self
+from typing import Any, Self
 
 from yarl import URL
 
 from consensual._net.errors import NoResponse, explain
+from consensual._net.limits import TIMEOUT_LIMIT
 from consensual.cli.config import (
     TOKEN_VARIABLE,
     ConfigError,
@@ -25,7 +26,6 @@ from consensual.cli.config import (
     url_argument,
 )
 from consensual.cli.terminal import path_argument, printable
-from consensual.http.client.protocol import TIMEOUT_LIMIT
 from consensual.raft.errors import InvalidParameters
 from consensual.tls import client_context
 
@@ -94,8 +94,8 @@ class RestClient:
         self,
         urls: Sequence[URL],
         *,
-        token: Optional[str] = None,
-        context: Optional[ssl.SSLContext] = None,
+        token: str | None = None,
+        context: ssl.SSLContext | None = None,
     ) -> None:
         self.urls = tuple(urls)
         self.token = token
@@ -133,9 +133,9 @@ class RestClient:
 
     async def __aexit__(
         self,
-        kind: Optional[type[BaseException]],
-        error: Optional[BaseException],
-        trace: Optional[TracebackType],
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
     ) -> None:
         await self._session.close()
 
@@ -147,7 +147,7 @@ class RestClient:
         body: Any = None,
         *,
         timeout: float = 5.0,
-        receive: Optional[Callable[[Any], Awaitable[Any]]] = None,
+        receive: Callable[[Any], Awaitable[Any]] | None = None,
         **query: str,
     ) -> Any:
         """Send a request to the first node that can be reached; return the result.
@@ -180,7 +180,7 @@ class RestClient:
         body: Any = None,
         *,
         timeout: float = 5.0,
-        receive: Optional[Callable[[Any], Awaitable[Any]]] = None,
+        receive: Callable[[Any], Awaitable[Any]] | None = None,
         **query: str,
     ) -> Any:
         """Send a request to one node; return the result. Raises `RequestError`. See `ask`."""

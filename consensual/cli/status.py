@@ -7,7 +7,7 @@ import argparse
 import asyncio
 import json
 import sys
-from typing import Any, Optional
+from typing import Any
 
 from yarl import URL
 
@@ -171,10 +171,10 @@ def _note(status: Status, cluster: Status) -> str:
     return ', '.join(filter(None, ['learner' if is_learner else '', transfer]))
 
 
-def describe_transfer(progress: Optional[float]) -> str:
+def describe_transfer(progress: float | None) -> str:
     """Return a text for the received share of a snapshot, from 0 to 1; '' for None."""
     return '' if progress is None else f'receives a snapshot: {int(100 * progress)} %'
 
 
-def _name(url: Optional[str]) -> str:
+def _name(url: str | None) -> str:
     return '-' if url is None else printable(id_of(URL(url)) or url)

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
 from secrets import token_hex
-from typing import TYPE_CHECKING, Any, Optional
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 from yarl import URL
@@ -259,7 +259,7 @@ def _describe_readdress(path: Path, old: HardState, new: HardState) -> Iterator[
         yield 'that member first. Then this node can be erased and attached.'
 
 
-def _describe_node(hard_state: Optional[HardState]) -> list[tuple[str, str]]:
+def _describe_node(hard_state: HardState | None) -> list[tuple[str, str]]:
     if hard_state is None:
         return [('node', 'nothing was written yet')]
     return [
@@ -293,7 +293,7 @@ def _describe_log(reader: 'Reader', first_index: int) -> list[tuple[str, str]]:
     ]
 
 
-def _describe_snapshot(snapshot: Optional[Snapshot]) -> str:
+def _describe_snapshot(snapshot: Snapshot | None) -> str:
     if snapshot is None:
         return '-'
     voters = ' '.join(member.id for member in snapshot.configuration.configuration.voters)

@@ -15,7 +15,7 @@ from contextlib import contextmanager, suppress
 from itertools import pairwise
 from pathlib import Path
 from threading import Event, Thread
-from typing import Optional, TypeVar, Union
+from typing import TypeVar
 
 from consensual._host.logs import escape
 
@@ -118,7 +118,7 @@ def read_text(path: Path) -> str:
         raise ValueError(f'line {line} is not {encoding}: save the file as UTF-8') from None
 
 
-def find_untyped(text: str) -> Optional[str]:
+def find_untyped(text: str) -> str | None:
     """Return the first character that looks like another one or is invisible; None without any.
 
     These are typographic quotes and dashes, special spaces, and characters without a width.
@@ -145,7 +145,7 @@ def typed(text: str) -> str:
     return text
 
 
-def path_of(text: Union[str, Path], folder: Path = Path()) -> Path:
+def path_of(text: str | Path, folder: Path = Path()) -> Path:
     """Return the path that a user means. `~` is the home folder.
 
     folder: relative paths are relative to it.
@@ -200,7 +200,7 @@ path_argument = as_argument(path_of)
 """Return the path that a user means, like `path_of`. A type for argparse."""
 
 
-def _exists(path: Union[str, Path]) -> bool:
+def _exists(path: str | Path) -> bool:
     return os.path.exists(path)  # noqa: PTH110 - unlike `Path.exists`, it never raises an error
 
 
@@ -210,7 +210,7 @@ def _is_invisible(character: str) -> bool:
 
 
 def number_argument(
-    noun: str, *, lowest: int = 1, highest: Optional[int] = None
+    noun: str, *, lowest: int = 1, highest: int | None = None
 ) -> Callable[[str], int]:
     """Return a type for argparse: a whole number. Errors call it `noun`, such as 'a port'."""
 

@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, Any, Optional, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import msgspec
 from aiohttp import web
@@ -168,18 +168,18 @@ class EtcdApi:
     """
 
     def __init__(
-        self, node: 'raft.Node', access: Access, *, unread: Optional[UnreadAnswers] = None
+        self, node: 'raft.Node', access: Access, *, unread: UnreadAnswers | None = None
     ) -> None:
         self._node = node
         self._access = access
         self._commands = Commands(node)
         self.unread = UnreadAnswers() if unread is None else unread
         self.open_requests = OpenRequests(STOPPED)
-        self.grpc_port: Optional[int] = None
+        self.grpc_port: int | None = None
         self._elections = Elections(node, self.header, self._read, self._apply)
         self._backups = BackupFiles(node)
         self._ids: Mapping[str, str] = {}  # of the cluster and this member, once it is in a cluster
-        self._current_in: Optional[str] = None  # the cluster id that `until_current` last confirmed
+        self._current_in: str | None = None  # the cluster id that `until_current` last confirmed
         self._current_index = 0  # the applied index at the last call of `until_current`
         # Converts one large result at a time, because more threads would slow down the event loop.
         self._converter = ThreadPoolExecutor(1, 'etcd response')
@@ -277,7 +277,7 @@ class EtcdApi:
 
         return handle
 
-    def check_token(self, header: Optional[str], path: str) -> None:
+    def check_token(self, header: str | None, path: str) -> None:
         """Raise `EtcdError` unless a client with that token may make a request.
 
         header: the token, with or without `Bearer`; None if the client has sent none.

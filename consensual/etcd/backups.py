@@ -10,14 +10,14 @@ from collections.abc import AsyncIterator
 from hashlib import sha256
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any, Optional
+from typing import Any
 
 from consensual import raft
 from consensual._host.threads import own_threads
+from consensual._net.backpressure import reserve_backup
 from consensual.etcd.errors import UNKNOWN, EtcdError
 from consensual.etcd.responses import without_defaults
 from consensual.etcd.streams import Send
-from consensual.http.rest.streams import reserve_backup
 from consensual.raft import Stored
 
 CHUNK_SIZE = 1 << 15
@@ -29,7 +29,7 @@ class BackupFiles:
 
     def __init__(self, node: 'raft.Node') -> None:
         self._node = node
-        self._making: Optional[Task[tuple[bytes, bytes]]] = None
+        self._making: Task[tuple[bytes, bytes]] | None = None
 
     def close(self) -> None:
         """Cancel the backup that is being made, if there is one."""

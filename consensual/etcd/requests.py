@@ -7,7 +7,7 @@ parsers raise `EtcdError`. Field names may be in snake or camel case. Unknown fi
 import binascii
 import re
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Union
+from typing import Any
 
 from consensual.etcd.errors import INVALID, EtcdError, invalid
 from consensual.machines.kv.transactions import (
@@ -214,11 +214,11 @@ def _read_compare(value: Any) -> Compare:
     )
 
 
-def _read_operation(value: Any) -> Union[Operation, Transaction]:
+def _read_operation(value: Any) -> Operation | Transaction:
     message = _operation_message(value)
     if not message:
         raise invalid('key not found')
-    operation: Union[Operation, Transaction] = next(iter(message.values()))
+    operation: Operation | Transaction = next(iter(message.values()))
     return operation
 
 
@@ -272,7 +272,7 @@ def _check_length(transaction: Transaction, limit: int) -> None:
 
 
 def _check_writes(
-    steps: Sequence[Union[Operation, Transaction]],
+    steps: Sequence[Operation | Transaction],
 ) -> tuple[set[str], list[tuple[str, str]]]:
     """Raise `EtcdError` if the steps of a transaction write a key twice, or write and delete it.
 

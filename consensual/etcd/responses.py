@@ -3,7 +3,7 @@
 from base64 import b64encode
 from collections.abc import Mapping
 from hashlib import blake2b
-from typing import Any, Optional, Union
+from typing import Any
 
 from consensual import raft
 from consensual.machines.kv.history import Change
@@ -68,14 +68,14 @@ def transaction_result(transaction: Transaction, result: Mapping[str, Any]) -> d
 _NAMES = {Range: 'response_range', Put: 'response_put', Delete: 'response_delete_range'}
 
 
-def _step_result(step: Union[Operation, Transaction], result: Mapping[str, Any]) -> dict[str, Any]:
+def _step_result(step: Operation | Transaction, result: Mapping[str, Any]) -> dict[str, Any]:
     if isinstance(step, Transaction):
         return {'response_txn': {'header': {}, **transaction_result(step, result)}}
     header = {'revision': str(result['revision'])}
     return {_NAMES[type(step)]: {'header': header, **operation_result(step, result)}}
 
 
-def event(change: Change, previous: Optional[str]) -> dict[str, Any]:
+def event(change: Change, previous: str | None) -> dict[str, Any]:
     """Return a change as the event of a watch, with the previous record if it is given."""
     fields: dict[str, Any] = {}
     if change.after is None:

@@ -9,7 +9,7 @@ from asyncio import timeout as time_limit
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from json import JSONDecoder
-from typing import Any, Optional
+from typing import Any
 
 import msgspec
 from aiohttp import web
@@ -127,7 +127,7 @@ class JsonStream:
         `MESSAGE_LIMIT` bytes. If the response has begun, such text is ignored, as in etcd.
         """
         text = ''
-        problem: Optional[str] = None
+        problem: str | None = None
         async for chunk in self._request.content.iter_any():
             text += chunk.decode('latin-1')  # keys and values are base64, so only ASCII matters
             position = 0

@@ -9,7 +9,7 @@ would get changes twice.
 from asyncio import Future, Lock, Task, create_task, get_running_loop, sleep, wait
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass
-from typing import Any, Optional, Union
+from typing import Any
 
 from consensual import raft
 from consensual.etcd import responses
@@ -36,7 +36,7 @@ PROGRESS_DELAY = 0.05
 ALL = -1
 """The watch id in messages that concern the whole stream, as in etcd."""
 
-Found = Union[tuple[list[Change], int], int]
+Found = tuple[list[Change], int] | int
 """A list of changes, and the revision up to which the list is complete. A bare int means that some
 of the changes were dropped by a compaction, and is the revision of that compaction."""
 
@@ -115,9 +115,9 @@ class WatchStream:
         self._has_answered = False
         self._watches: dict[int, tuple[_Watch, Task[None]]] = {}
         self._next_id = 0
-        self._reporting: Optional[Task[None]] = None  # answers a progress request later
+        self._reporting: Task[None] | None = None  # answers a progress request later
         self._tasks: set[Task[None]] = set()
-        self._end: Future[Optional[BaseException]] = get_running_loop().create_future()
+        self._end: Future[BaseException | None] = get_running_loop().create_future()
 
     async def run(self, requests: AsyncIterator[Any]) -> None:
         """Handle the requests, and wait until all watches have ended. Raises their first error."""
@@ -299,7 +299,7 @@ def _events(changes: Sequence[Change], options: dict[str, Any]) -> list[dict[str
     has_previous = options.get('prev_kv', False)
     # The previous record is that of the revision before. If a command changes a key several times,
     # it is the same for all these changes.
-    previous: dict[tuple[int, str], Optional[str]] = {}
+    previous: dict[tuple[int, str], str | None] = {}
     events = []
     for change in changes:
         before = previous.setdefault((change.revision, change.key), change.before)

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Collection
 from contextlib import suppress
 from functools import partial
 from logging import LogRecord, getLogger
-from typing import TYPE_CHECKING, Any, Optional, Self
+from typing import TYPE_CHECKING, Any, Self
 
 from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
@@ -19,6 +19,7 @@ from consensual._net.access import Access, InsecureAddress, is_loopback, needs_c
 from consensual._net.backpressure import UnreadAnswers
 from consensual._net.connections import AcceptedConnections
 from consensual._net.fast_path import ShortWayProtocol, answer_repeated_requests
+from consensual._net.limits import CLOSE_DELAY
 from consensual._net.listener import Port
 from consensual._net.messages import Handler, error_response
 from consensual.http.client.server import ClientServer
@@ -42,13 +43,6 @@ SHUTDOWN_TIMEOUT = 2.0
 IDLE_TIMEOUT = 30.0
 """Seconds without a request after which a connection is closed, also if it has never made one.
 Connections of nodes and of `Client`s stay open."""
-
-CLOSE_DELAY = 0.25
-"""Seconds that `drain` still waits after all requests are finished.
-
-A request that is already on its way is refused with 503 in this time. If `stop` closed its
-connection at once, the client would not know whether the request was done.
-"""
 
 
 class Receiver(_Receiver):
@@ -78,12 +72,12 @@ class Receiver(_Receiver):
         self,
         node: Endpoint,
         *,
-        host: Optional[str] = None,
-        port: Optional[int] = None,
-        ssl: Optional[ssl.SSLContext] = None,
-        peer_token: Optional[str] = None,
-        client_token: Optional[str] = None,
-        operator_token: Optional[str] = None,
+        host: str | None = None,
+        port: int | None = None,
+        ssl: ssl.SSLContext | None = None,
+        peer_token: str | None = None,
+        client_token: str | None = None,
+        operator_token: str | None = None,
         allowed_hosts: Collection[str] = (),
         insecure: bool = False,
     ) -> None:
@@ -112,9 +106,9 @@ class Receiver(_Receiver):
                 'client_token, or an SSLContext that requires certificates. Only if the network is '
                 'protected in another way, set insecure=True'
             )
-        self.etcd: Optional[EtcdApi] = None  # set by `install`; the gRPC port shares it
-        self._runner: Optional[web.AppRunner] = None
-        self._own_app: Optional[web.Application] = None  # of `start`; it logs to `server_logger`
+        self.etcd: EtcdApi | None = None  # set by `install`; the gRPC port shares it
+        self._runner: web.AppRunner | None = None
+        self._own_app: web.Application | None = None  # of `start`; it logs to `server_logger`
         self._port = Port(self._host, port if port is not None else (url.port or 0), ssl)
         # Called by `drain`. Each refuses new requests of one kind, and finishes those in progress.
         self._drains: list[Callable[[float], Awaitable[None]]] = []
@@ -316,8 +310,8 @@ def assemble(
     url: URL,
     make_node: Callable[[URL, Sender], Node],
     *,
-    tls: Optional[TLS],
-    peer_token: Optional[str],
+    tls: TLS | None,
+    peer_token: str | None,
     insecure_text: str,
     **receiver_options: Any,
 ) -> tuple[Sender, Node, Receiver]:

@@ -6,7 +6,6 @@ Does not read a clock: callers pass the time.
 from collections.abc import Generator
 from itertools import takewhile
 from math import inf
-from typing import Optional
 
 from consensual.machines.kv.sorted_keys import SortedKeys
 
@@ -26,7 +25,7 @@ class ExpiryTimes:
 
     __slots__ = '_order', 'earliest', 'instants'
 
-    def __init__(self, instants: Optional[dict[str, float]] = None) -> None:
+    def __init__(self, instants: dict[str, float] | None = None) -> None:
         self.instants = {} if instants is None else instants
         # Not a heap: it would keep the old times of renewed keys, and need a rebuild now and then.
         self._order = SortedKeys(((at, key) for key, at in self.instants.items()), _LOWEST)

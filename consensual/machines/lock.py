@@ -9,7 +9,7 @@ stored and expire, and `queues` for the order in which waiting callers get a loc
 
 from collections.abc import Mapping
 from math import inf
-from typing import Any, Optional
+from typing import Any
 
 import msgspec
 from msgspec import Struct
@@ -69,7 +69,7 @@ class Queues:
         """Return the first place in the queue of a lock, which must exist."""
         return next(iter(self._places[name]))
 
-    def turn(self, name: str, place: str) -> Optional[float]:
+    def turn(self, name: str, place: str) -> float | None:
         """Return when a place can have the lock if nothing else happens; None without a queue.
 
         place: if it is not in the queue, it counts as coming after all others.
@@ -143,7 +143,7 @@ class Queues:
             raise InvalidParameters(f'invalid queues in the snapshot of a Lock: {error}') from error
 
 
-def _delay(places: dict[str, int], number: Optional[int]) -> float:
+def _delay(places: dict[str, int], number: int | None) -> float:
     """Return for how many seconds a free lock is kept for earlier places.
 
     number: the serial number of the place; None for a place after all others.
@@ -196,7 +196,7 @@ class Table:
         for key in self._expiries.pop_expired(time, MAX_EXPIRED_PER_COMMAND):
             del self._records[key]
 
-    def find(self, key: str) -> Optional[Entry]:
+    def find(self, key: str) -> Entry | None:
         """Return the entry of a key; None if it is missing or expired."""
         record = self._records.get(key)
         if record is None or self._expiries.is_expired(key, self.time):
@@ -355,7 +355,7 @@ class Lock:
         """The time of the latest command, in seconds of the cluster's clock."""
         return self._table.time
 
-    def lease_end(self, name: str, owner: str = ANYONE) -> Optional[float]:
+    def lease_end(self, name: str, owner: str = ANYONE) -> float | None:
         """Return the time at which an owner can get a lock, if nothing else happens.
 
         That is when the present lease ends, or later if the owner is not the next one in the queue.

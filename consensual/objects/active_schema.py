@@ -8,7 +8,7 @@ docs/design.md.
 
 from collections.abc import Callable, Iterator
 from functools import cached_property, lru_cache, partial
-from typing import Any, Optional
+from typing import Any
 
 import msgspec
 
@@ -135,7 +135,7 @@ class UsedShape:
             return Batches(texts, is_dict=view.is_dict)
         return Deferred(lambda: narrow(join(view))) if is_large(view) else narrow(join(view))
 
-    def find_changes(self, later: 'UsedShape') -> Iterator[tuple[str, str, Optional[Narrow]]]:
+    def find_changes(self, later: 'UsedShape') -> Iterator[tuple[str, str, Narrow | None]]:
         """Yield `(prefix, name, narrow)` for each attribute that a later shape adds or extends.
 
         `narrow` narrows a value of JSON types to the shape in use now; None for a new attribute.
@@ -159,7 +159,7 @@ def find_used_shape(own: str, used: str) -> UsedShape:
     return UsedShape(own, used)
 
 
-def _types_in(shape: Shape, record: Optional[int]) -> dict[str, Any]:
+def _types_in(shape: Shape, record: int | None) -> dict[str, Any]:
     if record is None:  # the part is new
         return {}
     return {field.name: field.type for field in shape.types[record].fields}  # type: ignore[union-attr]

@@ -6,7 +6,7 @@ from collections.abc import Generator
 from contextlib import suppress
 from dataclasses import KW_ONLY, InitVar
 from itertools import islice
-from typing import Any, ClassVar, Optional, get_origin
+from typing import Any, ClassVar, get_origin
 
 import msgspec
 
@@ -98,7 +98,7 @@ class Attributes:
         )
 
     @property
-    def described(self) -> Optional[list[Attribute]]:
+    def described(self) -> list[Attribute] | None:
         """The attributes for `description.describe`; None if the object has its own snapshots."""
         if isinstance(self._instance, SupportsSnapshot):
             return None
@@ -171,7 +171,7 @@ class Attributes:
             for name, copier in self._copiers.items()
         } or state  # an object with its own snapshots has no copiers
 
-    async def convert(self, name: str, narrow: Optional[Narrow], protocol: int) -> Any:
+    async def convert(self, name: str, narrow: Narrow | None, protocol: int) -> Any:
         """Return the value that an attribute must have after an upgrade: new fields get defaults.
 
         narrow: removes the new fields; None if the attribute is new. See `UsedShape.find_changes`.

@@ -2,7 +2,7 @@
 
 from collections.abc import Collection, Coroutine
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Generic, Optional, Self, TypeVar, Union
+from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
 from yarl import URL
 
@@ -37,16 +37,16 @@ class BlockingCluster(BlockingLocks, Generic[S]):
 
     def __init__(  # noqa: PLR0913 - most have defaults
         self,
-        url: Union[str, URL],
+        url: str | URL,
         *,
-        peers: Collection[Union[str, URL]],
+        peers: Collection[str | URL],
         state: S,
-        data: Union[str, Path, None],
-        token: Optional[str] = None,
-        tls: 'Optional[TLS]' = None,
+        data: str | Path | None,
+        token: str | None = None,
+        tls: 'TLS | None' = None,
         timeout: float = 5.0,
         heartbeat: float = 0.1,
-        verify_every: Optional[float] = None,
+        verify_every: float | None = None,
         changes: Collection[str] = (),
         hold: bool = False,
         may_fork: bool = False,

@@ -13,7 +13,7 @@ from collections.abc import AsyncIterator, Awaitable, Collection
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from threading import Lock
-from typing import TYPE_CHECKING, Any, Generic, Optional, Self, TypeVar, Union
+from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 from weakref import WeakKeyDictionary
 
 from yarl import URL
@@ -86,18 +86,18 @@ class Cluster(Locks, Generic[S]):
 
     def __init__(  # noqa: PLR0913 - most have defaults
         self,
-        url: Union[str, URL],
+        url: str | URL,
         *,
-        peers: Collection[Union[str, URL]],
+        peers: Collection[str | URL],
         state: S,
-        data: Union[str, Path, None],
-        token: Optional[str] = None,
-        tls: 'Optional[TLS]' = None,
+        data: str | Path | None,
+        token: str | None = None,
+        tls: 'TLS | None' = None,
         timeout: float = 5.0,
         heartbeat: float = 0.1,
         changes: Collection[str] = (),
         hold: bool = False,
-        verify_every: Optional[float] = None,
+        verify_every: float | None = None,
         may_fork: bool = False,
     ) -> None:
         from consensual.objects.machine import ObjectMachine  # noqa: PLC0415 - see above
@@ -113,8 +113,8 @@ class Cluster(Locks, Generic[S]):
                 f'invalid verify_every {verify_every!r}: pass a number of seconds above 0'
             )
         self._verify_every = verify_every
-        self._verifying: Optional[asyncio.Task[None]] = None
-        self._home: Optional[HomeLoop] = None  # the node's event loop, from `start` until `stop`
+        self._verifying: asyncio.Task[None] | None = None
+        self._home: HomeLoop | None = None  # the node's event loop, from `start` until `stop`
         self._home_lock = Lock()  # held for a moment by a thread that sets `_home`
         # Held during a start or stop. One lock per event loop: loops cannot share an asyncio lock.
         self._turns: WeakKeyDictionary[AbstractEventLoop, asyncio.Lock] = WeakKeyDictionary()
@@ -332,14 +332,12 @@ async def _until_exit() -> AsyncIterator[None]:
         timer.set(None)
 
 
-async def _wait_for(value: Optional[Awaitable[None]]) -> None:
+async def _wait_for(value: Awaitable[None] | None) -> None:
     if value is not None:
         await value
 
 
-def _check_addresses(
-    url: Union[str, URL], peers: Collection[Union[str, URL]]
-) -> tuple[URL, list[URL]]:
+def _check_addresses(url: str | URL, peers: Collection[str | URL]) -> tuple[URL, list[URL]]:
     """Return the addresses as URLs. Raises `InvalidParameters` or `InvalidAddress`."""
     from consensual.raft.validation import address_of  # noqa: PLC0415 - see above
 

@@ -14,7 +14,7 @@ import logging
 from collections.abc import Callable
 from contextvars import Context, copy_context
 from functools import lru_cache, partial
-from typing import Any, Optional
+from typing import Any
 
 from msgspec import Struct, json
 
@@ -30,7 +30,7 @@ _VARIABLES = frozenset(_probe)
 Runner = Callable[[Callable[[Any], Any], Any], Any]
 """Calls a function with one argument."""
 
-FindContext = Callable[[], Optional[decimal.Context]]
+FindContext = Callable[[], decimal.Context | None]
 """Returns the context for `run_in`, which can change when a protocol version is activated."""
 
 
@@ -93,7 +93,7 @@ def warn_if_different(context: decimal.Context) -> None:
         )
 
 
-def run_in(context: Optional[decimal.Context], run: Callable[[Any], Any], argument: Any) -> Any:
+def run_in(context: decimal.Context | None, run: Callable[[Any], Any], argument: Any) -> Any:
     """Call a function in a copy of the context. With None, call it in the current context."""
     if context is None:
         return run(argument)
@@ -101,7 +101,7 @@ def run_in(context: Optional[decimal.Context], run: Callable[[Any], Any], argume
         return run(argument)
 
 
-def isolate(context: Optional[decimal.Context]) -> Runner:
+def isolate(context: decimal.Context | None) -> Runner:
     """Return `run_in` for a context, with a fast path for the default one. For commands only.
 
     There, each call has its own copy of the `contextvars` variables, without those of `decimal`.
@@ -109,7 +109,7 @@ def isolate(context: Optional[decimal.Context]) -> Runner:
     """
     if context is None or _settings_of(context) != _settings_of(decimal.DefaultContext):
         return partial(run_in, context)
-    caller: Optional[ProcessorCall] = None
+    caller: ProcessorCall | None = None
     variables = Context()
 
     def run_isolated(run: Callable[[Any], Any], argument: Any) -> Any:

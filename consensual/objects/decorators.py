@@ -8,7 +8,7 @@ import inspect
 from collections.abc import Callable, Coroutine, Mapping
 from copy import deepcopy
 from functools import cached_property, partial, wraps
-from typing import Any, Concatenate, Optional, ParamSpec, Protocol, TypeVar, get_type_hints
+from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, get_type_hints
 from weakref import WeakValueDictionary
 
 import msgspec
@@ -233,7 +233,7 @@ class ReplicatedPart:
     def __init__(self, instance: object, prefix: str) -> None:
         self.instance = instance
         self.prefix = prefix
-        self.caller: Optional[Caller] = None  # while it is connected
+        self.caller: Caller | None = None  # while it is connected
         self._was_connected = False
         methods = _methods_of(type(instance))
         self.methods = {prefix + name: method for name, method in methods.items()}

@@ -10,7 +10,7 @@ import logging
 from collections.abc import Awaitable, Callable, Generator, Iterable, KeysView, Mapping
 from decimal import Context
 from functools import cached_property, partial
-from typing import Any, Optional, Union
+from typing import Any
 
 import msgspec
 
@@ -134,9 +134,9 @@ class MethodMachine:
     def __init__(self, state: object) -> None:
         self.parts = _parts_of(state)
         self.has_initial_state = True
-        self._used: Optional[UsedShape] = None  # None while no program is in use
+        self._used: UsedShape | None = None  # None while no program is in use
         self._protocol = 1  # the active protocol version
-        self._decimal: Optional[Context] = None  # None: that of the process, as in release 1
+        self._decimal: Context | None = None  # None: that of the process, as in release 1
         self._run_command = isolate(None)
         self.processors: dict[str, Processor] = {}
         self.queries: dict[str, Processor] = {}
@@ -185,9 +185,7 @@ class MethodMachine:
         """Whether a program is in use, so that all nodes have `consensual 2` or later."""
         return self._used is not None
 
-    def use(
-        self, program: Optional[Program], *, is_restoring: bool = False
-    ) -> Optional[Awaitable[None]]:
+    def use(self, program: Program | None, *, is_restoring: bool = False) -> Awaitable[None] | None:
         """Switch to the program that comes into use; see `MachineHooks.use`.
 
         Attributes and fields that come into use are reset to their defaults, so that all nodes have
@@ -213,7 +211,7 @@ class MethodMachine:
         return self._begin_use(used, changes)
 
     async def _begin_use(
-        self, used: UsedShape, changes: Iterable[tuple[str, str, Optional[Narrow]]]
+        self, used: UsedShape, changes: Iterable[tuple[str, str, Narrow | None]]
     ) -> None:
         converted: Changes = []
         for prefix, name, narrow in changes:
@@ -293,7 +291,7 @@ class MethodMachine:
             validate=self._with_hooks(method, method.validate),
         )
 
-    def _context_of_hooks(self) -> Optional[Context]:
+    def _context_of_hooks(self) -> Context | None:
         return self._decimal if self._protocol >= 3 else None
 
     def _with_hooks(self, method: Method, read: Callable[[Any], Any]) -> Callable[[Any], Any]:
@@ -382,7 +380,7 @@ class ObjectMachine(MethodMachine):
         self.check_command = _refuse
         self.locks = Lock()
         self.programs = Programs()
-        self._services: dict[str, Union[Lock, Programs]] = {
+        self._services: dict[str, Lock | Programs] = {
             'locks': self.locks,
             'programs': self.programs,
         }

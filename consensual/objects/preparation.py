@@ -8,7 +8,6 @@ import logging
 from asyncio import Task, get_running_loop, sleep, wait
 from asyncio import timeout as time_limit
 from contextlib import suppress
-from typing import Optional
 
 from consensual.objects.machine import LACKS, SET_INITIAL_STATE, ObjectMachine
 from consensual.raft import Node
@@ -64,7 +63,7 @@ class Preparation:
         self._node_id = id_of(node.url)
         self._machine = machine
         self._timeout = timeout
-        self._task: Optional[Task[None]] = None
+        self._task: Task[None] | None = None
         self._is_current = False  # an `attempt` has succeeded since the node started
         machine.check_command = self._check_command
 

@@ -10,7 +10,7 @@ So nothing here depends on names of classes, on the order of definitions, or on 
 import enum
 from collections.abc import Iterable, Mapping
 from operator import attrgetter, itemgetter
-from typing import Any, Optional
+from typing import Any
 
 import msgspec
 from msgspec import inspect
@@ -31,7 +31,7 @@ from consensual.raft.schema.types import (
     Shape,
 )
 
-Attribute = tuple[str, Any, Optional[Default]]
+Attribute = tuple[str, Any, Default | None]
 """The name of an attribute, its annotation, and its default."""
 
 _SCALARS: dict[type, str] = {
@@ -65,7 +65,7 @@ _NAMES = _SCALARS | _CONTAINERS
 
 def describe(
     commands: Mapping[str, Method],
-    state: Mapping[str, Optional[Iterable[Attribute]]],
+    state: Mapping[str, Iterable[Attribute] | None],
 ) -> str:
     """Return the shape of a replicated object.
 
@@ -205,7 +205,7 @@ def _describe_enum(type_: Any) -> Enum:
     return Enum(members, 'open' if is_open else 'enum')
 
 
-def _text_of(default: Optional[Default], annotation: Any, otherwise: str = REQUIRED) -> str:
+def _text_of(default: Default | None, annotation: Any, otherwise: str = REQUIRED) -> str:
     """Return a default as JSON text; `ANY` if it may vary, and `otherwise` if there is none."""
     if default is None:
         return otherwise

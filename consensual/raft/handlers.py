@@ -7,7 +7,7 @@ from contextvars import ContextVar
 from dataclasses import KW_ONLY, dataclass
 from functools import cached_property, partial
 from pathlib import Path
-from typing import Any, Optional
+from typing import Any
 
 from msgspec import Raw, Struct
 
@@ -32,7 +32,7 @@ SUMMARY_LIMIT = 200
 
 
 def collect_processors(
-    processors: Optional[Mapping[str, Processor]], state_machine: Optional[StateMachine]
+    processors: Mapping[str, Processor] | None, state_machine: StateMachine | None
 ) -> dict[str, Processor]:
     """Return all processors by action name, including those of the state machine.
 
@@ -65,8 +65,8 @@ def collect_processors(
 
 
 def describe(
-    processors: Optional[Mapping[str, Processor]],
-    state_machine: Optional[StateMachine],
+    processors: Mapping[str, Processor] | None,
+    state_machine: StateMachine | None,
     changes: Collection[str],
 ) -> Program:
     """Return what a node with these processors understands; see `core.versions`.
@@ -115,13 +115,13 @@ class CommandHandler:
     function: Processor
     _: KW_ONLY
     decode: Callable[[str], Any] = parameters.decode
-    check: Optional[Callable[[], None]] = None
+    check: Callable[[], None] | None = None
     empty: str = 'null'
     size_limit: int = SIZE_LIMIT
     release: int = 1
-    complete: Optional[Callable[[str], str]] = None
-    narrow: Optional[Callable[[str, str], str]] = None
-    validate: Optional[Callable[[str], object]] = None
+    complete: Callable[[str], str] | None = None
+    narrow: Callable[[str, str], str] | None = None
+    validate: Callable[[str], object] | None = None
 
     def __post_init__(self) -> None:
         vars(self)['__wrapped__'] = self.function  # for `inspect.signature`
@@ -242,13 +242,11 @@ class ProcessorCall:
     def __init__(self) -> None:
         self.is_active = False
         self.index = 0
-        self.entry: Optional[Entry] = None
+        self.entry: Entry | None = None
         self.changes: frozenset[str] = frozenset()
 
 
-current_processor: ContextVar[Optional[ProcessorCall]] = ContextVar(
-    'current_processor', default=None
-)
+current_processor: ContextVar[ProcessorCall | None] = ContextVar('current_processor', default=None)
 """The call of a processor that the running code belongs to; None outside processors."""
 
 
@@ -274,7 +272,7 @@ class Outcome(Struct):
     """The outcome of a command: the processor's result, or the error to raise to the caller."""
 
     value: Any
-    error: Optional[ConsensualError] = None
+    error: ConsensualError | None = None
 
 
 def failure_of(action: str, error: BaseException) -> Outcome:

@@ -7,7 +7,7 @@ Users can write their own implementations. So the driver must expect any excepti
 from abc import ABC, abstractmethod
 from asyncio import Future, current_task
 from collections.abc import Awaitable, Callable, Collection, Generator, Mapping
-from typing import Any, Optional, Protocol, TypeVar, Union, runtime_checkable
+from typing import Any, Protocol, TypeVar, runtime_checkable
 
 from msgspec import Struct
 from yarl import URL
@@ -73,7 +73,7 @@ class Sender(ABC):
         """
 
 
-OnReply = Callable[[Union[bytes, ConsensualError]], None]
+OnReply = Callable[[bytes | ConsensualError], None]
 """Called once with the encoded reply to a message, or with the reason why there is none."""
 
 
@@ -100,7 +100,7 @@ class Receiver(ABC):
         """True between `start` and `stop`."""
 
     @abstractmethod
-    def start(self) -> Optional[Awaitable[None]]:
+    def start(self) -> Awaitable[None] | None:
         """Start to receive messages. May return an awaitable.
 
         Raises `RuntimeError` if it is running already, and `OSError` if another receiver uses the
@@ -108,7 +108,7 @@ class Receiver(ABC):
         """
 
     @abstractmethod
-    def stop(self) -> Optional[Awaitable[None]]:
+    def stop(self) -> Awaitable[None] | None:
         """Stop receiving messages. May return an awaitable. Does nothing if already stopped."""
 
 
@@ -122,13 +122,13 @@ class Storage(Protocol):
     The node makes one call at a time, except for those of `SnapshotStaging`.
     """
 
-    def load(self) -> Union[Optional[Stored], Awaitable[Optional[Stored]]]:
+    def load(self) -> Stored | Awaitable[Stored | None] | None:
         """Lock the storage and return its contents, or None if it is empty.
 
         Raises `StorageLocked` if another node uses it.
         """
 
-    def write(self, write: Write) -> Optional[Awaitable[None]]:
+    def write(self, write: Write) -> Awaitable[None] | None:
         """Store a write durably and atomically, after all earlier writes.
 
         The node considers the write durable as soon as this returns None, or as soon as the
@@ -136,7 +136,7 @@ class Storage(Protocol):
         The first write to an empty storage always has a hard state.
         """
 
-    def close(self) -> Optional[Awaitable[None]]:
+    def close(self) -> Awaitable[None] | None:
         """Unlock the storage. Its contents are kept."""
 
 
@@ -158,7 +158,7 @@ class SnapshotStaging(Protocol):
 class MeasuredStorage(Protocol):
     """Optional part of a `Storage`: measures how much of the disk it uses."""
 
-    def measure_disk(self) -> Optional[tuple[int, int]]:
+    def measure_disk(self) -> tuple[int, int] | None:
         """Return the bytes that the storage uses, and the free bytes of its disk; None if unknown.
 
         Called on the event loop, so it must be quick.
@@ -239,12 +239,12 @@ class MachineHooks(Struct, frozen=True, kw_only=True):
     """
 
     shape: str = ''
-    use: Optional[Callable[..., Optional[Awaitable[None]]]] = None
-    view: Optional[Callable[[], Any]] = None
+    use: Callable[..., Awaitable[None] | None] | None = None
+    view: Callable[[], Any] | None = None
     environment: Callable[[], str] = str
 
 
-def hooks_of(machine: object) -> Optional[MachineHooks]:
+def hooks_of(machine: object) -> MachineHooks | None:
     """Return the hooks of a state machine of this library, or of a proxy for one."""
     hooks = getattr(machine, 'consensual_hooks', None)
     return hooks if isinstance(hooks, MachineHooks) else None
@@ -263,7 +263,7 @@ class Expiring(Protocol):
     """
 
     @property
-    def next_expiry(self) -> Optional[float]:
+    def next_expiry(self) -> float | None:
         """The time of the cluster's clock at which something expires next; None for never.
 
         Read often, so it must be quick.
@@ -329,7 +329,7 @@ class DirectEndpoint(Protocol):
         """
 
 
-async def result_of(value: Union[Result, Awaitable[Result]]) -> Result:
+async def result_of(value: Result | Awaitable[Result]) -> Result:
     """Return the result of a method that may be async: await `value` if it is awaitable."""
     return await value if isinstance(value, Awaitable) else value
 

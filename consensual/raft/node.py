@@ -9,7 +9,7 @@ from collections.abc import AsyncGenerator, Callable, Collection, Mapping
 from contextlib import aclosing
 from random import Random
 from types import MappingProxyType
-from typing import Any, Literal, Optional, Self
+from typing import Any, Literal, Self
 
 from msgspec.structs import replace
 from yarl import URL
@@ -69,12 +69,12 @@ class Node:
         *,
         sender: Sender,
         processors: Mapping[str, Processor],
-        state_machine: Optional[StateMachine],
+        state_machine: StateMachine | None,
         storage: Storage,
-        recorder: Optional[Recorder],
+        recorder: Recorder | None,
         settings: Settings,
         logger: logging.Logger,
-        loop: Optional[AbstractEventLoop],
+        loop: AbstractEventLoop | None,
         random: Random,
         may_fork: bool = False,
     ) -> None:
@@ -104,17 +104,17 @@ class Node:
         url: AnyURL,
         *,
         sender: Sender,
-        processors: Optional[Mapping[str, Processor]] = None,
-        state_machine: Optional[StateMachine] = None,
-        storage: Optional[Storage] = None,
+        processors: Mapping[str, Processor] | None = None,
+        state_machine: StateMachine | None = None,
+        storage: Storage | None = None,
         heartbeat: float = 0.1,
-        election_timeout: Optional[float] = None,
+        election_timeout: float | None = None,
         snapshot_every: int = 10_000,
         peers: Collection[AnyURL] = (),
-        logger: Optional[logging.Logger] = None,
-        loop: Optional[AbstractEventLoop] = None,
-        random: Optional[Random] = None,
-        recorder: Optional[Recorder] = None,
+        logger: logging.Logger | None = None,
+        loop: AbstractEventLoop | None = None,
+        random: Random | None = None,
+        recorder: Recorder | None = None,
         changes: Collection[str] = (),
         hold: bool = False,
         may_fork: bool = False,
@@ -218,7 +218,7 @@ class Node:
         return self._logger
 
     @property
-    def loop(self) -> Optional[AbstractEventLoop]:
+    def loop(self) -> AbstractEventLoop | None:
         """The event loop that the node runs on; None if it was not given and not used yet."""
         return self._lifecycle.loop
 
@@ -350,7 +350,7 @@ class Node:
 
     async def enqueue(
         self, action: str, parameters: Any = None, *, timeout: float = 5.0
-    ) -> Optional[str]:
+    ) -> str | None:
         """Apply a command once on every node; return None or error text.
 
         None means that the command is committed, and applied on this node. See `execute` for the
@@ -439,7 +439,7 @@ class Node:
 
     # Membership.
 
-    async def solo(self) -> Optional[str]:
+    async def solo(self) -> str | None:
         """Leave the current cluster, if any, and lead a new cluster of one.
 
         Returns None or error text. The node keeps its log and state. The other members are not
@@ -451,7 +451,7 @@ class Node:
 
     async def attach_nodes(
         self, urls: Collection[AnyURL], *, timeout: float = CHANGE_TIMEOUT
-    ) -> Optional[str]:
+    ) -> str | None:
         """Add nodes to the cluster; return None or error text.
 
         urls: the nodes to add, together in one change. They must be new, or have been reset.
@@ -464,7 +464,7 @@ class Node:
 
     async def detach_nodes(
         self, urls: Collection[AnyURL], *, timeout: float = CHANGE_TIMEOUT
-    ) -> Optional[str]:
+    ) -> str | None:
         """Remove members from the cluster; return None or error text.
 
         urls: the members to remove, together in one change. This node and the leader can be
@@ -473,7 +473,7 @@ class Node:
         """
         return await as_text(self._operations.detach_nodes(urls, timeout=timeout))
 
-    async def detach(self) -> Optional[str]:
+    async def detach(self) -> str | None:
         """Leave the cluster, or erase a node that has left; return None or error text.
 
         A voter that leaves keeps its log and state. If it is the last member, the cluster ceases to
@@ -498,7 +498,7 @@ class Node:
         """
         return await self._operations.verify()
 
-    async def transfer_leadership(self, url: Optional[AnyURL] = None) -> Optional[str]:
+    async def transfer_leadership(self, url: AnyURL | None = None) -> str | None:
         """Transfer leadership to another voter; return None or error text (thesis §3.10).
 
         url: the new leader. Default: the voter whose log is most up to date.

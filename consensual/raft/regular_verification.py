@@ -7,7 +7,7 @@ also finds a state that differs although all results are the same.
 from asyncio import sleep
 from contextlib import suppress
 from math import inf
-from typing import TYPE_CHECKING, Optional
+from typing import TYPE_CHECKING
 
 from consensual.raft.errors import ConsensualError, SnapshotUnsupported
 
@@ -25,7 +25,7 @@ that differs: it has another version of Python, or applies its log in another wa
 """
 
 
-async def verify_regularly(node: 'Node', interval: Optional[float]) -> None:
+async def verify_regularly(node: 'Node', interval: float | None) -> None:
     """Compare the states of all members whenever `interval` is over, if this node is the leader.
 
     The node logs the result. Returns only if the interval is infinite, or if the state machine

@@ -6,7 +6,6 @@ A node's id is the host and port of its URL. Host names are never resolved.
 import re
 from collections.abc import Collection
 from math import inf
-from typing import Optional, Union
 
 from yarl import URL
 
@@ -26,13 +25,13 @@ A state with a million objects can take a minute. The wait for a silent member e
 """
 
 
-AnyURL = Union[URL, str]
+AnyURL = URL | str
 """The URL of a node, as users may pass it."""
 
 
 def settings_of(
     heartbeat: float,
-    election_timeout: Optional[float],
+    election_timeout: float | None,
     snapshot_every: int,
     peers: tuple[Address, ...],
     program: Program,

@@ -5,7 +5,7 @@ Implements the driver's `Storage` interface. Contains no Raft logic.
 
 from collections.abc import Awaitable, Callable, Sequence
 from copy import copy
-from typing import Optional, Self
+from typing import Self
 
 from consensual._compat import with_old_names
 from consensual.raft import Entry, HardState, Snapshot
@@ -25,8 +25,8 @@ class StoredState:
     __slots__ = '_entries', '_log_range', 'hard_state', 'snapshot'
 
     def __init__(self) -> None:
-        self.hard_state: Optional[HardState] = None
-        self.snapshot: Optional[Snapshot] = None
+        self.hard_state: HardState | None = None
+        self.snapshot: Snapshot | None = None
         self._log_range = LogRange()
         self._entries: list[Entry] = []
 
@@ -49,7 +49,7 @@ class StoredState:
         last_covered = self.snapshot.index if self.snapshot is not None else 0
         return max(last_covered, self._log_range.end - 1)
 
-    def stored(self) -> Optional[Stored]:
+    def stored(self) -> Stored | None:
         """Return the whole state, as `Storage.load` does; None if nothing was written."""
         if self.hard_state is None:  # the first write always has a hard state
             return None
@@ -99,7 +99,7 @@ class MemoryStorage:
     """
 
     @with_old_names
-    def __init__(self, *, durable_after: Optional[DurableAfter] = None) -> None:
+    def __init__(self, *, durable_after: DurableAfter | None = None) -> None:
         self._durable_after = durable_after
         self._state = StoredState()
         self._is_in_use = False
@@ -107,7 +107,7 @@ class MemoryStorage:
     def __repr__(self) -> str:
         return f'MemoryStorage({len(self._state.entries)} entries)'
 
-    def load(self) -> Optional[Stored]:
+    def load(self) -> Stored | None:
         """Open the storage and return its durable data; None if nothing was written.
 
         Raises `StorageLocked` if a node is using it.
@@ -117,7 +117,7 @@ class MemoryStorage:
         self._is_in_use = True
         return self._state.stored()
 
-    def write(self, write: Write) -> Optional[Awaitable[None]]:
+    def write(self, write: Write) -> Awaitable[None] | None:
         """Apply the write now; with `durable_after`, return an awaitable that applies it later."""
         if self._durable_after is not None:
             return self._apply_after(self._durable_after(), write)

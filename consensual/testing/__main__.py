@@ -6,7 +6,6 @@ import sys
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Optional
 
 from consensual.testing.soak import Report, draw_plan, run_plan
 
@@ -14,7 +13,7 @@ PROGRESS_INTERVAL = 5.0
 """Seconds of real time between two progress messages."""
 
 
-def main(arguments: Optional[Sequence[str]] = None) -> int:
+def main(arguments: Sequence[str] | None = None) -> int:
     """Run a command and return its exit status.
 
     The status is 0 if all checks passed, 1 if a check found a violation, and 130 after Ctrl-C. With

@@ -10,7 +10,7 @@ is the name of a command.
 """
 
 from collections.abc import Callable, Mapping
-from typing import Any, Optional
+from typing import Any
 
 from consensual.raft import Context
 from consensual.testing.determinism import comparison, definitions
@@ -50,7 +50,7 @@ def remember(
         _covered[make] = covered | actions, max(length, len(calls))
 
 
-def find_difference() -> Optional[str]:
+def find_difference() -> str | None:
     """Apply the commands of `remember` in other processes; return the first difference, or None."""
     requests, _waiting[:] = [*_waiting], []
     for number, request in enumerate(requests):

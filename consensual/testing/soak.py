@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import Callable, Mapping
 from functools import partial
 from random import Random
-from typing import Any, Optional
+from typing import Any
 
 from msgspec import Struct
 
@@ -239,7 +239,7 @@ class Plan(Struct, frozen=True):
     snapshot_every: int
     max_value_size: int
     schedule: Schedule
-    stress: Optional[Stress] = None
+    stress: Stress | None = None
 
     def simulate(self, *, is_traced: bool = False) -> Simulation:
         """Return a new simulation with these parameters, and without nodes."""
@@ -286,7 +286,7 @@ def draw_plan(seed: int, seconds: float, *, has_stress: bool = True) -> Plan:
     )
 
 
-def run_plan(plan: Plan, *, simulation: Optional[Simulation] = None) -> Report:
+def run_plan(plan: Plan, *, simulation: Simulation | None = None) -> Report:
     """Simulate a plan, end all faults, check the cluster and the history. Return the results.
 
     simulation: the simulation to use, which is closed at the end; by default a new one.

@@ -6,7 +6,7 @@ simpler example: it prefers the first item of each `sampled_from` and the first 
 """
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Optional
+from typing import Any
 
 from hypothesis import strategies as st
 from hypothesis.strategies import SearchStrategy
@@ -63,7 +63,7 @@ def clusters(sizes: Sequence[int] = (3, 1, 2, 5)) -> SearchStrategy[Setup]:
 
 
 def commands(
-    actions: Mapping[str, Optional[SearchStrategy[Any]]],
+    actions: Mapping[str, SearchStrategy[Any] | None],
 ) -> SearchStrategy[tuple[str, Any]]:
     """Return a strategy for commands: pairs of an action (the command's name) and its parameters.
 

@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from itertools import count
 from random import Random
-from typing import Any, Optional
+from typing import Any
 
 from msgspec import Raw, Struct, json
 
@@ -149,7 +149,7 @@ class _Load:
         while (at := at + self.random.expovariate(1 / mean_pause)) < self.end:
             self.simulation.timeline.call_at(at, action)
 
-    def draw_node(self) -> Optional[SimulatedNode]:
+    def draw_node(self) -> SimulatedNode | None:
         """Return a running node; None if there is none, or the time is over."""
         running = self.simulation.running
         return self.random.choice(running) if running and self.simulation.now < self.end else None
@@ -207,7 +207,7 @@ class _Command(Struct, eq=False):
     """A command of a remote client. It keeps its number while it may have been applied."""
 
     key: CommandKey
-    session: Optional[_Session] = None
+    session: _Session | None = None
     sequence: int = 0
     attempts: int = 0
     may_have_been_applied: bool = False
@@ -222,7 +222,7 @@ class _RemoteClient:
 
     def __init__(self, load: _Load) -> None:
         self._load = load
-        self._session: Optional[_Session] = None
+        self._session: _Session | None = None
 
     def submit(self) -> None:
         """Submit a new command. Earlier ones may still be in progress."""
@@ -285,7 +285,7 @@ class _Watcher:
     def __init__(self, load: _Load) -> None:
         self._load = load
         self._since = 0  # a revision
-        self._next: Optional[int] = 1  # the number of the next ticket; None after a compaction
+        self._next: int | None = 1  # the number of the next ticket; None after a compaction
         self._is_polling = False
 
     def poll(self) -> None:

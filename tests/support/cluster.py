@@ -8,7 +8,7 @@ import json
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from random import Random
-from typing import Any, NamedTuple, Optional, Self
+from typing import Any, NamedTuple, Self
 
 from yarl import URL
 
@@ -144,9 +144,9 @@ class Rule(NamedTuple):
     """
 
     fault: Fault
-    sender: Optional[str] = None
-    receiver: Optional[str] = None
-    kinds: Optional[Collection[MessageKind]] = None
+    sender: str | None = None
+    receiver: str | None = None
+    kinds: Collection[MessageKind] | None = None
 
     def applies_to(self, sender: str, receiver: str, kind: MessageKind) -> bool:
         """Return whether the fault applies to a message."""
@@ -177,9 +177,9 @@ class Network:
         self,
         fault: Fault,
         *,
-        sender: Optional[str] = None,
-        receiver: Optional[str] = None,
-        kinds: Optional[Collection[MessageKind]] = None,
+        sender: str | None = None,
+        receiver: str | None = None,
+        kinds: Collection[MessageKind] | None = None,
     ) -> Rule:
         """Apply a fault to messages from now on; see `Rule`. Return the rule, for `remove`."""
         rule = Rule(fault, sender, receiver, kinds)
@@ -287,7 +287,7 @@ class Cluster:
         names: str = 'abc',
         *,
         idle: str = '',
-        storages: Optional[dict[str, Any]] = None,
+        storages: dict[str, Any] | None = None,
         **options: Any,
     ) -> None:
         self.names, self.idle = names, idle
@@ -367,7 +367,7 @@ class Cluster:
             await join(self, self.names)
         return self
 
-    async def __aexit__(self, _: object, error: Optional[BaseException], __: object) -> None:
+    async def __aexit__(self, _: object, error: BaseException | None, __: object) -> None:
         if error is not None:
             error.add_note(save_failure_trace(self.trace, f'cluster-{self.names}-{id(self):x}'))
         self.network.heal()
@@ -420,7 +420,7 @@ class Cluster:
         await self.until(is_agreed, seconds)
         return _leaders_in(group)[0]
 
-    async def until_equal(self, names: Optional[Iterable[str]] = None, seconds: float = 30) -> None:
+    async def until_equal(self, names: Iterable[str] | None = None, seconds: float = 30) -> None:
         """Wait until these nodes have logs of the same length and have applied all entries."""
         group = [self.nodes[name] for name in names or self.nodes]
 

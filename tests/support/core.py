@@ -6,7 +6,7 @@ See `core_values` for its logs and messages, and `core_cluster` for several conn
 import itertools
 from collections.abc import Sequence
 from random import Random
-from typing import Any, Optional
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -72,11 +72,11 @@ class Core:
     def __init__(
         self,
         id_: str,
-        disk: Optional[Stored] = None,
+        disk: Stored | None = None,
         *,
         settings: Settings = SETTINGS,
         commit_index: int = 0,
-        clock: Optional[Clock] = None,
+        clock: Clock | None = None,
         is_disk_slow: bool = False,
         seed: str = '',
     ) -> None:
@@ -84,13 +84,13 @@ class Core:
         self.clock = clock or Clock()
         self.disk = disk
         self.is_disk_slow = is_disk_slow
-        self.write: Optional[Write] = None
+        self.write: Write | None = None
         self.requests: list[Request] = []
         self.answers: dict[int, Reply] = {}
         self.applied: list[tuple[int, Entry]] = []
         self.notices: list[str] = []
         self.resets = 0
-        self.deadline: Optional[float] = None
+        self.deadline: float | None = None
         self._calls = itertools.count(1)
         self.raft = Raft(
             address(id_),
@@ -177,7 +177,7 @@ class Core:
         self.step(RequestReceived(call=call, request=request))
         return call
 
-    def ask(self, request: Request) -> Optional[Reply]:
+    def ask(self, request: Request) -> Reply | None:
         """Deliver a request to the core; return the reply, or None if there is none yet."""
         return self.answers.pop(self.call(request), None)
 
@@ -258,7 +258,7 @@ class Core:
             if self.clock.now >= begun + seconds:
                 return
 
-    def propose(self, *texts: str) -> Optional[Reply]:
+    def propose(self, *texts: str) -> Reply | None:
         """Propose commands, as a caller of this node does."""
         return self.ask(Propose(self.to_itself(), [command(text) for text in texts]))
 
@@ -270,15 +270,15 @@ class Core:
         """Ask for a read index; return the number of the call."""
         return self.call(ReadIndex(self.to_itself()))
 
-    def transfer(self, target: str = '') -> Optional[Reply]:
+    def transfer(self, target: str = '') -> Reply | None:
         """Ask for a transfer of leadership to the target; '' lets the leader choose."""
         return self.ask(TransferLeadership(self.to_itself(), target=target))
 
-    def attach(self, ids: str, request: str = 'attach') -> Optional[Reply]:
+    def attach(self, ids: str, request: str = 'attach') -> Reply | None:
         """Ask for nodes to be attached. `request` is the id of this membership change."""
         return self.ask(ChangeMembership(self.to_itself(), request, attach=[*map(address, ids)]))
 
-    def detach(self, ids: str, request: str = 'detach') -> Optional[Reply]:
+    def detach(self, ids: str, request: str = 'detach') -> Reply | None:
         """Ask for nodes to be detached. `request` is the id of this membership change."""
         return self.ask(ChangeMembership(self.to_itself(), request, detach=[*ids]))
 

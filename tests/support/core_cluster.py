@@ -6,7 +6,7 @@ its data, it comes back with a new one, such as 'a2'.
 
 import itertools
 from collections.abc import Mapping, Sequence
-from typing import Any, Optional
+from typing import Any
 
 from consensual.raft.core.configuration import Configuration
 from consensual.raft.core.effects import HardState, Stored
@@ -38,9 +38,9 @@ class Cluster:
         logs: Mapping[str, Sequence[int]],
         *,
         voters: str = '',
-        terms: Optional[Mapping[str, int]] = None,
+        terms: Mapping[str, int] | None = None,
         settings: Settings = SETTINGS,
-        configurations: Optional[Mapping[int, Configuration]] = None,
+        configurations: Mapping[int, Configuration] | None = None,
         commit_index: int = 0,
     ) -> None:
         self.clock = Clock()
@@ -64,7 +64,7 @@ class Cluster:
     def __getitem__(self, id_: str) -> Core:
         return self.cores[id_]
 
-    def _make_core(self, id_: str, disk: Optional[Stored], commit_index: int = 0) -> Core:
+    def _make_core(self, id_: str, disk: Stored | None, commit_index: int = 0) -> Core:
         return Core(id_, disk, settings=self.settings, commit_index=commit_index, clock=self.clock)
 
     def add(self, ids: str) -> None:

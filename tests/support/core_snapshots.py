@@ -6,7 +6,7 @@ A snapshot is sent in pieces, one InstallSnapshot each.
 
 import json
 from collections.abc import Callable, Sequence
-from typing import Any, Optional
+from typing import Any
 from zlib import crc32
 
 from msgspec.structs import replace
@@ -54,7 +54,7 @@ TEN = [f'{number}' for number in range(10)]
 """Ten commands. After the first configuration and the leader's no-op, they end at index 12."""
 
 
-def text_of(entry: Entry) -> Optional[str]:
+def text_of(entry: Entry) -> str | None:
     """Return the text that the entry adds to the state, in quotes; None if it is not a command."""
     return entry.payload.parameters if isinstance(entry.payload, Command) else None
 
@@ -67,7 +67,7 @@ def snapshot_of(
     time: float = 0.0,
     voters: str = 'abc',
     position: tuple[int, int] = (1, 1),
-    change: Optional[Configuration] = None,
+    change: Configuration | None = None,
 ) -> Snapshot:
     """Return a snapshot that contains these texts.
 
@@ -88,7 +88,7 @@ def stored_with(
     snapshot: Snapshot,
     entries: Sequence[Entry] = (),
     *,
-    first_index: Optional[int] = None,
+    first_index: int | None = None,
     term: int = 0,
 ) -> Stored:
     """Return the stored data of a member, with a snapshot and the log after it.
@@ -165,7 +165,7 @@ class SnapshotCore(Core):
     contents: the contents of the storage.
     """
 
-    def __init__(self, id_: str, disk: Optional[Stored] = None, **options: Any) -> None:
+    def __init__(self, id_: str, disk: Stored | None = None, **options: Any) -> None:
         self.texts: list[str] = []
         self.restored: list[Snapshot] = []
         self.writes: list[Write] = []
@@ -318,7 +318,7 @@ class SnapshotCluster(Cluster):
         assert isinstance(core, SnapshotCore)
         return core
 
-    def _make_core(self, id_: str, disk: Optional[Stored], commit_index: int = 0) -> SnapshotCore:
+    def _make_core(self, id_: str, disk: Stored | None, commit_index: int = 0) -> SnapshotCore:
         return SnapshotCore(
             id_, disk, settings=self.settings, commit_index=commit_index, clock=self.clock
         )

@@ -5,7 +5,6 @@ gets a new one: the first incarnation of node a is 'a1', the second one is 'a2'.
 """
 
 from collections.abc import Mapping, Sequence
-from typing import Optional
 
 from consensual.raft.core.configuration import Address, Configuration, Member
 from consensual.raft.core.effects import HardState, Stored
@@ -66,7 +65,7 @@ def command(text: str, sequence: int = 0) -> Command:
 def log_of(
     terms: Sequence[int],
     voters: str = 'abc',
-    configurations: Optional[Mapping[int, Configuration]] = None,
+    configurations: Mapping[int, Configuration] | None = None,
 ) -> list[Entry]:
     """Return a log whose entries have these terms.
 
@@ -97,7 +96,7 @@ def stored(
     term: int = 0,
     voted_for: str = '',
     voters: str = 'abc',
-    configurations: Optional[Mapping[int, Configuration]] = None,
+    configurations: Mapping[int, Configuration] | None = None,
 ) -> Stored:
     """Return the stored data of a member in its first incarnation.
 

@@ -1,7 +1,7 @@
 """Storages in memory that a test can make slow, or make fail."""
 
 import asyncio
-from typing import Any, Optional
+from typing import Any
 
 from consensual.raft import Write
 from consensual.storage import MemoryStorage
@@ -17,7 +17,7 @@ class Gate:
     def __init__(self) -> None:
         self.open = asyncio.Event()
         self.open.set()
-        self.error: Optional[Exception] = None
+        self.error: Exception | None = None
 
     async def __call__(self) -> None:
         await self.open.wait()
@@ -39,9 +39,9 @@ class FaultyStorage(MemoryStorage):
     def __init__(self, *, load_delay: float = 0.0, write_delay: float = 0.0) -> None:
         super().__init__()
         self.load_delay, self.write_delay = load_delay, write_delay
-        self.load_error: Optional[BaseException] = None
-        self.write_error: Optional[BaseException] = None
-        self.snapshot_error: Optional[BaseException] = None
+        self.load_error: BaseException | None = None
+        self.write_error: BaseException | None = None
+        self.snapshot_error: BaseException | None = None
         self.writes = self.closes = 0
 
     def load(self) -> Any:

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Mapping
 from random import Random
-from typing import Any, Optional
+from typing import Any
 
 from consensual.cli.demo.network import Network, WireReceiver, WireSender, url_of
 from consensual.raft import Node, NodeStatus, Processor
@@ -46,7 +46,7 @@ class Replica:
         self.journal = Journal()
         self._network = network
         self._heartbeat = heartbeat
-        self._node: Optional[Node] = None
+        self._node: Node | None = None
         self._shutdowns: list[asyncio.Task[None]] = []  # of the killed nodes
         # `start` sets these attributes.
         self._sender: WireSender
@@ -60,7 +60,7 @@ class Replica:
         return self._node
 
     @property
-    def status(self) -> Optional[NodeStatus]:
+    def status(self) -> NodeStatus | None:
         """The status of the node; None while it is down."""
         return self._node.status if self._node is not None else None
 
@@ -132,19 +132,19 @@ class ToyCluster:
         """Kill all nodes, and wait until their tasks have ended."""
         await asyncio.gather(*(replica.close() for replica in self.replicas.values()))
 
-    def leader(self) -> Optional[Replica]:
+    def leader(self) -> Replica | None:
         """Return the leader with the highest term. A cut-off leader may have an older term."""
         running = [(r.status, r) for r in self.replicas.values() if r.status is not None]
         leaders = {status.term: replica for status, replica in running if status.role == 'leader'}
         return leaders[max(leaders)] if leaders else None
 
-    async def next_leader(self, old: Optional[Replica] = None) -> Replica:
+    async def next_leader(self, old: Replica | None = None) -> Replica:
         """Wait until a node other than `old` is the leader, and return it."""
         while (leader := self.leader()) is None or leader is old:
             await asyncio.sleep(self._heartbeat / 10)
         return leader
 
-    def latest_status(self) -> Optional[NodeStatus]:
+    def latest_status(self) -> NodeStatus | None:
         """Return the status of the member that knows the latest membership.
 
         None if no member is running.

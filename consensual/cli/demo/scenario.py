@@ -11,7 +11,7 @@ import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
-from typing import Any, Optional
+from typing import Any
 
 from consensual.cli.demo.cluster import Replica, ToyCluster
 from consensual.raft import ConsensualError
@@ -71,7 +71,7 @@ class Demo:
         self.under_way: dict[Replica, int] = {}
         self.start_time = time.monotonic()
         self.next_line = 0
-        self.pace: Optional[float] = None
+        self.pace: float | None = None
         self.writers: asyncio.Future[list[None]]
 
     async def run(self) -> int:

@@ -9,7 +9,6 @@ import asyncio
 import logging
 from contextlib import suppress
 from ssl import SSLContext
-from typing import Optional
 
 from yarl import URL
 
@@ -51,7 +50,8 @@ async def remind_while_unavailable(node: Node) -> None:
             logger.warning(
                 '%(url)s has no data and is not in a cluster. If it was a member and lost its '
                 'data, wait: the cluster adds it again once a majority of the voters runs, not '
-                'counting this node (in a cluster of two, see "Disaster recovery" in the manual). If it is '
+                'counting this node (in a cluster of two, see "Disaster recovery" in the '
+                'manual). If it is '
                 'new, restart it with --peers and the URLs of all nodes, or run "consensual attach '
                 '%(url)s --node MEMBER"',
                 {'url': node.url},
@@ -73,7 +73,7 @@ async def remind_while_unavailable(node: Node) -> None:
         await asyncio.sleep(REMINDER)
 
 
-def _url_with_other_scheme(status: NodeStatus) -> Optional[URL]:
+def _url_with_other_scheme(status: NodeStatus) -> URL | None:
     """Return the URL by which the cluster knows the node, if its scheme differs from the node's.
 
     Then the node does not recognise itself among the members, and neither side can connect.
@@ -104,7 +104,7 @@ def _is_empty(node: Node) -> bool:
     return status.cluster_id is None and not status.last_index and status.role == 'detached'
 
 
-async def read_backup_to_restore(node: Node, config: Config) -> Optional[Stored]:
+async def read_backup_to_restore(node: Node, config: Config) -> Stored | None:
     """Return the backup that this node may have to restore. Raises `ConfigError`."""
     from consensual.storage.backup import read_backup  # noqa: PLC0415 - SQLite may be missing
 
@@ -130,8 +130,8 @@ async def join_or_create_cluster(
     node: Node,
     config: Config,
     secrets: Secrets,
-    context: Optional[SSLContext],
-    backup: Optional[Stored],
+    context: SSLContext | None,
+    backup: Stored | None,
 ) -> None:
     """Create or join a cluster if the node has no data; then log `reminders` until cancelled.
 
@@ -182,7 +182,7 @@ def _peers_by_id(config: Config) -> list[URL]:
     return sorted(config.peers, key=id_of)
 
 
-async def _create_cluster(node: Node, backup: Optional[Stored]) -> None:
+async def _create_cluster(node: Node, backup: Stored | None) -> None:
     try:
         if backup is None:
             await node.operations.solo()

@@ -5,7 +5,7 @@ import os
 from asyncio import gather
 from collections.abc import Awaitable
 from importlib import import_module
-from typing import TYPE_CHECKING, Optional
+from typing import TYPE_CHECKING
 
 from consensual.cli.config import Config, ConfigError, Secrets
 from consensual.cli.rest_client import reason
@@ -44,7 +44,7 @@ class Ports:
         self._node = node
         self._receiver = receiver
         self._config = config
-        self._grpc: Optional[GrpcServer] = None
+        self._grpc: GrpcServer | None = None
         if (address := config.grpc_address()) is not None:
             self._check_grpc(address[0], secrets)
 

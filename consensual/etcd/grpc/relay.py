@@ -15,7 +15,7 @@ import socket
 import ssl
 from asyncio import BaseTransport, Protocol, Task, TimerHandle, Transport, get_running_loop, sleep
 from contextlib import suppress
-from typing import Optional, cast
+from typing import cast
 
 from consensual._host.fork import close_in_children
 from consensual._host.resources import count_descriptors
@@ -93,13 +93,13 @@ class Relay(Protocol):
         self.calls = 0
         self.is_authorised = False
         self._port = port
-        self._client: Optional[Transport] = None
-        self._server: Optional[Transport] = None
+        self._client: Transport | None = None
+        self._server: Transport | None = None
         self._early: list[bytes] = []  # what has arrived before grpcio was connected
         self._received = 0  # bytes, until the connection is authorised
         self._is_server_busy = False
-        self._connecting: Optional[Task[None]] = None
-        self._deadline: Optional[TimerHandle] = None
+        self._connecting: Task[None] | None = None
+        self._deadline: TimerHandle | None = None
         self._peer = ''
         self._frames = Frames()  # follows the HTTP/2 frames that grpcio sends to the client
         self._must_send_away = False
@@ -229,7 +229,7 @@ class Relay(Protocol):
         if self._server is not None and not self._server.is_closing():
             self._server.resume_reading()
 
-    def connection_lost(self, _: Optional[Exception]) -> None:
+    def connection_lost(self, _: Exception | None) -> None:
         """Close the connection to grpcio, which then cancels the calls."""
         self._client = None
         self._port.relays.discard(self)
@@ -266,7 +266,7 @@ class _ServerSide(Protocol):
     def resume_writing(self) -> None:
         self._relay.set_server_busy(is_busy=False)
 
-    def connection_lost(self, _: Optional[Exception]) -> None:
+    def connection_lost(self, _: Exception | None) -> None:
         self._relay.forget_peer()
         if not self._client.is_closing():
             self._client.close()  # after the last responses were sent
@@ -291,7 +291,7 @@ class GrpcPort(Port):
     by_peer: the relays, by the address that grpcio reports for a call: 'ipv4:127.0.0.1:PORT'.
     """
 
-    def __init__(self, host: str, port: int, context: Optional[ssl.SSLContext]) -> None:
+    def __init__(self, host: str, port: int, context: ssl.SSLContext | None) -> None:
         super().__init__(host, port, context)
         self.inner_port = 0
         self.relays: set[Relay] = set()

@@ -15,7 +15,7 @@ from collections.abc import Mapping
 from contextlib import AsyncExitStack, ExitStack, suppress
 from functools import partial
 from logging import LogRecord
-from typing import Any, NoReturn, Optional
+from typing import Any, NoReturn
 
 import grpc
 from grpc import aio
@@ -23,6 +23,7 @@ from grpc import aio
 from consensual import raft
 from consensual._host.logs import filtering
 from consensual._host.resources import count_descriptors
+from consensual._net.limits import CLOSE_DELAY
 from consensual.etcd import EtcdApi
 from consensual.etcd.api import LOGIN, LOGIN_LIMIT
 from consensual.etcd.errors import (
@@ -36,7 +37,6 @@ from consensual.etcd.grpc.calls import METHODS, Call, Context
 from consensual.etcd.grpc.relay import LOOPBACK, GrpcPort, Relay
 from consensual.etcd.grpc.services import Health, Members, renew_leases
 from consensual.etcd.streams import MESSAGE_LIMIT, Stream
-from consensual.http.receiver import CLOSE_DELAY
 from consensual.machines.parameters import REQUEST_LIMIT
 from consensual.raft.errors import ConsensualError, Overloaded
 
@@ -119,8 +119,8 @@ class GrpcServer(grpc.GenericRpcHandler):
         host: str,
         port: int,
         *,
-        ssl: Optional[ssl.SSLContext] = None,
-        outgoing_ssl: Optional[ssl.SSLContext] = None,
+        ssl: ssl.SSLContext | None = None,
+        outgoing_ssl: ssl.SSLContext | None = None,
     ) -> None:
         if ssl is not None:
             ssl.set_alpn_protocols(['h2'])  # clients of gRPC require it
@@ -143,8 +143,8 @@ class GrpcServer(grpc.GenericRpcHandler):
         self._tasks: set[Task[Any]] = set()  # of all open calls
         self._begun = 0  # calls since the start
         self._call_count = 0  # on authorised connections
-        self._server: Optional[aio.Server] = None
-        self._observing: Optional[Task[None]] = None
+        self._server: aio.Server | None = None
+        self._observing: Task[None] | None = None
         self._log_filters = ExitStack()
 
     async def start(self) -> None:

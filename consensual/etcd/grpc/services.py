@@ -15,7 +15,7 @@ from asyncio import (
 )
 from collections.abc import AsyncIterator, Mapping
 from contextlib import suppress
-from typing import Any, Optional
+from typing import Any
 
 import msgspec
 from aiohttp import ClientError, ClientSession, ClientTimeout, TCPConnector
@@ -48,7 +48,7 @@ class Health:
 
     async def observe(self) -> None:
         """Follow the status of the node until it stops."""
-        timer: Optional[TimerHandle] = None
+        timer: TimerHandle | None = None
         try:
             async for status in self._node.watch():
                 self._changed.set()
@@ -108,7 +108,7 @@ ANSWER_LIMIT = 1 << 12
 
 
 class _Version(msgspec.Struct):
-    grpc_port: Optional[int] = None
+    grpc_port: int | None = None
 
 
 class Members:
@@ -117,12 +117,12 @@ class Members:
     context: the TLS settings for connections to other nodes, or None.
     """
 
-    def __init__(self, node: 'raft.Node', api: EtcdApi, context: Optional[ssl.SSLContext]) -> None:
+    def __init__(self, node: 'raft.Node', api: EtcdApi, context: ssl.SSLContext | None) -> None:
         self._node = node
         self._api = api
         self._context = context
-        self._ports: dict[URL, Optional[int]] = {}
-        self._asking: Optional[Task[None]] = None
+        self._ports: dict[URL, int | None] = {}
+        self._asking: Task[None] | None = None
 
     async def close(self) -> None:
         """Cancel the requests to other members that are in progress."""
@@ -172,7 +172,7 @@ some leases of a client that has many would expire."""
 
 async def renew_leases(api: EtcdApi, requests: AsyncIterator[Any], send: Send) -> None:
     """Renew leases, and answer in the order of the requests; see `Stream`."""
-    renewals: Queue[Optional[Future[dict[str, Any]]]] = Queue(RENEWALS)  # None is the end
+    renewals: Queue[Future[dict[str, Any]] | None] = Queue(RENEWALS)  # None is the end
     tasks: set[Future[Any]] = set()
 
     async def read() -> None:

@@ -2,7 +2,7 @@
 
 import ssl
 from collections.abc import Collection, Iterator
-from typing import Any, Optional, Self, Union
+from typing import Any, Self
 
 from yarl import URL
 
@@ -31,10 +31,10 @@ class BlockingClient(BlockingLocks):
 
     def __init__(
         self,
-        seeds: Collection[Union[URL, str]],
+        seeds: Collection[URL | str],
         *,
-        token: Optional[str] = None,
-        ssl: Optional[ssl.SSLContext] = None,
+        token: str | None = None,
+        ssl: ssl.SSLContext | None = None,
         timeout: float = 5.0,
     ) -> None:
         self._client = Client(seeds, token=token, ssl=ssl, timeout=timeout)
@@ -45,7 +45,7 @@ class BlockingClient(BlockingLocks):
         return f'Blocking{self._client!r}'
 
     @property
-    def url(self) -> Optional[URL]:
+    def url(self) -> URL | None:
         """The URL of the node that the client is connected to, or None."""
         return self._client.url
 
@@ -57,9 +57,7 @@ class BlockingClient(BlockingLocks):
     def __exit__(self, *_: object) -> None:
         self._thread.close(self._client.__aexit__())
 
-    def execute(
-        self, action: str, parameters: Any = None, *, timeout: Optional[float] = None
-    ) -> Any:
+    def execute(self, action: str, parameters: Any = None, *, timeout: float | None = None) -> Any:
         """Apply a command once on every node, and return its result.
 
         action, parameters, timeout: see `Client.execute`, also for the errors raised.
@@ -72,7 +70,7 @@ class BlockingClient(BlockingLocks):
         parameters: Any = None,
         *,
         consistency: Consistency = 'linearizable',
-        timeout: Optional[float] = None,
+        timeout: float | None = None,
     ) -> Any:
         """Return the result of a read-only query of the state machine.
 
@@ -97,13 +95,13 @@ class BlockingClient(BlockingLocks):
         return RemoteObject(type_, call)
 
     def watch(
-        self, prefix: str = '', *, since: Union[KeyChange, int, None] = None
+        self, prefix: str = '', *, since: KeyChange | int | None = None
     ) -> Iterator[KeyChange]:
         """Yield the changes of the keys with that prefix as they happen. See `Client.watch`."""
         changes = self._client.watch(prefix, since=since)
         while True:
             yield self._thread.run(anext(changes))
 
-    def status(self, *, timeout: Optional[float] = None) -> NodeStatus:
+    def status(self, *, timeout: float | None = None) -> NodeStatus:
         """Return the status of the connected node. See `Client.status`."""
         return self._thread.run(self._client.status(timeout=timeout))

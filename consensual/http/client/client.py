@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import AsyncGenerator, Collection, Iterator
 from functools import partial
 from random import Random
-from typing import Any, Literal, Optional, Self, TypeVar, Union, cast
+from typing import Any, Literal, Self, TypeVar, cast
 
 import msgspec
 from msgspec import Struct, field
@@ -21,7 +21,7 @@ from consensual._host.owning_loop import HomeLoop
 from consensual._host.scheduling import OpenCalls
 from consensual._locks.api import Locks
 from consensual._locks.client import ClientLease
-from consensual._net.limits import check_token
+from consensual._net.limits import TIMEOUT_LIMIT, check_token
 from consensual.http.client.connection import ClientConnection
 from consensual.http.client.leader_tracker import LeaderTracker
 from consensual.http.client.protocol import (
@@ -29,7 +29,6 @@ from consensual.http.client.protocol import (
     MESSAGE_LENGTH,
     NAME_LIMIT,
     SIZE_LIMIT,
-    TIMEOUT_LIMIT,
     Execute,
     Failure,
     OpenSession,
@@ -122,11 +121,11 @@ class PendingCall(Struct, eq=False):
     deadline: float
     future: Future[Any]
     number: int = 0
-    session: Optional[Session] = None
+    session: Session | None = None
     sequence: int = 0
     cluster: str = ''
     may_have_been_applied: bool = False
-    error: Optional[ConsensualError] = None
+    error: ConsensualError | None = None
 
     @property
     def remaining_time(self) -> float:
@@ -157,7 +156,7 @@ class CallsInFlight:
         self._calls[call.number] = call
         self._size += call.size
 
-    def pop(self, number: int) -> Optional[PendingCall]:
+    def pop(self, number: int) -> PendingCall | None:
         """Remove and return the call with that number, or None."""
         call = self._calls.pop(number, None)
         if call is not None:
@@ -226,12 +225,12 @@ class Client(Locks):
 
     def __init__(
         self,
-        seeds: Collection[Union[URL, str]],
+        seeds: Collection[URL | str],
         *,
-        token: Optional[str] = None,
-        ssl: Optional[ssl.SSLContext] = None,
+        token: str | None = None,
+        ssl: ssl.SSLContext | None = None,
         timeout: float = 5.0,
-        random: Optional[Random] = None,
+        random: Random | None = None,
     ) -> None:
         if isinstance(seeds, (str, URL)) or not seeds:
             raise InvalidParameters('invalid seeds: pass a list with the URL of at least one node')
@@ -246,12 +245,12 @@ class Client(Locks):
         self._leader_tracker = LeaderTracker(
             self._seeds, self._connect, self._handle_connection_change, self._random
         )
-        self._home_loop: Optional[HomeLoop] = None
-        self._tracking_task: Optional[Task[None]] = None
+        self._home_loop: HomeLoop | None = None
+        self._tracking_task: Task[None] | None = None
         self._last_number = 0  # of the latest request; see `PendingCall.number`
-        self._session: Optional[Session] = None
-        self._opening_call: Optional[PendingCall] = None  # the request for a session, if any
-        self._calls: Optional[OpenCalls[PendingCall]] = None  # None unless the client is open
+        self._session: Session | None = None
+        self._opening_call: PendingCall | None = None  # the request for a session, if any
+        self._calls: OpenCalls[PendingCall] | None = None  # None unless the client is open
         # A call in `_calls` is also in `_waiting` until it is sent, and then in `_sent` until it is
         # answered. It is in neither while it waits for a session, or for its next attempt.
         self._waiting: deque[PendingCall] = deque()
@@ -263,7 +262,7 @@ class Client(Locks):
         return f'Client({seeds}, at {hide_credentials(str(self.url or "no node"))!r})'
 
     @property
-    def url(self) -> Optional[URL]:
+    def url(self) -> URL | None:
         """The URL of the node that the client is connected to, or None."""
         connection = self._leader_tracker.connection
         return connection.url if connection is not None else None
@@ -293,7 +292,7 @@ class Client(Locks):
     # calls
 
     async def execute(
-        self, action: str, parameters: Any = None, *, timeout: Optional[float] = None
+        self, action: str, parameters: Any = None, *, timeout: float | None = None
     ) -> Any:
         """Apply a command once on every node, and return its result.
 
@@ -316,7 +315,7 @@ class Client(Locks):
         parameters: Any = None,
         *,
         consistency: Consistency = 'linearizable',
-        timeout: Optional[float] = None,
+        timeout: float | None = None,
     ) -> Any:
         """Return the result of a read-only query of the state machine.
 
@@ -339,7 +338,7 @@ class Client(Locks):
         return await self._call(kind, name, parameters, timeout)
 
     def watch(
-        self, prefix: str = '', *, since: Union[KeyChange, int, None] = None
+        self, prefix: str = '', *, since: KeyChange | int | None = None
     ) -> AsyncGenerator[KeyChange, None]:
         """Yield the changes of the keys of a `KeyValueStore` that begin with `prefix`.
 
@@ -351,7 +350,7 @@ class Client(Locks):
         """
         return watch(self.query, prefix, since=since)
 
-    async def status(self, *, timeout: Optional[float] = None) -> NodeStatus:
+    async def status(self, *, timeout: float | None = None) -> NodeStatus:
         """Return the status of the connected node: the leader, if the client can reach it.
 
         timeout: seconds after which the call fails. Default: the timeout of the client.
@@ -373,7 +372,7 @@ class Client(Locks):
         """
         return cast(S, RemoteObject(type_, partial(send, self)))
 
-    async def _call(self, kind: Kind, name: str, parameters: Any, timeout: Optional[float]) -> Any:
+    async def _call(self, kind: Kind, name: str, parameters: Any, timeout: float | None) -> Any:
         if len(name) > NAME_LIMIT or not name.isascii():
             _check_name(name)
         text = codec.encode(name, parameters)
@@ -485,7 +484,7 @@ class Client(Locks):
 
     # results and errors
 
-    def _handle_answer(self, answer: Union[Result, Failure]) -> None:
+    def _handle_answer(self, answer: Result | Failure) -> None:
         call = self._sent.pop(answer.number)
         if call is not None and not call.future.done():
             if isinstance(answer, Failure):
@@ -602,7 +601,7 @@ def _check_name(name: str) -> None:
         raise InvalidParameters(f'the name is too long: {size} bytes, at most {NAME_LIMIT}')
 
 
-def _parse_seed(seed: Union[URL, str]) -> URL:
+def _parse_seed(seed: URL | str) -> URL:
     """Return the URL of a node, without query and fragment. Raises `InvalidAddress`."""
     try:
         url = URL(seed)

@@ -7,7 +7,6 @@ lost.
 import ssl
 from asyncio import Event, Future, get_running_loop, timeout, wait
 from collections.abc import Callable, Mapping
-from typing import Optional, Union
 
 from aiohttp import BasicAuth
 from yarl import URL
@@ -66,11 +65,11 @@ class ClientConnection:
     def __init__(
         self,
         url: URL,
-        on_answer: Callable[[Union[Result, Failure]], None],
+        on_answer: Callable[[Result | Failure], None],
         on_update: Callable[[], None],
     ) -> None:
         self.url = url
-        self.leader: Optional[URL] = None
+        self.leader: URL | None = None
         self.cluster = ''
         self._on_answer = on_answer
         self._on_update = on_update
@@ -97,7 +96,7 @@ class ClientConnection:
         """Whether the node has sent nothing for `SILENCE_LIMIT`. It may be busy, or not exist."""
         return self._connection.is_silent
 
-    async def open(self, context: Optional[ssl.SSLContext], headers: Mapping[str, str]) -> None:
+    async def open(self, context: ssl.SSLContext | None, headers: Mapping[str, str]) -> None:
         """Connect, and wait for the first message, which reports the node's cluster.
 
         context: for an `https` URL; None trusts the default certificate authorities.
@@ -187,7 +186,7 @@ class ClientConnection:
             self._on_update()
 
 
-def _parse_leader(text: str) -> Optional[URL]:
+def _parse_leader(text: str) -> URL | None:
     """Return the URL of the leader, or None if the text is empty or not a URL."""
     try:
         return URL(text) if text else None

@@ -7,7 +7,6 @@ but nothing has arrived for a while: see `client_connection`. See `client` for t
 from asyncio import Event, Task, get_running_loop, timeout, wait
 from collections.abc import Awaitable, Callable, Collection
 from random import Random
-from typing import Optional
 
 from msgspec import Struct
 from yarl import URL
@@ -78,29 +77,29 @@ class LeaderTracker:
         self._connect = connect
         self._on_connection_change = on_connection_change
         self._random = random
-        self._connection: Optional[ClientConnection] = None
+        self._connection: ClientConnection | None = None
         # The result of an attempt is None if it has failed.
-        self._attempts: dict[URL, Task[Optional[ClientConnection]]] = {}
+        self._attempts: dict[URL, Task[ClientConnection | None]] = {}
         self._next_attempt = 0.0  # when the next node may be tried, in the time of the event loop
         # Set when a connection ends. The leader that its node reported is tried first. The node
         # itself, `_last_url`, is skipped once, and then tried like a seed.
-        self._reported_leader: Optional[URL] = None
-        self._last_url: Optional[URL] = None
+        self._reported_leader: URL | None = None
+        self._last_url: URL | None = None
         self._skips_last_url = False
         self._has_update = Event()
         self._must_leave = False
         self._is_needed = False  # a call waits for a connection
         self.cluster = ''
         self.ended_session = 0
-        self._disconnected_since: Optional[float] = None
+        self._disconnected_since: float | None = None
 
     @property
-    def connection(self) -> Optional[ClientConnection]:
+    def connection(self) -> ClientConnection | None:
         """The connection for calls, or None if there is none at the moment."""
         connection = self._connection
         return connection if connection is not None and connection.is_open else None
 
-    def request(self) -> Optional[ClientConnection]:
+    def request(self) -> ClientConnection | None:
         """Return the connection for a call. If there is none, look for one without a delay."""
         if (connection := self.connection) is None and not self._is_needed:
             self._is_needed = True
@@ -174,7 +173,7 @@ class LeaderTracker:
                 self._begin_attempt(url)
                 self._next_attempt = now + PATIENCE
 
-    def _next_node(self) -> Optional[URL]:
+    def _next_node(self) -> URL | None:
         """Return the node to try next. The caller must wait until its `not_before`.
 
         This is the leader that was reported last, or one of `_candidates`. None if each of them
@@ -211,14 +210,14 @@ class LeaderTracker:
         attempt.add_done_callback(lambda _: self.wake())
         self._attempts[url] = attempt
 
-    def _take_connection(self) -> Optional[ClientConnection]:
+    def _take_connection(self) -> ClientConnection | None:
         """Return a connection that is open and not in use yet, or None."""
         for url in [url for url, attempt in self._attempts.items() if attempt.done()]:
             if (connection := self._attempts.pop(url).result()) is not None:
                 return connection
         return None
 
-    async def _end_attempts(self, *, keep: Optional[URL] = None) -> None:
+    async def _end_attempts(self, *, keep: URL | None = None) -> None:
         """Cancel all attempts except the one for `keep`, and close the connections they opened."""
         others = {url: attempt for url, attempt in self._attempts.items() if url != keep}
         for attempt in others.values():
@@ -230,7 +229,7 @@ class LeaderTracker:
             if not attempt.cancelled() and (connection := attempt.result()) is not None:
                 await connection.close()
 
-    async def _try_connecting(self, url: URL) -> Optional[ClientConnection]:
+    async def _try_connecting(self, url: URL) -> ClientConnection | None:
         """Return a connection to the node, or None if it is unreachable or in another cluster."""
         health = self._nodes[url]
         timer = get_running_loop().call_later(PATIENCE, self._report_delay, url)
@@ -265,7 +264,7 @@ class LeaderTracker:
         health.failures = min(health.failures + 1, 10)  # so that the power above stays small
         health.not_before = get_running_loop().time() + back_off * self._random.uniform(0.5, 1.5)
 
-    async def _switch_to(self, connection: Optional[ClientConnection]) -> None:
+    async def _switch_to(self, connection: ClientConnection | None) -> None:
         """Close the old connection, then use `connection` for calls. None only disconnects.
 
         The old node first reports which commands it did not apply. The client queues new calls
@@ -335,7 +334,7 @@ class LeaderTracker:
             if not await self._wait_for_update(end - loop.time()):
                 break
 
-    def _leader_of(self, connection: ClientConnection) -> Optional[URL]:
+    def _leader_of(self, connection: ClientConnection) -> URL | None:
         """Return the URL of the leader, or None if it is unknown or must not be used.
 
         A client that is connected by https must not send its token to a leader by http.

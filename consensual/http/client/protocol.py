@@ -10,7 +10,7 @@ tags and the order of fields are part of the protocol.
 """
 
 from collections.abc import Callable
-from typing import Any, TypeVar, Union
+from typing import Any, TypeVar
 
 import msgspec
 from msgspec import Struct
@@ -50,8 +50,6 @@ CALL_LIMIT, SIZE_LIMIT = 4096, 16 << 20
 A client uses at most half of both; see `client`.
 """
 
-TIMEOUT_LIMIT = 60.0
-"""Longest timeout of a request, in seconds."""
 
 NAME_LIMIT = 4 << 10
 """Longest name of an action or a query, in bytes."""
@@ -111,7 +109,7 @@ class Disconnect(Struct, array_like=True, frozen=True, gc=False, tag=5):
     session: int = 0
 
 
-Request = Union[OpenSession, Execute, Query, Status, Disconnect]
+Request = OpenSession | Execute | Query | Status | Disconnect
 
 
 class Result(Struct, array_like=True, frozen=True, gc=False, tag=0):
@@ -145,7 +143,7 @@ class Answers(Struct, array_like=True, frozen=True, gc=False):
 
     leader: str
     cluster: str
-    answers: list[Union[Result, Failure]]
+    answers: list[Result | Failure]
     version: int = 1
 
 

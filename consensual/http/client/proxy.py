@@ -7,7 +7,7 @@ object without marked methods can have *parts*: annotated attributes whose class
 from collections.abc import Callable, Mapping
 from functools import partial
 from inspect import getattr_static
-from typing import Any, Optional, Protocol, get_type_hints
+from typing import Any, Protocol, get_type_hints
 
 MARK = '_consensual_method'
 """The name of the attribute in which a marked function keeps its `MarkedMethod`."""
@@ -90,7 +90,7 @@ async def send(sender: Sender, action: str, method: MarkedMethod, packed: Any) -
     return method.unpack_result(await run(action, packed))
 
 
-def _method_of(type_: type, name: str) -> Optional[MarkedMethod]:
+def _method_of(type_: type, name: str) -> MarkedMethod | None:
     return getattr(getattr_static(type_, name, None), MARK, None)
 
 

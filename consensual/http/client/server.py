@@ -12,7 +12,7 @@ from functools import partial
 from inspect import iscoroutine
 from operator import attrgetter
 from time import perf_counter
-from typing import Any, Optional
+from typing import Any
 
 import msgspec
 from aiohttp import web
@@ -22,6 +22,7 @@ from consensual._host.logs import describe_error
 from consensual._net.access import Access
 from consensual._net.backpressure import PIECE, UnreadAnswers
 from consensual._net.framing import Connection, InvalidFrame, close_all
+from consensual._net.limits import TIMEOUT_LIMIT
 from consensual._net.messages import encode_result, error_response, hide_node_failure
 from consensual._net.upgrade import check_upgrade, serve_connection
 from consensual.http.client.protocol import (
@@ -32,7 +33,6 @@ from consensual.http.client.protocol import (
     REQUEST_LIMIT,
     RESULT_LIMIT,
     SIZE_LIMIT,
-    TIMEOUT_LIMIT,
     Answers,
     Disconnect,
     Execute,
@@ -76,7 +76,7 @@ class QueryTurns:
     """Decides which queries may begin in the present turn of the event loop."""
 
     def __init__(self) -> None:
-        self._end: Optional[float] = None  # when the turn's time is up; None until its first query
+        self._end: float | None = None  # when the turn's time is up; None until its first query
         self._tasks = 0
         self._waiting: deque[Future[None]] = deque()
         # Queries that were woken, but found the turn full. They come first in the next turn.
@@ -147,7 +147,7 @@ class ClientServer:
     """
 
     def __init__(
-        self, node: 'raft.Node', access: Access, *, unread: Optional[UnreadAnswers] = None
+        self, node: 'raft.Node', access: Access, *, unread: UnreadAnswers | None = None
     ) -> None:
         self._node = node
         self._access = access
@@ -155,7 +155,7 @@ class ClientServer:
         self._turns = QueryTurns()
         self._clients: set[_Client] = set()
         self._is_draining = False
-        self._watch_task: Optional[Task[None]] = None
+        self._watch_task: Task[None] | None = None
 
     def __repr__(self) -> str:
         return f'ClientServer({len(self._clients)} of {self._node.url})'
@@ -236,13 +236,13 @@ class _Client:
         self._turns = turns
         self._unread = unread
         self._loop = get_running_loop()
-        self._sent_leader: Optional[str] = None  # None until the first message is sent
+        self._sent_leader: str | None = None  # None until the first message is sent
         self._cluster = node.client_sessions.cluster_id
         self._answers: list[Result | Failure] = []  # sent by `_flush`
         self._is_draining = False
         # The requests without an answer, by number. Each value is a pair: the pending command (None
         # for a query), and the number of characters of the parameters.
-        self._in_flight: dict[int, tuple[Optional[PendingCommand], int]] = {}
+        self._in_flight: dict[int, tuple[PendingCommand | None, int]] = {}
         self._size = 0  # characters of all parameters in `_in_flight`
         self._tasks: set[Future[Any]] = set()
         self.connection = Connection(

@@ -8,7 +8,7 @@ import time
 from asyncio import Task, create_task, gather, get_running_loop, sleep
 from collections import deque
 from collections.abc import Iterator, Mapping
-from typing import Any, Optional
+from typing import Any
 
 from msgspec import Struct, to_builtins
 from yarl import URL
@@ -51,16 +51,16 @@ class Member(Struct):
     snapshot_index: int = 0
     snapshot_size: int = 0
     log_entries: int = 0
-    lag: Optional[int] = None
-    snapshot_progress: Optional[float] = None
-    seconds_since_reply: Optional[float] = None
+    lag: int | None = None
+    snapshot_progress: float | None = None
+    seconds_since_reply: float | None = None
     version: str = ''
-    memory: Optional[int] = None
-    disk_used: Optional[int] = None
-    disk_free: Optional[int] = None
+    memory: int | None = None
+    disk_used: int | None = None
+    disk_free: int | None = None
     error: str = ''
     snapshot_failure: str = ''
-    verification: Optional[dict[str, Any]] = None
+    verification: dict[str, Any] | None = None
 
 
 def make_members(
@@ -116,11 +116,9 @@ def make_members(
     return members
 
 
-def _lag(
-    peer: Mapping[str, Any], its_status: Mapping[str, Any], status: NodeStatus
-) -> Optional[int]:
+def _lag(peer: Mapping[str, Any], its_status: Mapping[str, Any], status: NodeStatus) -> int | None:
     """Return how many entries a member lacks. `peer` is its progress, as the leader knows it."""
-    lag: Optional[int] = peer.get('lag')
+    lag: int | None = peer.get('lag')
     if peer.get('match_index') == 0:  # a new leader does not know yet what the member has
         lag = max(0, status.last_index - its_status.get('last_index', 0))
     return lag
@@ -137,7 +135,7 @@ def _is_joining(status: NodeStatus) -> bool:
     return status.role != 'detached' and not status.voters
 
 
-def name_of(url: Optional[URL]) -> str:
+def name_of(url: URL | None) -> str:
     """Return host and port of a URL, which identify a node; '' for None."""
     return '' if url is None else url.authority
 
@@ -271,7 +269,7 @@ class Point(Struct, frozen=True, array_like=True):
 
     time: float
     commands: float
-    latency: Optional[float]
+    latency: float | None
 
 
 class ClusterView:
@@ -279,7 +277,7 @@ class ClusterView:
 
     def __init__(self, node: 'raft.Node') -> None:
         self._node = node
-        self._task: Optional[Task[None]] = None
+        self._task: Task[None] | None = None
         self._read_at = 0.0
         # For each member's name, its last successful report and the time at which that arrived.
         self._reports: dict[str, tuple[float, MemberReport]] = {}
@@ -384,7 +382,7 @@ def _work_between(
     before: Mapping[str, tuple[float, MemberReport]],
     after: Mapping[str, tuple[float, MemberReport]],
     name: str,
-) -> Optional[dict[str, float]]:
+) -> dict[str, float] | None:
     """Return by how much each counter of the member `name` has grown between two reports.
 
     The key 'seconds' has the time between the reports. Returns None if the growth is unknown.

@@ -30,7 +30,6 @@ import hmac
 from collections.abc import Awaitable, Callable, Mapping
 from secrets import token_bytes, token_hex
 from time import monotonic
-from typing import Optional
 
 from aiohttp import web
 from yarl import URL
@@ -78,7 +77,7 @@ class HandshakeClient:
     token: the peer token; None connects without a proof.
     """
 
-    def __init__(self, url: URL, token: Optional[str]) -> None:
+    def __init__(self, url: URL, token: str | None) -> None:
         self._url = url
         self._token = encode_token(token, 'peer')
 
@@ -149,7 +148,7 @@ class HandshakeServer:
     """
 
     def __init__(
-        self, url: URL, token: Optional[str], *, clock: Callable[[], float] = monotonic
+        self, url: URL, token: str | None, *, clock: Callable[[], float] = monotonic
     ) -> None:
         self._url = url
         self._token = encode_token(token, 'peer')
@@ -233,7 +232,7 @@ def _normalise(url: URL) -> str:
     return f'{url.scheme}://{url.host_port_subcomponent}{url.raw_path.rstrip("/")}'
 
 
-def _normalise_text(text: str) -> Optional[str]:
+def _normalise_text(text: str) -> str | None:
     """Return the normal form of a URL in a header, or None if the URL is invalid."""
     try:
         return _normalise(URL(text))

@@ -8,7 +8,7 @@ from asyncio import CancelledError, Future, Task, get_running_loop, sleep, timeo
 from collections.abc import Callable, Collection
 from functools import partial
 from random import Random
-from typing import Any, Optional, Self, Union
+from typing import Any, Self
 
 import msgspec
 from yarl import URL
@@ -16,6 +16,7 @@ from yarl import URL
 from consensual._host.owning_loop import HomeLoop
 from consensual._net.errors import explain
 from consensual._net.framing import REPLY, Connection
+from consensual._net.limits import PEER_PATH
 from consensual._net.rate_limited_warnings import RateLimitedWarnings
 from consensual._net.upgrade import open_http
 from consensual.http.peer.handshake import HandshakeClient
@@ -27,8 +28,6 @@ from consensual.raft.interfaces import OnReply
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder().decode
 
-PEER_PATH = 'raft'
-"""The path for the connections of other nodes, below the URL of a node."""
 
 MESSAGE_LIMIT = 4 << 20
 """Largest message, in bytes. The largest that a node sends contains a command of 1 MiB."""
@@ -65,11 +64,11 @@ class Sender(_Sender):
 
     def __init__(
         self,
-        url: Union[URL, str],
+        url: URL | str,
         *,
-        ssl: Optional[ssl.SSLContext] = None,
-        token: Optional[str] = None,
-        random: Optional[Random] = None,
+        ssl: ssl.SSLContext | None = None,
+        token: str | None = None,
+        random: Random | None = None,
     ) -> None:
         self._url = URL(url)
         self._ssl = ssl
@@ -124,9 +123,9 @@ class Sender(_Sender):
         Raises `ReceiverUnavailable` if the node cannot be reached, the connection is lost, or the
         node does not process the message.
         """
-        future: Future[Union[bytes, ConsensualError]] = get_running_loop().create_future()
+        future: Future[bytes | ConsensualError] = get_running_loop().create_future()
 
-        def set_reply(reply: Union[bytes, ConsensualError]) -> None:
+        def set_reply(reply: bytes | ConsensualError) -> None:
             if not future.done():
                 future.set_result(reply)
 
@@ -196,8 +195,8 @@ class _Peer:
         self._last_number = 0
         # The messages that wait for a connection: kind and data, by number.
         self._waiting: dict[int, tuple[MessageKind, bytes]] = {}
-        self.connection: Optional[Connection] = None
-        self._connecting: Optional[Task[None]] = None
+        self.connection: Connection | None = None
+        self._connecting: Task[None] | None = None
         self._back_off = BACK_OFF
         self._not_before = 0.0  # the time of the event loop for the next attempt to connect
 

@@ -6,7 +6,7 @@ See `connection` for how messages are sent, and `sender` for the other side.
 from asyncio import Task, get_running_loop, wait
 from functools import partial
 from logging import getLogger
-from typing import Any, Optional
+from typing import Any
 
 import msgspec
 from aiohttp import web
@@ -15,10 +15,11 @@ from yarl import URL
 from consensual import raft
 from consensual._net.access import Access
 from consensual._net.framing import FAILURE, REPLY, Connection, close_all
+from consensual._net.limits import PEER_PATH
 from consensual._net.messages import error_response
 from consensual._net.upgrade import check_upgrade, serve_connection
 from consensual.http.peer.handshake import NODE_HEADER, HandshakeServer
-from consensual.http.peer.sender import MESSAGE_LIMIT, PEER_PATH, SILENCE_LIMIT, UNSENT_LIMIT
+from consensual.http.peer.sender import MESSAGE_LIMIT, SILENCE_LIMIT, UNSENT_LIMIT
 from consensual.raft import MessageKind
 from consensual.raft.errors import ConsensualError
 from consensual.raft.interfaces import DirectEndpoint, Endpoint
@@ -62,7 +63,7 @@ class PeerServer:
     async def serve(self, request: web.Request) -> web.StreamResponse:
         """Receive messages on one connection until it ends."""
         self._access.check_host(request)
-        peer: Optional[URL]
+        peer: URL | None
         try:
             peer = URL(request.headers.get(NODE_HEADER, ''))
             address_of(peer)

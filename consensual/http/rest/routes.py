@@ -6,7 +6,7 @@ docs/reference/rest.md for the reference.
 
 from asyncio import timeout as time_limit
 from collections.abc import Callable, Coroutine
-from typing import TYPE_CHECKING, Any, Optional
+from typing import TYPE_CHECKING, Any
 
 from aiohttp import web
 
@@ -72,8 +72,8 @@ class Rest:
         node: 'raft.Node',
         access: Access,
         *,
-        streams: Optional[EventStreams] = None,
-        unread: Optional[UnreadAnswers] = None,
+        streams: EventStreams | None = None,
+        unread: UnreadAnswers | None = None,
     ) -> None:
         from consensual.http.dashboard import Dashboard  # noqa: PLC0415 - not before it is needed
 
@@ -163,7 +163,7 @@ class Rest:
         return mark_as_public(self._wrap(handler, check=self._access.check_host))
 
     def _wrap(
-        self, handler: Handler, *, check: Optional[Callable[[web.Request], None]] = None
+        self, handler: Handler, *, check: Callable[[web.Request], None] | None = None
     ) -> Handler:
         """Return a handler that checks the request first, and answers errors as JSON.
 
@@ -344,7 +344,7 @@ class Rest:
         return response
 
 
-def why_not_ready(node: 'raft.Node') -> Optional[str]:
+def why_not_ready(node: 'raft.Node') -> str | None:
     """Return why the node is not ready to serve requests, or None if it is.
 
     A ready node is a voter in a cluster that accepts commands. It leads, or has heard from its
@@ -392,7 +392,7 @@ async def _within(timeout: float, what: str, call: Coroutine[Any, Any, Any]) -> 
         ) from None
 
 
-def _prometheus_collector(node: 'raft.Node') -> Optional['PrometheusCollector']:
+def _prometheus_collector(node: 'raft.Node') -> 'PrometheusCollector | None':
     """Return the collector for `GET /metrics`, or None if prometheus-client is missing."""
     try:
         from consensual.http.rest.prometheus import PrometheusCollector  # noqa: PLC0415 - optional

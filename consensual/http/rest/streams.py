@@ -6,13 +6,13 @@ See `Node.watch` for the changes that are reported.
 from asyncio import FIRST_COMPLETED, Future, ensure_future, gather, get_running_loop, wait
 from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing, suppress
-from weakref import WeakSet
 
 import msgspec
 from aiohttp import ClientResponse, web
 from msgspec.structs import replace
 
 from consensual import raft
+from consensual._net.backpressure import reserve_backup
 from consensual._net.connections import detect_loss
 from consensual._net.limits import ATTACH_LIMIT, SEND_TIMEOUT
 from consensual._net.messages import access_denied, encode_result, timeout_of, write_part
@@ -129,21 +129,6 @@ A longer timeout in a request is valid, because it includes the transfer, but do
 
 CHUNK_SIZE = 1 << 18
 """Bytes that are sent at a time, so that the event loop is not blocked."""
-
-_busy_nodes: 'WeakSet[raft.Node]' = WeakSet()
-"""The nodes that are making or sending a backup, for this route or for etcd's API."""
-
-
-def reserve_backup(node: 'raft.Node') -> Callable[[], None]:
-    """Reserve the node for one backup; return the function that ends the reservation.
-
-    A node has one backup at a time, because each one is a copy of the whole state. Raises
-    `Overloaded` during another one.
-    """
-    if node in _busy_nodes:
-        raise Overloaded('this node is sending another backup: retry later, or ask another one')
-    _busy_nodes.add(node)
-    return lambda: _busy_nodes.discard(node)
 
 
 class Backups:

@@ -6,7 +6,7 @@ See `store` for the terms "revision" and "record".
 from bisect import bisect_left, bisect_right
 from collections.abc import Mapping
 from itertools import islice
-from typing import Any, NamedTuple, Optional
+from typing import Any, NamedTuple
 
 from consensual.machines.kv.sorted_keys import SortedKeys
 
@@ -32,9 +32,7 @@ class ChangeNumbers:
         self._numbers: dict[str, list[int]] = {}
         self._keys = SortedKeys[str]()
 
-    def find(
-        self, history: list[str], first: int, low: str, high: Optional[str]
-    ) -> Optional[list[int]]:
+    def find(self, history: list[str], first: int, low: str, high: str | None) -> list[int] | None:
         """Return the positions of the changes of some keys in the history, in order.
 
         first: the position from which on the changes are wanted.
@@ -93,8 +91,8 @@ class Change(NamedTuple):
 
     revision: int
     key: str
-    before: Optional[str]
-    after: Optional[str]
+    before: str | None
+    after: str | None
 
 
 class ChangeHistory:
@@ -114,11 +112,11 @@ class ChangeHistory:
         self._keys: list[str] = []
         # The record before each change, or None. The record after a change is not stored: it is the
         # record before the next change of the same key, or else the key's present record.
-        self._befores: list[Optional[str]] = []
+        self._befores: list[str | None] = []
         self._size = 0
         self._numbers = ChangeNumbers()  # not in snapshots: each node makes its own
 
-    def add(self, revision: int, key: str, before: Optional[str]) -> None:
+    def add(self, revision: int, key: str, before: str | None) -> None:
         """Add a change of a key, with the record that it had before."""
         self._revisions.append(revision)
         self._keys.append(key)
@@ -146,7 +144,7 @@ class ChangeHistory:
         del self._revisions[:dropped], self._keys[:dropped], self._befores[:dropped]
 
     def changes_after(
-        self, revision: int, records: Mapping[str, str], low: str = '', high: Optional[str] = None
+        self, revision: int, records: Mapping[str, str], low: str = '', high: str | None = None
     ) -> list[Change]:
         """Return the changes of a range of keys after a revision, in order.
 
@@ -155,7 +153,7 @@ class ChangeHistory:
         low, high: the range, as for `Store.keys`.
         """
         changes = []
-        later: dict[str, Optional[str]] = {}  # the record before the next change of each key
+        later: dict[str, str | None] = {}  # the record before the next change of each key
         first = bisect_right(self._revisions, revision)
         for position in reversed(self._find(first, low, high)):
             key, before = self._keys[position], self._befores[position]
@@ -165,7 +163,7 @@ class ChangeHistory:
         changes.reverse()
         return changes
 
-    def _find(self, first: int, low: str, high: Optional[str]) -> list[int]:
+    def _find(self, first: int, low: str, high: str | None) -> list[int]:
         """Return the list positions, from `first` on, of the changes of a range of keys."""
         is_everything = not low and high is None
         if len(self._keys) - first > FEW and not is_everything:
@@ -191,5 +189,5 @@ class ChangeHistory:
         return history
 
 
-def _total_size(keys: list[str], befores: list[Optional[str]]) -> int:
+def _total_size(keys: list[str], befores: list[str | None]) -> int:
     return sum(map(len, keys)) + sum(len(before) for before in befores if before is not None)

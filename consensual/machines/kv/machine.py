@@ -9,7 +9,7 @@ the same data through `consensual.etcd`. `consensual 2` is release 2 of this lib
 from collections.abc import Generator, Mapping
 from copy import copy
 from math import inf
-from typing import Annotated, Any, Optional, Union
+from typing import Annotated, Any
 
 import msgspec
 from msgspec import UNSET, Meta, Raw, Struct, UnsetType
@@ -76,14 +76,14 @@ class _Key(Struct, forbid_unknown_fields=True):
 
 class _Put(_Key):
     value: Raw  # the store keeps JSON text, so it is not decoded
-    ttl: Optional[Seconds] = None
+    ttl: Seconds | None = None
 
 
 class _Cas(_Key):
     value: Raw
     expected: Any = UNSET
-    version: Union[Index, UnsetType] = UNSET
-    ttl: Optional[Seconds] = None
+    version: Index | UnsetType = UNSET
+    ttl: Seconds | None = None
 
     def __post_init__(self) -> None:
         super().__post_init__()
@@ -107,13 +107,13 @@ class _Range(Struct, forbid_unknown_fields=True):
 
 class _Changes(Struct, forbid_unknown_fields=True):
     prefix: str = ''
-    since: Optional[Annotated[int, Meta(ge=0)]] = None
+    since: Annotated[int, Meta(ge=0)] | None = None
     wait: Annotated[float, Meta(ge=0, le=WAIT_LIMIT)] = 0.0
 
 
 class _Events(Struct, forbid_unknown_fields=True):
     low: str
-    high: Optional[str]
+    high: str | None
     since: int
     seconds: Annotated[float, Meta(ge=0, le=WAIT_LIMIT)]
 
@@ -199,7 +199,7 @@ class KeyValueStore:
         return f'KeyValueStore({self._store!r})'
 
     @property
-    def next_expiry(self) -> Optional[float]:
+    def next_expiry(self) -> float | None:
         """When the leader must apply the command `expire`; see `Expiring`."""
         return self._store.next_expiry
 
@@ -254,7 +254,7 @@ class KeyValueStore:
             return {'succeeded': False, 'version': version}
         return {'succeeded': True, 'version': self._write(request)}
 
-    def _write(self, request: Union[_Put, _Cas]) -> int:
+    def _write(self, request: _Put | _Cas) -> int:
         value = str(request.value, 'latin-1')
         return self._store.write(to_latin(request.key), value, ttl=request.ttl)
 
@@ -414,7 +414,7 @@ class KeyValueStore:
         return found or self._store.compacted_revision
 
 
-def end_of(prefix: str) -> Optional[str]:
+def end_of(prefix: str) -> str | None:
     """Return the end of the range of keys with that prefix, as for `Store.keys`; None for no end.
 
     Example: the keys with the prefix 'ab' are those from 'ab' up to, but not including, 'ac'.
@@ -428,7 +428,7 @@ def _view(record: Record) -> dict[str, Any]:
     return {'value': decode_value(record.value), 'version': int(record.mod_revision)}
 
 
-def _is_as_expected(record: Optional[Record], request: _Cas) -> bool:
+def _is_as_expected(record: Record | None, request: _Cas) -> bool:
     """Return whether the condition of a `cas` is true for the record of its key."""
     # `expected: null` means that the key must not exist. So it matches no record, not even one with
     # the value null. If the request has no `expected`, the field is UNSET, and the version decides.

@@ -3,7 +3,7 @@
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Collection, Generator, Iterable, Iterator
 from itertools import islice
-from typing import Any, Generic, Optional, TypeVar
+from typing import Any, Generic, TypeVar
 
 SPLIT = 1024
 """Number of keys at which a block is split into two."""
@@ -56,7 +56,7 @@ class SortedKeys(Generic[Key]):
         return f'SortedKeys({sum(map(len, self._blocks))} in {len(self._blocks)} blocks)'
 
     @property
-    def first(self) -> Optional[Key]:
+    def first(self) -> Key | None:
         """The lowest key; None if there is none."""
         block = self._blocks[0] or self._blocks[min(1, len(self._blocks) - 1)]
         return block[0] if block else None
@@ -80,7 +80,7 @@ class SortedKeys(Generic[Key]):
         if not block and position:  # the first block stays, even if it is empty
             del self._blocks[position], self._lower_bounds[position]
 
-    def between(self, low: Key, high: Optional[Key] = None) -> Iterator[Key]:
+    def between(self, low: Key, high: Key | None = None) -> Iterator[Key]:
         """Yield the keys from `low` up to, but not including, `high`, in order; None for no end.
 
         Do not add or remove keys while iterating.

@@ -21,7 +21,7 @@ the garbage collector would have to visit it. A command splits the text only if 
 
 from collections.abc import Callable, Generator, Iterator
 from copy import copy
-from typing import Any, NamedTuple, Optional
+from typing import Any, NamedTuple
 
 from consensual.machines.expiry_times import ExpiryTimes
 from consensual.machines.kv.history import Change, ChangeHistory
@@ -57,7 +57,7 @@ def to_latin(text: str) -> str:
     return text if text.isascii() else text.encode().decode('latin-1')
 
 
-def from_latin(characters: str) -> Optional[str]:
+def from_latin(characters: str) -> str | None:
     """Return the text whose UTF-8 bytes are given as characters; None if they are not UTF-8."""
     if characters.isascii():
         return characters
@@ -201,7 +201,7 @@ class Store:
                 break
 
     @property
-    def next_expiry(self) -> Optional[float]:
+    def next_expiry(self) -> float | None:
         """The time at which something expires; None for never."""
         if not self._counts_revisions:
             return 0.0  # due now: the leader's command `expire` then begins the counting
@@ -210,12 +210,12 @@ class Store:
 
     # records
 
-    def find(self, key: str) -> Optional[Record]:
+    def find(self, key: str) -> Record | None:
         """Return the record of a key; None if there is none."""
         text = self.records.get(key)
         return None if text is None else parse_record(text)
 
-    def write(self, key: str, value: str, lease: str = '0', ttl: Optional[float] = None) -> int:
+    def write(self, key: str, value: str, lease: str = '0', ttl: float | None = None) -> int:
         """Set the value of a key. Return the revision.
 
         lease: the id of a lease that exists, or 0.
@@ -266,7 +266,7 @@ class Store:
             self.on_change()
         return self.revision
 
-    def keys(self, low: str, high: Optional[str] = None) -> Iterator[str]:
+    def keys(self, low: str, high: str | None = None) -> Iterator[str]:
         """Yield the keys from `low` up to, but not including, `high`, in order; None for no end.
 
         Do not change the store while iterating.
@@ -284,9 +284,7 @@ class Store:
         """Drop the changes before that revision from the history."""
         self._history.compact(revision)
 
-    def changes_after(
-        self, revision: int, low: str = '', high: Optional[str] = None
-    ) -> list[Change]:
+    def changes_after(self, revision: int, low: str = '', high: str | None = None) -> list[Change]:
         """Return the changes of a range of keys after a revision, in order.
 
         revision: the history must still have all changes after this revision.
@@ -294,7 +292,7 @@ class Store:
         """
         return self._history.changes_after(revision, self.records, low, high)
 
-    def records_at(self, revision: int, low: str, high: Optional[str]) -> dict[str, str]:
+    def records_at(self, revision: int, low: str, high: str | None) -> dict[str, str]:
         """Return the records from `low` to `high` as text, as they were at a revision, in order.
 
         The revision must be in the history.
@@ -325,7 +323,7 @@ class Store:
         for key in sorted(self._lease_keys.get(lease_id, ())):
             self.delete(key)
 
-    def lease(self, lease_id: str) -> Optional[Lease]:
+    def lease(self, lease_id: str) -> Lease | None:
         """Return a lease; None if it does not exist."""
         ttl = self._leases.get(lease_id)
         if ttl is None:

@@ -14,7 +14,7 @@ import operator
 from base64 import b64encode
 from collections.abc import Callable, Iterable, Mapping
 from math import inf
-from typing import Annotated, Any, Literal, Optional, TypeVar, Union
+from typing import Annotated, Any, Literal, TypeVar
 
 import msgspec
 from msgspec import Meta, Struct, convert, to_builtins
@@ -68,7 +68,7 @@ class Keys(_Request, frozen=True):
         return store.keys(*self.limits)
 
     @property
-    def limits(self) -> tuple[str, Optional[str]]:
+    def limits(self) -> tuple[str, str | None]:
         """The range as `(low, high)` for `Store.keys`; `high` is None for no end."""
         if not self.end:
             return self.key, self.key + '\0'
@@ -83,7 +83,7 @@ class Compare(Keys, frozen=True):
 
     field: Field = 'version'
     relation: Relation = '='
-    operand: Union[int, str] = 0
+    operand: int | str = 0
 
     def __post_init__(self) -> None:
         """Raise `ValueError` if the operand is not of the field's type."""
@@ -95,7 +95,7 @@ class Compare(Keys, frozen=True):
         records = [store.find(key) for key in self.find(store)] or [None]
         return all(self._is_true_for(record) for record in records)
 
-    def _is_true_for(self, record: Optional[Record]) -> bool:
+    def _is_true_for(self, record: Record | None) -> bool:
         if record is None:
             if self.field == 'value':
                 return False
@@ -119,7 +119,7 @@ class Range(Keys, frozen=True, tag_field='op', tag='range'):
 
     limit: int = 0
     revision: int = 0
-    sort_by: Union[Field, Literal['key']] = 'key'
+    sort_by: Field | Literal['key'] = 'key'
     is_descending: bool = False
     min_mod_revision: int = 0
     max_mod_revision: int = 0
@@ -200,8 +200,8 @@ class Put(_Request, frozen=True, tag_field='op', tag='put'):
     """
 
     key: Key
-    value: Optional[str] = ''
-    lease: Optional[int] = 0
+    value: str | None = ''
+    lease: int | None = 0
     has_previous: bool = False
 
     def __post_init__(self) -> None:
@@ -255,7 +255,7 @@ class Delete(Keys, frozen=True, tag_field='op', tag='delete'):
         return result
 
 
-Operation = Union[Range, Put, Delete]
+Operation = Range | Put | Delete
 
 
 def _records_read_by(operation: Operation, store: Store) -> Iterable[tuple[str, str]]:
@@ -273,8 +273,8 @@ class Transaction(_Request, frozen=True, tag_field='op', tag='transaction'):
     """Apply the operations of `success` if all comparisons are true, else those of `failure`."""
 
     compare: tuple[Compare, ...] = ()
-    success: tuple[Union[Operation, 'Transaction'], ...] = ()
-    failure: tuple[Union[Operation, 'Transaction'], ...] = ()
+    success: 'tuple[Operation | Transaction, ...]' = ()
+    failure: 'tuple[Operation | Transaction, ...]' = ()
 
     @property
     def is_read_only(self) -> bool:
@@ -309,7 +309,7 @@ class Transaction(_Request, frozen=True, tag_field='op', tag='transaction'):
         writes, reads: lists to which the chosen operations are appended, in order.
         """
         succeeded = not self.compare or all(each.is_true(store) for each in self.compare)
-        steps: list[Union[Operation, _Plan]] = []
+        steps: list[Operation | _Plan] = []
         for step in self.success if succeeded else self.failure:
             if isinstance(step, Transaction):
                 steps.append(step.choose(store, writes, reads))
@@ -363,7 +363,7 @@ class _Plan(Struct, frozen=True):
     """
 
     succeeded: bool
-    steps: 'list[Union[Operation, _Plan]]'
+    steps: 'list[Operation | _Plan]'
 
     def apply(self, store: Store) -> dict[str, Any]:
         """Apply the operations, and return their results in order, each with the revision."""

@@ -9,7 +9,7 @@ from bisect import bisect_left
 from collections import Counter, deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Hashable, Iterator
 from math import inf
-from typing import Any, Generic, Optional, TypeVar, Union
+from typing import Any, Generic, TypeVar
 
 from msgspec import Struct
 
@@ -36,7 +36,7 @@ class WatchedRanges(Generic[Watcher]):
     """
 
     def __init__(self) -> None:
-        self.ranges: dict[Watcher, tuple[str, Optional[str]]] = {}
+        self.ranges: dict[Watcher, tuple[str, str | None]] = {}
         self._stems: dict[Watcher, str] = {}
         self._groups: dict[str, dict[Watcher, None]] = {}  # the order of a set would be random
         self._lengths: Counter[int] = Counter()
@@ -51,7 +51,7 @@ class WatchedRanges(Generic[Watcher]):
     def __contains__(self, watcher: Watcher) -> bool:
         return watcher in self.ranges
 
-    def add(self, watcher: Watcher, low: str, high: Optional[str]) -> None:
+    def add(self, watcher: Watcher, low: str, high: str | None) -> None:
         """Add a watcher. It must not be present."""
         stem = stem_of(low, high)
         if stem not in self._groups:
@@ -86,7 +86,7 @@ class WatchedRanges(Generic[Watcher]):
         ]
 
 
-def stem_of(low: str, high: Optional[str]) -> str:
+def stem_of(low: str, high: str | None) -> str:
     """Return a text with which all keys from `low` up to, but not including, `high` begin.
 
     high: None for no end.
@@ -100,7 +100,7 @@ def stem_of(low: str, high: Optional[str]) -> str:
     return low[: bisect_left(lengths, True, key=lambda length: low[:length] != last[:length])]
 
 
-def has_key_in(keys: list[str], low: str, high: Optional[str]) -> bool:
+def has_key_in(keys: list[str], low: str, high: str | None) -> bool:
     """Return whether one of the sorted keys is in a range."""
     position = bisect_left(keys, low)
     return position < len(keys) and (high is None or keys[position] < high)
@@ -158,7 +158,7 @@ async def watch(
     query: Callable[..., Awaitable[Any]],
     prefix: str = '',
     *,
-    since: Union[KeyChange, int, None] = None,
+    since: KeyChange | int | None = None,
 ) -> AsyncGenerator[KeyChange, None]:
     """Yield the changes of all keys that begin with `prefix`, in order, as they happen.
 
@@ -205,7 +205,7 @@ class _Call:
 
     __slots__ = 'future', 'high', 'low', 'revision', 'since', 'stale_at'
 
-    def __init__(self, low: str, high: Optional[str], since: int, stale_at: float) -> None:
+    def __init__(self, low: str, high: str | None, since: int, stale_at: float) -> None:
         self.low, self.high, self.stale_at = low, high, stale_at
         self.since = self.revision = since
         self.future: Future[None] = get_running_loop().create_future()
@@ -234,8 +234,8 @@ class Watches:
         store.on_change = self._handle_change
 
     async def find(
-        self, low: str, high: Optional[str], since: int, seconds: float, *, is_polled: bool = False
-    ) -> Optional[tuple[list[Change], int]]:
+        self, low: str, high: str | None, since: int, seconds: float, *, is_polled: bool = False
+    ) -> tuple[list[Change], int] | None:
         """Return the next changes of some keys after a revision. If there are none, wait for them.
 
         low, high: the keys, as for `Store.keys`.

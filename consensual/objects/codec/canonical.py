@@ -9,7 +9,7 @@ from datetime import date, timedelta
 from decimal import Decimal
 from functools import cache
 from types import MemberDescriptorType
-from typing import Any, Optional, TypeVar
+from typing import Any, TypeVar
 from uuid import UUID
 
 import msgspec
@@ -116,7 +116,7 @@ def describe_state(
     return _describe(value, state, may_add if is_complete else None)
 
 
-def _describe(value: Any, state: Any, may_add: Optional[Callable[[Any, str], bool]]) -> Any:
+def _describe(value: Any, state: Any, may_add: Callable[[Any, str], bool] | None) -> Any:
     """Like `describe_state`. `may_add` is None unless the state is to be complete."""
     kind: Any = type(value)
     if kind in CONSTANTS or kind is msgspec.Raw:

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field, is_dataclass, replace
 from itertools import islice
 from types import GenericAlias, NoneType, UnionType
-from typing import Annotated, Any, Optional, TypeVar, Union, get_args, get_origin
+from typing import Annotated, Any, TypeVar, Union, get_args, get_origin
 
 from msgspec import UNSET, inspect
 
@@ -40,7 +40,7 @@ class Layout:
     types: Mapping[str, Any] = field(default_factory=dict)
     names: Mapping[str, str] = field(default_factory=dict)
     info: Any = None
-    max_length: Optional[int] = None
+    max_length: int | None = None
 
     def can_divide(self, value: Any) -> bool:
         """Return whether a collection is valid if its parts are. They do not show its length."""
@@ -139,8 +139,8 @@ def _is_plain_record(info: Any) -> bool:
 
 
 def divide(
-    value: Any, survey: Callable[[Any], Optional[Found]] = lambda _: None
-) -> Iterator[tuple[Any, bool, Optional[Found]]]:
+    value: Any, survey: Callable[[Any], Found | None] = lambda _: None
+) -> Iterator[tuple[Any, bool, Found | None]]:
     """Yield `(part, is_large, found)`. Each part is a new dict, list or tuple with a few items.
 
     `is_large` is True for a part with a single item that is too large to be copied at once.

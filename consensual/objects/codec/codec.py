@@ -14,7 +14,7 @@ from functools import cached_property, partial
 from heapq import merge
 from itertools import islice, repeat
 from math import isfinite
-from typing import Any, Generic, Optional, TypeVar
+from typing import Any, Generic, TypeVar
 
 import msgspec
 from msgspec import inspect
@@ -395,7 +395,7 @@ def _describes(value: Any, own: bytes, text: str | bytes) -> bool:
     return _encode(first) == _encode(second)
 
 
-def _find_special_number(value: Any) -> Optional[float]:
+def _find_special_number(value: Any) -> float | None:
     """Return an infinite number or NaN in a value that cannot be copied, or None."""
     with suppress(TypeError, ValueError, OverflowError, RecursionError):
         parts = [msgspec.to_builtins(value, str_keys=True)]

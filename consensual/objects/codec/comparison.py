@@ -8,7 +8,7 @@ from functools import cache, partial
 from itertools import chain, compress, repeat
 from math import isfinite
 from operator import attrgetter, is_, itemgetter
-from typing import Any, Optional
+from typing import Any
 
 from msgspec import Struct, json, structs
 
@@ -157,7 +157,7 @@ class Places:
         self._pages: defaultdict[int, bytearray] = defaultdict(partial(bytearray, _PAGE_SIZE))
         self._marks: dict[str, int] = {}  # by name: the byte of its objects, from 1 on
 
-    def add(self, ids: Sequence[int], name: str) -> Optional[tuple[int, str]]:
+    def add(self, ids: Sequence[int], name: str) -> tuple[int, str] | None:
         """Record objects. Return the id and the earlier place of the first one that is known."""
         mark = self._marks.setdefault(name, min(len(self._marks) + 1, _MAX_MARK))
         pages = self._pages
@@ -181,7 +181,7 @@ class Comparison:
     """
 
     def __init__(
-        self, owners: Optional[Mapping[int, str]] = None, *, shares_frozen: bool = False
+        self, owners: Mapping[int, str] | None = None, *, shares_frozen: bool = False
     ) -> None:
         self._places = Places()
         for each, name in (owners or {}).items():

@@ -15,7 +15,7 @@ from decimal import Decimal
 from enum import Enum
 from functools import partial
 from types import CodeType, FunctionType, ModuleType, NoneType
-from typing import Any, NamedTuple, Optional
+from typing import Any, NamedTuple
 from uuid import UUID
 
 import msgspec
@@ -38,7 +38,7 @@ class Default(NamedTuple):
     is_constant: bool
 
 
-def default_of(field: Any) -> Optional[Default]:
+def default_of(field: Any) -> Default | None:
     """Return the default of a field of `dataclasses`, `msgspec.structs` or `msgspec.inspect`."""
     factory, value = field.default_factory, field.default
     # `methods.Method` wraps the default of a parameter in this way.
@@ -51,7 +51,7 @@ def default_of(field: Any) -> Optional[Default]:
     return Default(lambda: value, is_constant=True)
 
 
-def default_of_attribute(type_: type, name: str) -> Optional[Default]:
+def default_of_attribute(type_: type, name: str) -> Default | None:
     """Return the default of an attribute of new objects, or None."""
     fields: Any = ()
     if is_dataclass(type_):

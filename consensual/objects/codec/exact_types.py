@@ -15,7 +15,7 @@ from itertools import chain
 from math import isfinite
 from operator import attrgetter, itemgetter
 from types import GenericAlias, NoneType
-from typing import Any, Optional
+from typing import Any
 from uuid import UUID
 
 import msgspec
@@ -78,7 +78,7 @@ class ExactTypes:
         self._records: dict[Any, list[Checks]] = {}  # by class: the checks of the fields
         self._checks = self._find_checks(info)
 
-    def find_objects(self, value: Any) -> Optional[list[list[Any]]]:
+    def find_objects(self, value: Any) -> list[list[Any]] | None:
         """Return the containers and records in a value, in lists of one type each, itself first.
 
         Returns None unless the value is small (see `is_small`), and its copy is certainly exact,

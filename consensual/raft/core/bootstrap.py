@@ -28,7 +28,6 @@ then name the node that has all data: see `_way_out`.
 """
 
 from math import inf
-from typing import Optional
 
 from msgspec.structs import replace
 
@@ -57,7 +56,7 @@ from consensual.raft.core.versions import Program, smallest
 from consensual.raft.errors import NotMember
 
 
-def refuse_while_forming(state: State, request: Request) -> Optional[Refused]:
+def refuse_while_forming(state: State, request: Request) -> Refused | None:
     """Return the refusal of a command or a read that a cluster does not accept yet, or None."""
     if state.is_open or not isinstance(request, (Propose, ReadIndex)):
         return None
@@ -140,9 +139,7 @@ def handle_discover(state: State, call: RequestId, request: Discover) -> None:
     state.durability.reply_when_durable(call, reply)
 
 
-def handle_reply(
-    state: State, request: Discover | ChangeMembership, reply: Optional[Reply]
-) -> None:
+def handle_reply(state: State, request: Discover | ChangeMembership, reply: Reply | None) -> None:
     """Record the reply of another node. Then found or join a cluster, or leave one that failed.
 
     A reply to a request that this node sent before it erased its data does not count.
@@ -224,7 +221,7 @@ def found_cluster(state: State) -> None:
     solo.create_cluster(state, change)
 
 
-def _first_program(state: State) -> Optional[Program]:
+def _first_program(state: State) -> Program | None:
     """Return the program that all listed nodes understand; see the module `program`.
 
     Return None if a node runs release 1, or if no node's program is contained in all the others.
@@ -399,9 +396,7 @@ def _obstacle_of_missing(state: State, address: Address) -> str:
         # voter, this node must have stored that configuration, too. So it has lost entries.
         advice = _way_out(address.url, state.id)
         if len(state.latest_configuration.change.peers_to_join) > 1:  # a third may have more data
-            advice = (
-                f'stop {state.id}, keep all files, and see "Quorum lost" in the manual'
-            )
+            advice = f'stop {state.id}, keep all files, and see "Quorum lost" in the manual'
         return (
             f'{address.id} has later data of this cluster, because {state.id} has lost the end of '
             f'its log: {advice}'

@@ -17,7 +17,6 @@ Nodes write batches only once the cluster uses release 2 (`consensual 2`) or lat
 """
 
 from collections.abc import Iterable
-from typing import Union
 
 from msgspec import json
 
@@ -32,7 +31,7 @@ MAX_LENGTH, MAX_SIZE = 256, 24 << 10
 An entry is never split: even a slow link must carry it in one message, over HTTP in one frame.
 """
 
-Proposal = Union[Command, OpenSession]
+Proposal = Command | OpenSession
 
 _encode = json.Encoder().encode
 _decode_actions = json.Decoder(list[str]).decode
@@ -42,7 +41,7 @@ def pack(
     payloads: Iterable[Proposal], max_length: int = MAX_LENGTH, max_size: int = MAX_SIZE
 ) -> list[Proposal]:
     """Return the payloads in the same order, with batches in the place of consecutive commands."""
-    groups: list[Union[list[Command], Proposal]] = []
+    groups: list[list[Command] | Proposal] = []
     group: list[Command] = []
     size, expected = 0, None
     for payload in payloads:

@@ -4,7 +4,6 @@ See `joint` for how one configuration follows another.
 """
 
 from collections.abc import Collection
-from typing import Optional
 
 from msgspec import Struct
 
@@ -80,7 +79,7 @@ class Configuration(Struct, frozen=True, array_like=True, gc=False):
         """All nodes that receive the log, without duplicates."""
         return tuple(dict.fromkeys(self.voters + self.outgoing + self.learners))
 
-    def find(self, node_id: NodeId) -> Optional[Member]:
+    def find(self, node_id: NodeId) -> Member | None:
         """Return the member with that id, or None.
 
         If a voter and a learner have the same id, return the voter.

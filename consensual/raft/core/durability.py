@@ -10,8 +10,6 @@ withheld until the write that it depends on is complete. Example of a follower::
     write 4 completes          entry 8 is acknowledged
 """
 
-from typing import Optional
-
 from consensual.raft.core.effects import Effects, HardState, Snapshot, Write
 from consensual.raft.core.events import RequestId
 from consensual.raft.core.log import Log
@@ -47,12 +45,12 @@ class Durability:
         self._last_number = 0
         # The index of the last entry that is durable when the write in progress completes. None if
         # no write is in progress.
-        self._write_ends_at: Optional[int] = None
+        self._write_ends_at: int | None = None
         self._hard_state_changed = False
         # The number of the latest write that contains the hard state.
         self._hard_state_number = 0
         # The first entry that the next write has to contain, if the log has changed.
-        self._dirty_from: Optional[int] = None
+        self._dirty_from: int | None = None
         self._snapshot_changed = False
         # The messages that are withheld, each with the number of the write that it waits for.
         self._requests: list[tuple[int, Request]] = []
@@ -136,8 +134,8 @@ class Durability:
         self._replies.append((0, call, reply))  # 0: waits for no write
 
     def begin_write(
-        self, log: Log, hard_state: HardState, snapshot: Optional[Snapshot], release: int = 1
-    ) -> Optional[Write]:
+        self, log: Log, hard_state: HardState, snapshot: Snapshot | None, release: int = 1
+    ) -> Write | None:
         """Return the next write, or None if one is in progress or nothing has changed.
 
         release: the release of this library that the cluster uses; see `Write.release`.

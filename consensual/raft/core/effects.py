@@ -4,7 +4,6 @@ The core does no I/O. The driver writes, sends and logs for it.
 """
 
 from collections.abc import Sequence
-from typing import Optional
 
 from msgspec import Struct, field
 
@@ -65,7 +64,7 @@ class Stored(Struct, frozen=True):
 
     hard_state: HardState
     entries: Sequence[Entry] = ()
-    snapshot: Optional[Snapshot] = None
+    snapshot: Snapshot | None = None
     first_index: int = 1
 
     @property
@@ -94,12 +93,12 @@ class Write(Struct, frozen=True):
     """
 
     number: int
-    hard_state: Optional[HardState] = None
-    first_index: Optional[int] = None
+    hard_state: HardState | None = None
+    first_index: int | None = None
     entries: Sequence[Entry] = ()
-    snapshot: Optional[Snapshot] = None
-    log_start: Optional[int] = None
-    release: Optional[int] = None
+    snapshot: Snapshot | None = None
+    log_start: int | None = None
+    release: int | None = None
 
 
 INFO, WARNING = 20, 30
@@ -127,12 +126,12 @@ class Effects(Struct):
     deadline: the time to report `DeadlineReached`; None for never.
     """
 
-    write: Optional[Write] = None
+    write: Write | None = None
     requests: list[Request] = field(default_factory=list)
     replies: list[tuple[RequestId, Reply]] = field(default_factory=list)
     reset: bool = False
-    restore_snapshot: Optional[Snapshot] = None
+    restore_snapshot: Snapshot | None = None
     first_committed_index: int = 0
     committed: Sequence[Entry] = ()
     log_messages: list[LogMessage] = field(default_factory=list)
-    deadline: Optional[float] = None
+    deadline: float | None = None

@@ -3,8 +3,6 @@
 The same initial state, random seed, events and times always give the same effects.
 """
 
-from typing import Optional, Union
-
 from msgspec import Struct
 
 from consensual.raft.core.configuration import Incarnation, NodeId
@@ -86,7 +84,7 @@ class RestoreRequested(Struct, frozen=True, tag=True):
     time: float
     data: bytes
     checksum: int
-    program: Optional[Program] = None
+    program: Program | None = None
 
 
 class LeaveRequested(Struct, frozen=True, tag=True):
@@ -105,7 +103,7 @@ class MemberProgram(Struct, frozen=True):
     is_held: the member was started with `hold`, so an operator decides when to upgrade.
     """
 
-    program: Optional[Program]
+    program: Program | None
     age: float = 0.0
     is_held: bool = False
 
@@ -121,17 +119,17 @@ class ProgramsReported(Struct, frozen=True, tag=True):
     reports: dict[Incarnation, MemberProgram]
 
 
-Event = Union[
-    RequestReceived,
-    ReplyReceived,
-    RequestFailed,
-    ConnectionLost,
-    DeadlineReached,
-    WriteCompleted,
-    SnapshotTaken,
-    SoloRequested,
-    RestoreRequested,
-    LeaveRequested,
-    ResetRequested,
-    ProgramsReported,
-]
+Event = (
+    RequestReceived
+    | ReplyReceived
+    | RequestFailed
+    | ConnectionLost
+    | DeadlineReached
+    | WriteCompleted
+    | SnapshotTaken
+    | SoloRequested
+    | RestoreRequested
+    | LeaveRequested
+    | ResetRequested
+    | ProgramsReported
+)

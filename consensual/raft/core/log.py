@@ -5,7 +5,7 @@ The log is kept in memory. See `durability` for what is written to the storage.
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
-from typing import Annotated, Optional, Union
+from typing import Annotated
 
 from msgspec import Meta, Struct, json
 
@@ -80,9 +80,9 @@ class Reconfiguration(Struct, frozen=True, array_like=True, gc=False, tag='confi
     configuration: Configuration
     request: str = ''
     failure: str = ''
-    founding: Optional[Founding] = None
+    founding: Founding | None = None
     detached: tuple[NodeId, ...] = ()
-    program: Optional[Program] = None
+    program: Program | None = None
 
     @property
     def peers_to_join(self) -> dict[NodeId, Address]:
@@ -97,7 +97,7 @@ class Reconfiguration(Struct, frozen=True, array_like=True, gc=False, tag='confi
         }
 
 
-Payload = Union[NoOp, OpenSession, Command, Reconfiguration]
+Payload = NoOp | OpenSession | Command | Reconfiguration
 
 
 class Entry(Struct, frozen=True, array_like=True, gc=False):

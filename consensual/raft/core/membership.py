@@ -5,7 +5,6 @@ does.
 """
 
 from math import inf
-from typing import Optional
 
 from consensual.raft.core import bootstrap, joint, learners, replication, terms, transfer
 from consensual.raft.core.commitment import has_committed_in_own_term
@@ -100,7 +99,7 @@ def is_begun(state: State, leader: Leader, request: str) -> bool:
     return any(entry.change.request == request for entry in state.configurations)
 
 
-def refuse_change(state: State, leader: Leader, request: ChangeMembership) -> Optional[Refused]:
+def refuse_change(state: State, leader: Leader, request: ChangeMembership) -> Refused | None:
     """Return why the leader cannot begin the change, or None if it can."""
     if request.request in leader.failed_changes:
         return Refused(*leader.failed_changes[request.request])
@@ -126,7 +125,7 @@ def refuse_change(state: State, leader: Leader, request: ChangeMembership) -> Op
     return _refuse_detachment(state, leader, request)
 
 
-def _refuse_non_member(state: State, request: ChangeMembership) -> Optional[Refused]:
+def _refuse_non_member(state: State, request: ChangeMembership) -> Refused | None:
     """Return why a node that is not a member cannot request the change, or None if it can.
 
     It can only request to be attached itself, and not if an operator has detached it.
@@ -163,7 +162,7 @@ def is_changing(state: State, leader: Leader, request: ChangeMembership) -> bool
     )
 
 
-def _refuse_attachment(state: State, request: ChangeMembership) -> Optional[Refused]:
+def _refuse_attachment(state: State, request: ChangeMembership) -> Refused | None:
     if not state.is_open:
         obstacles = '; '.join(bootstrap.find_obstacles(state))
         return _refused(
@@ -186,9 +185,7 @@ def _refuse_attachment(state: State, request: ChangeMembership) -> Optional[Refu
     return None
 
 
-def _refuse_detachment(
-    state: State, leader: Leader, request: ChangeMembership
-) -> Optional[Refused]:
+def _refuse_detachment(state: State, leader: Leader, request: ChangeMembership) -> Refused | None:
     missing = state.latest_configuration.change.peers_to_join
     for node_id in request.detach:
         # A node that a new cluster still waits for can be detached, too; see `bootstrap`.

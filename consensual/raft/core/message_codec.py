@@ -40,16 +40,16 @@ _reply_decoders: Mapping[type, Callable[[bytes], Reply]] = {
     type_: msgspec.msgpack.Decoder(reply_type).decode for type_, reply_type in _REPLY_TYPES.items()
 }
 
-to_msgpack: Callable[[Union[Request, Reply]], bytes] = msgspec.msgpack.Encoder().encode
+to_msgpack: Callable[[Request | Reply], bytes] = msgspec.msgpack.Encoder().encode
 """Return the message as msgpack."""
 
 
-def encode(message: Union[Request, Reply]) -> Any:
+def encode(message: Request | Reply) -> Any:
     """Return the message as a dict of JSON types."""
     return msgspec.to_builtins(message)
 
 
-def decode_request(kind: Any, message: Any) -> Union[Request, Refused]:
+def decode_request(kind: Any, message: Any) -> Request | Refused:
     """Decode a received request from a dict. `kind` is the number of its `MessageKind`.
 
     Returns the refusal to reply with if the sender has another protocol version. The version is
@@ -65,7 +65,7 @@ def decode_request(kind: Any, message: Any) -> Union[Request, Refused]:
     return _checked(_convert(message, request_type))
 
 
-def decode_request_from_msgpack(kind: int, data: bytes) -> Union[Request, Refused]:
+def decode_request_from_msgpack(kind: int, data: bytes) -> Request | Refused:
     """Decode a received request from msgpack, like `decode_request`, but faster."""
     try:
         request = _request_decoders[kind](data)

@@ -15,7 +15,7 @@ does not know the new type, so the call fails. If that matters, check `state.rel
 
 from collections.abc import Mapping
 from enum import IntEnum
-from typing import ClassVar, Optional, Union, get_args
+from typing import ClassVar, get_args
 
 from msgspec import Struct, field
 
@@ -170,7 +170,7 @@ class Propose(Struct, frozen=True):
 
     kind: ClassVar[MessageKind] = MessageKind.PROPOSE
     route: Route
-    payloads: list[Union[Command, OpenSession]]
+    payloads: list[Command | OpenSession]
     version: int = PROTOCOL_VERSION
 
 
@@ -200,7 +200,7 @@ class ChangeMembership(Struct, frozen=True):
     attach: list[Address] = []
     detach: list[NodeId] = []
     timeout: float = 0.0
-    program: Optional[Program] = None
+    program: Program | None = None
     version: int = PROTOCOL_VERSION
 
 
@@ -265,20 +265,20 @@ class GetReport(Struct, frozen=True):
     version: int = PROTOCOL_VERSION
 
 
-Request = Union[
-    AppendEntries,
-    RequestVote,
-    RequestPreVote,
-    TimeoutNow,
-    Inquire,
-    Propose,
-    ReadIndex,
-    ChangeMembership,
-    TransferLeadership,
-    InstallSnapshot,
-    Discover,
-    GetReport,
-]
+Request = (
+    AppendEntries
+    | RequestVote
+    | RequestPreVote
+    | TimeoutNow
+    | Inquire
+    | Propose
+    | ReadIndex
+    | ChangeMembership
+    | TransferLeadership
+    | InstallSnapshot
+    | Discover
+    | GetReport
+)
 
 
 class AppendEntriesReply(Struct, frozen=True, tag='append_entries'):
@@ -349,7 +349,7 @@ class InquireReply(Struct, frozen=True, tag='inquire'):
     route: Route
     is_empty: bool
     cluster_id: str = ''
-    program: Optional[Program] = None
+    program: Program | None = None
     version: int = PROTOCOL_VERSION
 
 
@@ -369,7 +369,7 @@ class DiscoverReply(Struct, frozen=True, tag='discover'):
     is_member: bool = False
     is_founded: bool = False
     peers: list[NodeId] = []
-    program: Optional[Program] = None
+    program: Program | None = None
     version: int = PROTOCOL_VERSION
 
 
@@ -411,18 +411,18 @@ class Refused(Struct, frozen=True, tag='refused'):
     version: int = PROTOCOL_VERSION
 
 
-Reply = Union[
-    AppendEntriesReply,
-    WriteInProgress,
-    InstallSnapshotReply,
-    VoteReply,
-    InquireReply,
-    DiscoverReply,
-    ReadIndexReply,
-    ReportReply,
-    Accepted,
-    Refused,
-]
+Reply = (
+    AppendEntriesReply
+    | WriteInProgress
+    | InstallSnapshotReply
+    | VoteReply
+    | InquireReply
+    | DiscoverReply
+    | ReadIndexReply
+    | ReportReply
+    | Accepted
+    | Refused
+)
 
 
 class Reason:

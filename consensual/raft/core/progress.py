@@ -6,7 +6,6 @@ See `replication` for the rules that use it. All times are seconds of the leader
 from dataclasses import InitVar, dataclass, field
 from enum import Enum
 from math import inf
-from typing import Optional
 
 from consensual.raft.core.configuration import Member
 from consensual.raft.core.effects import Snapshot
@@ -174,11 +173,11 @@ class Progress:
     awaited_commit: int = 0
     needs_message: bool = True
     can_probe: bool = True
-    outgoing: Optional[OutgoingSnapshot] = None
-    round: Optional[CatchUpRound] = None
+    outgoing: OutgoingSnapshot | None = None
+    round: CatchUpRound | None = None
     is_caught_up: bool = False
     catch_up_deadline: float = inf
-    removed_at: Optional[int] = None
+    removed_at: int | None = None
     answering_as: str = ''
     answering_since: float = field(init=False)
     refused_incarnation: str = ''
@@ -234,7 +233,7 @@ class Progress:
         if self.flow is Flow.REPLICATE:
             self.probe_from(self.match_index + 1)
 
-    def skip_compacted(self, first_index: int, snapshot: Optional[Snapshot]) -> None:
+    def skip_compacted(self, first_index: int, snapshot: Snapshot | None) -> None:
         """Continue after the compacted entries, as the next entry for the peer is one of them (§7).
 
         If the peer is being sent a snapshot, it is too old: send the latest snapshot. Otherwise

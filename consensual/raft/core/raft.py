@@ -7,7 +7,7 @@ The rules themselves are in other modules; the package's docstring lists them.
 from collections.abc import Callable, Mapping
 from math import inf
 from random import Random  # the type; instances are injected
-from typing import Any, Generic, Optional, TypeVar
+from typing import Any, Generic, TypeVar
 
 from msgspec import Struct
 
@@ -95,7 +95,7 @@ class Raft:
         *,
         settings: Settings,
         random: Random,
-        stored: Optional[Stored] = None,
+        stored: Stored | None = None,
         commit_index: int = 0,
         now: float,
     ) -> None:
@@ -209,7 +209,7 @@ class Raft:
                 if is_due and not election.postpone_after_stall(state, role):
                     prevote.handle_election_timeout(state)
 
-    def _deadline(self) -> Optional[float]:
+    def _deadline(self) -> float | None:
         """Return when this node has to act without another event; None for never."""
         state = self.state
         role = state.role
@@ -233,7 +233,7 @@ class Raft:
             learners.join_cluster(state, request)
         return REQUEST_RULES[type(request)].handle_request(state, call, request)
 
-    def _handle_reply(self, request: Request, reply: Optional[Reply]) -> None:
+    def _handle_reply(self, request: Request, reply: Reply | None) -> None:
         state = self.state
         # Nodes that are not members send these two requests, and would always fail the check below.
         is_unchecked = isinstance(request, (Discover, ChangeMembership))

@@ -6,7 +6,6 @@ committed, and `snapshots` for peers that need entries that were compacted away.
 
 from collections.abc import Sequence
 from math import inf
-from typing import Optional
 
 from consensual.raft.core import departure, terms
 from consensual.raft.core.configuration import VoterGroups
@@ -238,7 +237,7 @@ def _send_one(state: State, leader: Leader, progress: Progress) -> None:
 
 def find_progress(
     state: State, request: AppendEntries | InstallSnapshot
-) -> Optional[tuple[Leader, Progress]]:
+) -> tuple[Leader, Progress] | None:
     """Return this leader and the progress of the peer that the request was sent to.
 
     Return None if the reply is out of date: this node does not lead in the request's term any

@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from math import inf
-from typing import ClassVar, Literal, Optional, Union
+from typing import ClassVar, Literal
 
 from consensual.raft.core.configuration import Address, Incarnation, Member, NodeId
 from consensual.raft.core.events import RequestId
@@ -41,8 +41,8 @@ class Follower:
     name: ClassVar[RoleName] = 'follower'
     election_deadline: float
     since: float
-    leader: Optional[NodeId] = None
-    last_heard_at: Optional[float] = None
+    leader: NodeId | None = None
+    last_heard_at: float | None = None
     has_postponed_election: bool = False
 
 
@@ -169,13 +169,13 @@ class Leader:
     last_message_number: int = 0
     new_reads: list[tuple[RequestId, ReadIndex]] = field(default_factory=list)
     unconfirmed_reads: deque[tuple[int, int, RequestId, ReadIndex]] = field(default_factory=deque)
-    attachment: Optional[PendingAttachment] = None
-    detachment: Optional[PendingDetachment] = None
+    attachment: PendingAttachment | None = None
+    detachment: PendingDetachment | None = None
     failed_changes: dict[str, tuple[str, str]] = field(default_factory=dict)
-    transfer: Optional[Transfer] = None
+    transfer: Transfer | None = None
     outdated: set[NodeId] = field(default_factory=set)
-    upgrade: Optional[tuple[str, Program]] = None
-    handover_deadline: Optional[float] = None
+    upgrade: tuple[str, Program] | None = None
+    handover_deadline: float | None = None
 
 
-Role = Union[Detached, Follower, PreCandidate, Candidate, Leader]
+Role = Detached | Follower | PreCandidate | Candidate | Leader

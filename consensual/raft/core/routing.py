@@ -5,8 +5,6 @@ it may come from another cluster, whose terms mean nothing here. The protocol ve
 earlier, in `message_codec.decode_request`.
 """
 
-from typing import Optional
-
 from msgspec.structs import replace
 
 from consensual.raft.core.configuration import Incarnation, NodeId
@@ -25,7 +23,7 @@ from consensual.raft.core.messages import (
 from consensual.raft.core.state import State
 
 
-def check_route(state: State, request: Request) -> Optional[Refused]:
+def check_route(state: State, request: Request) -> Refused | None:
     """Return the refusal of a request that was sent to another node, cluster or incarnation.
 
     Returns None if this node has to handle the request. A node that lost its data has a new
@@ -90,7 +88,7 @@ def is_member(state: State, route: Route) -> bool:
     )
 
 
-def check_membership(state: State, request: RequestVote | RequestPreVote) -> Optional[Refused]:
+def check_membership(state: State, request: RequestVote | RequestPreVote) -> Refused | None:
     """Return the refusal of a sender that was removed from the cluster, or None.
 
     The sender names the position of its latest configuration. If the committed configuration here

@@ -12,7 +12,7 @@ from collections import OrderedDict
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import Enum, auto
-from typing import Generic, Optional, TypeVar
+from typing import Generic, TypeVar
 
 from consensual.raft.core.log import Command, payload_count
 
@@ -113,7 +113,7 @@ class Sessions(Generic[Outcome]):
         """Add a session from a snapshot. Call this for the least recently used one first."""
         self._sessions[session_id] = Session(lowest, outcomes)
 
-    def find(self, command: Command) -> Optional[Session[Outcome]]:
+    def find(self, command: Command) -> Session[Outcome] | None:
         """Return the session of a command, or None if the command must not be applied.
 
         If the session has an outcome for the command already, this is a retry: the caller must use
@@ -135,7 +135,7 @@ class Sessions(Generic[Outcome]):
         last = command.sequence + payload_count(command) - 1
         return session if last >= session.lowest_pending else None
 
-    def rejection_of(self, command: Command) -> Optional[Rejection]:
+    def rejection_of(self, command: Command) -> Rejection | None:
         """Return why a single command is not applied, or None. Call `find` with its entry first."""
         session = self._sessions.get(command.session)
         if session is None:

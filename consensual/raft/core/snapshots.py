@@ -4,7 +4,6 @@ The driver encodes the data of a snapshot. See `replication` for how entries are
 """
 
 from bisect import bisect_left
-from typing import Optional
 from zlib import crc32
 
 from consensual.raft.core import departure, replication, terms
@@ -87,7 +86,7 @@ def _is_before_programs(state: State, index: int) -> bool:
     )
 
 
-def _size(snapshot: Optional[Snapshot]) -> int:
+def _size(snapshot: Snapshot | None) -> int:
     return len(snapshot.data) if snapshot is not None else 0
 
 

@@ -6,7 +6,6 @@ last member, or erase its data. See `membership` for changes that the cluster ag
 """
 
 from hashlib import sha256
-from typing import Optional
 
 from msgspec.structs import replace
 
@@ -100,7 +99,7 @@ def create_cluster(state: State, change: Reconfiguration) -> None:
     election.become_leader(state)
 
 
-def _own_program(state: State) -> Optional[Program]:
+def _own_program(state: State) -> Program | None:
     """Return this node's program, as the first configuration of a new cluster records it."""
     own = state.settings.program
     return None if own is None else extend(None, own)

@@ -5,7 +5,6 @@ The methods of `State` only keep its fields consistent with each other.
 
 from hashlib import sha256
 from random import Random  # the type; instances are injected
-from typing import Optional
 
 from msgspec import Struct, field
 from msgspec.structs import replace
@@ -75,7 +74,7 @@ class Settings(Struct, frozen=True):
     chunk_limit: int = 1 << 15
     chunks_in_flight: int = 8
     peers: tuple[Address, ...] = ()
-    program: Optional[Program] = None
+    program: Program | None = None
     is_held: bool = False
     session_limit: int = CAPACITY
     result_limit: int = 1 << 24
@@ -242,7 +241,7 @@ class State:
         *,
         settings: Settings,
         random: Random,
-        stored: Optional[Stored],
+        stored: Stored | None,
         commit_index: int = 0,
         now: float,
     ) -> None:
@@ -255,7 +254,7 @@ class State:
         self.discovery, self.discovery_deadline = Discovery(), now
         self.obstacles: list[str] = []
         self.snapshot = stored.snapshot if stored is not None else None
-        self.incoming_snapshot: Optional[IncomingSnapshot] = None
+        self.incoming_snapshot: IncomingSnapshot | None = None
         self.log = _recovered_log(stored) if stored is not None else Log()
         self.durability = Durability(self.log.last_index)
         self.commit_index = min(max(commit_index, self.snapshot_index), self.log.last_index)
@@ -277,7 +276,7 @@ class State:
             self.is_attached = hard_state.is_attached
             self.awaits_readmission = hard_state.awaits_readmission
             self.current_term = hard_state.current_term
-            self.voted_for: Optional[tuple[NodeId, Incarnation]] = (
+            self.voted_for: tuple[NodeId, Incarnation] | None = (
                 (hard_state.voted_for, hard_state.voted_incarnation)
                 if hard_state.voted_for
                 else None
@@ -497,7 +496,7 @@ class State:
     # roles
 
     @property
-    def leader(self) -> Optional[NodeId]:
+    def leader(self) -> NodeId | None:
         """The leader of the current term, as far as this node knows; None if unknown."""
         match self.role:
             case Leader():

@@ -1,7 +1,5 @@
 """Terms: a node adopts a later term, and follows the leader of its term (§5.1, §5.2)."""
 
-from typing import Optional
-
 from consensual.raft.core.configuration import NodeId
 from consensual.raft.core.events import RequestId
 from consensual.raft.core.messages import Reason, Refused, Route
@@ -18,7 +16,7 @@ def observe_term(state: State, term: int) -> None:
 
 
 def become_follower(
-    state: State, leader: Optional[NodeId] = None, last_heard_at: Optional[float] = None
+    state: State, leader: NodeId | None = None, last_heard_at: float | None = None
 ) -> None:
     """Become a follower. A former leader refuses the reads that it has not replied to yet.
 

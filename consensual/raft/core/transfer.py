@@ -4,8 +4,6 @@ The leader stops accepting commands, waits until the target has its whole log, a
 TimeoutNow. The target starts an election at once, which it normally wins.
 """
 
-from typing import Optional
-
 from consensual.raft.core import departure, election, terms
 from consensual.raft.core.configuration import NodeId
 from consensual.raft.core.events import RequestId
@@ -54,7 +52,7 @@ def _refuse(state: State, call: RequestId, text: str) -> None:
     state.durability.reply_now(call, Refused(TransferFailed.__name__, text))
 
 
-def find_voter(state: State, leader: Leader, node_id: NodeId) -> Optional[Progress]:
+def find_voter(state: State, leader: Leader, node_id: NodeId) -> Progress | None:
     """Return the progress of the voter with that id, or None if there is no such peer."""
     return next(
         (
@@ -66,7 +64,7 @@ def find_voter(state: State, leader: Leader, node_id: NodeId) -> Optional[Progre
     )
 
 
-def best_successor(state: State, leader: Leader) -> Optional[Progress]:
+def best_successor(state: State, leader: Leader) -> Progress | None:
     """Return the voter that can take over soonest, or None if there is no other voter.
 
     Prefer voters that receive entries normally, then those that replied within an election

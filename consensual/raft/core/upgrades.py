@@ -6,7 +6,6 @@ programs they run, and passes the answers to `handle_reports`.
 """
 
 from collections.abc import Collection
-from typing import Optional
 
 from msgspec.structs import replace
 
@@ -62,11 +61,11 @@ def handle_reports(state: State, event: ProgramsReported) -> None:
 
 
 def choose_program(
-    used: Optional[Program],
+    used: Program | None,
     reports: Collection[MemberProgram],
-    requested: Optional[Program],
+    requested: Program | None,
     environment: str = '',
-) -> Optional[Program]:
+) -> Program | None:
     """Return the program that has to come into use now; None if none has to.
 
     - The user's part of a program comes into use as soon as all members have it.
@@ -93,7 +92,7 @@ def choose_program(
     return target if target != used else None
 
 
-def describe(program: Optional[Program]) -> str:
+def describe(program: Program | None) -> str:
     """Return the release and the changes of a program as readable text."""
     if program is None:
         return 'consensual 1'

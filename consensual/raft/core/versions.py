@@ -21,7 +21,6 @@ command is called. The log keeps naming the command, so that its types never cha
 
 from collections.abc import Collection
 from functools import lru_cache
-from typing import Optional
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -54,7 +53,7 @@ class Program(Struct, frozen=True, array_like=True, gc=False):
 
 
 @lru_cache(16)
-def changes_of(program: Optional[Program]) -> frozenset[str]:
+def changes_of(program: Program | None) -> frozenset[str]:
     """Return `Context.changes`: the user's changes, and `consensual N` for each release from 2."""
     if program is None:
         return frozenset()
@@ -62,7 +61,7 @@ def changes_of(program: Optional[Program]) -> frozenset[str]:
     return frozenset([*releases, *program.changes])
 
 
-def find_missing(program: Optional[Program], used: Optional[Program]) -> str:
+def find_missing(program: Program | None, used: Program | None) -> str:
     """Return a readable name of something that `used` has and `program` lacks; '' if nothing."""
     if used is None or program == used:
         return ''
@@ -73,19 +72,19 @@ def find_missing(program: Optional[Program], used: Optional[Program]) -> str:
     return compatibility.find_missing(program.shape, used.shape)
 
 
-def find_incompatible(program: Optional[Program], used: Optional[Program]) -> str:
+def find_incompatible(program: Program | None, used: Program | None) -> str:
     """Like `find_missing`, but only what keeps a node with `program` from running."""
     return find_missing(program and _with_commands(program, used), used)
 
 
-def _with_commands(program: Program, used: Optional[Program]) -> Program:
+def _with_commands(program: Program, used: Program | None) -> Program:
     """Return `program` as if it had the commands in use that it can run without."""
     if used is None or program.release < OPTIONAL_COMMANDS:
         return program
     return replace(program, shape=compatibility.add_commands(program.shape, used.shape))
 
 
-def extend(used: Optional[Program], program: Program) -> Program:
+def extend(used: Program | None, program: Program) -> Program:
     """Return the record to write to the log when `program` comes into use after `used`.
 
     The result equals `used` if `program` adds nothing to it; see `shapes.begin_use`.
@@ -99,7 +98,7 @@ def extend(used: Optional[Program], program: Program) -> Program:
 
 
 @lru_cache(16)
-def has_all(used: Optional[Program], program: Optional[Program]) -> bool:
+def has_all(used: Program | None, program: Program | None) -> bool:
     """Return whether `used`, the program in use, has everything that `program` has."""
     if used is None or program is None:
         return used is program
@@ -107,8 +106,8 @@ def has_all(used: Optional[Program], program: Optional[Program]) -> bool:
 
 
 def smallest(
-    programs: Collection[Program], used: Optional[Program], environment: str = ''
-) -> Optional[Program]:
+    programs: Collection[Program], used: Program | None, environment: str = ''
+) -> Program | None:
     """Return the program that all `programs` contain, with the lowest of their releases.
 
     It has the commands that all of them have, and those in use. The rest comes from the program

@@ -16,7 +16,7 @@ steps, but without step 1, and no further write begins.
 import logging
 from asyncio import AbstractEventLoop, Task, get_running_loop, wait
 from collections.abc import Callable, Coroutine
-from typing import Any, Optional
+from typing import Any
 
 from consensual._host.owning_loop import HomeLoop, wrong_loop_error
 from consensual.raft.core.state import State
@@ -83,7 +83,7 @@ class Lifecycle:
         name: str,
         make_run: Callable[[AbstractEventLoop], Run],
         *,
-        loop: Optional[AbstractEventLoop],
+        loop: AbstractEventLoop | None,
         logger: logging.Logger,
         on_end: Callable[[], None],
     ) -> None:
@@ -93,18 +93,18 @@ class Lifecycle:
         self._given_loop = loop
         self._logger = logger
         self._on_end = on_end
-        self.run: Optional[Run] = None
-        self._start_task: Optional[Task[None]] = None
-        self._shutdown_task: Optional[Task[None]] = None
-        self._stopped_by: Optional[ConsensualError] = None
+        self.run: Run | None = None
+        self._start_task: Task[None] | None = None
+        self._shutdown_task: Task[None] | None = None
+        self._stopped_by: ConsensualError | None = None
 
     @property
-    def failure(self) -> Optional[ConsensualError]:
+    def failure(self) -> ConsensualError | None:
         """The error that ended the last run; None if it was ended by `stop`."""
         return None if isinstance(self._stopped_by, NodeStopped) else self._stopped_by
 
     @property
-    def state(self) -> Optional[State]:
+    def state(self) -> State | None:
         """The state of the Raft core; None if the node is not running."""
         return self.run.runtime.state if self.run is not None else None
 

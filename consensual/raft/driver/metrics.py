@@ -8,7 +8,6 @@ processes the events of one iteration of the event loop together.
 from asyncio import get_running_loop
 from collections import deque
 from collections.abc import Callable
-from typing import Optional
 
 from msgspec import Struct
 from yarl import URL
@@ -47,7 +46,7 @@ class PeerMetrics(Struct, frozen=True):
     lag: int
     in_flight: int
     seconds_since_reply: float
-    snapshot_progress: Optional[float] = None
+    snapshot_progress: float | None = None
 
 
 @with_old_names
@@ -66,14 +65,14 @@ class NodeMetrics(Struct, frozen=True):
     """
 
     election_timeout: float
-    seconds_since_leader: Optional[float] = None
+    seconds_since_leader: float | None = None
     is_commit_index_current: bool = False
     log_entries: int = 0
     snapshot_size: int = 0
     peers: tuple[PeerMetrics, ...] = ()
 
 
-def measure_node(state: Optional[State], election_timeout: float, now: float) -> NodeMetrics:
+def measure_node(state: State | None, election_timeout: float, now: float) -> NodeMetrics:
     """Return the measurements of a node.
 
     state: the state of the Raft core; None if the node is not running.
@@ -82,7 +81,7 @@ def measure_node(state: Optional[State], election_timeout: float, now: float) ->
     if state is None:
         return NodeMetrics(election_timeout)
     log = state.log
-    silence: Optional[float] = None
+    silence: float | None = None
     peers: tuple[PeerMetrics, ...] = ()
     match state.role:
         case Leader() as role:
@@ -136,7 +135,7 @@ class MetricsReporter(RunPart):
     def __init__(self, applier: Applier) -> None:
         self.observers: list[Observer] = []
         self._applier = applier
-        self._term: Optional[int] = None
+        self._term: int | None = None
         self._last_index = 0
         # Groups of entries in log order, each as (last index, count, time). `_appended`: not yet
         # committed, with the time of the append. `_committed`: not yet applied, with the time of
@@ -144,7 +143,7 @@ class MetricsReporter(RunPart):
         self._appended: deque[tuple[int, int, float]] = deque()
         self._committed: deque[tuple[int, int, float]] = deque()
 
-    def add(self, observer: Observer, state: Optional[State]) -> Callable[[], None]:
+    def add(self, observer: Observer, state: State | None) -> Callable[[], None]:
         """Register an observer. Return a function that unregisters it.
 
         state: the state of the Raft core; None if the node is not running.
@@ -159,7 +158,7 @@ class MetricsReporter(RunPart):
 
         return unregister
 
-    def begin(self, state: Optional[State]) -> None:
+    def begin(self, state: State | None) -> None:
         """Report only what happens after `state`, which is None if the node is about to start."""
         self._term = None if state is None else state.current_term
         self._last_index = 0 if state is None else state.log.last_index

@@ -4,7 +4,7 @@ See `membership` for how changes are requested from the leader.
 """
 
 from collections.abc import Awaitable, Collection, Coroutine
-from typing import Any, Optional
+from typing import Any
 
 from yarl import URL
 
@@ -157,7 +157,7 @@ class Operations:
         await self._applier.call_between_commands(lambda: None)
         await run.runtime.until_durable()  # raises if the state machine could not be reset
 
-    async def transfer_leadership(self, url: Optional[AnyURL] = None) -> None:
+    async def transfer_leadership(self, url: AnyURL | None = None) -> None:
         """Transfer leadership to another voter. See `Node.transfer_leadership`.
 
         Raises `InvalidAddress`, `UnknownMember`, `TransferFailed`, `NoLeader`, `NotMember` and
@@ -259,7 +259,7 @@ class Operations:
         return await run.verifier.verify(check_timeout(timeout), only_small=only_small)
 
     @property
-    def latest_verification(self) -> Optional[Verification]:
+    def latest_verification(self) -> Verification | None:
         """The latest result of `verify` on this node; None if another node has verified later."""
         run = self._lifecycle.run
         return None if run is None else run.member_reports.verification
@@ -304,7 +304,7 @@ async def _await_completion(completion: Awaitable[None], name: str) -> None:
         raise OutcomeUnknown(f'{name} has begun, and may or may not complete: {error}') from error
 
 
-async def as_text(call: Coroutine[Any, Any, Any]) -> Optional[str]:
+async def as_text(call: Coroutine[Any, Any, Any]) -> str | None:
     """Await the call. Return None if it succeeded, else the text of its error."""
     try:
         await call

@@ -10,7 +10,7 @@ from collections import defaultdict
 from collections.abc import Callable, Mapping
 from functools import partial
 from math import ceil
-from typing import Any, Optional
+from typing import Any
 
 from msgspec import Struct
 from yarl import URL
@@ -129,7 +129,7 @@ LATENESS = 8
 
 The leader's core still uses a late reply, and decides by itself when it sends entries again."""
 
-OnReply = Callable[[Request, Optional[Reply]], None]
+OnReply = Callable[[Request, Reply | None], None]
 """Called with a request and its reply, or None if there is no reply."""
 
 
@@ -257,7 +257,7 @@ class PeerClient:
         self, call: '_Call', decode: Callable[[Request, Any], Reply], data: Any
     ) -> None:
         """Decode a reply and pass it on. `data` is an error instead if there was no reply."""
-        reply: Optional[Reply] = None
+        reply: Reply | None = None
         if isinstance(data, ConsensualError):
             self._logger.debug('no reply from %s: %s', call.url, data)
             self.failures[call.request.route.receiver] = str(data)
@@ -270,7 +270,7 @@ class PeerClient:
                 self._logger.warning('invalid reply from %s: %s', call.url, error)
         self._answer(call, reply)
 
-    def _answer(self, call: '_Call', reply: Optional[Reply]) -> None:
+    def _answer(self, call: '_Call', reply: Reply | None) -> None:
         """Call the callback, unless it was called already or the node stops."""
         if call.timer is not None:
             call.timer.cancel()
@@ -287,6 +287,6 @@ class _Call(Struct):
 
     request: Request
     url: URL
-    on_reply: Optional[OnReply]
-    timer: Optional[TimerHandle] = None
+    on_reply: OnReply | None
+    timer: TimerHandle | None = None
     is_late: bool = False

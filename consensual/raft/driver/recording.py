@@ -4,7 +4,7 @@ See `consensual.testing.TraceRecorder` for a recorder that writes them to a file
 """
 
 from random import Random
-from typing import Optional, Protocol
+from typing import Protocol
 
 from msgspec import Struct
 
@@ -28,7 +28,7 @@ class InitialState(Struct, frozen=True):
     address: Address
     settings: Settings
     seed: int
-    stored: Optional[Stored]
+    stored: Stored | None
     now: float
 
     def make(self) -> Raft:

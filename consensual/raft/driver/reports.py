@@ -6,7 +6,7 @@ They show an operator the whole cluster. No rule of Raft depends on them.
 from asyncio import AbstractEventLoop, Future, wait
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Any, Optional
+from typing import Any
 
 from msgspec import MsgspecError, Struct, field, json, to_builtins
 from msgspec.structs import replace
@@ -55,7 +55,7 @@ class ActivityCounter:
     ) -> None:
         self._loop = loop
         self._observe = observe
-        self._unregister: Optional[Callable[[], None]] = None
+        self._unregister: Callable[[], None] | None = None
         self._read_at = 0.0
         self._commands = self._commits = 0
         self._commit_seconds = 0.0
@@ -205,12 +205,12 @@ class MemberReport(Struct, frozen=True):
     status: dict[str, Any] = field(default_factory=dict)
     metrics: dict[str, Any] = field(default_factory=dict)
     digests: dict[int, StateDigest] = field(default_factory=dict)
-    verification: Optional[dict[str, Any]] = None
+    verification: dict[str, Any] | None = None
     activity: dict[str, Any] = field(default_factory=dict)
-    memory: Optional[int] = None
-    disk_used: Optional[int] = None
-    disk_free: Optional[int] = None
-    program: Optional[Program] = None
+    memory: int | None = None
+    disk_used: int | None = None
+    disk_free: int | None = None
+    program: Program | None = None
     age: float = 0.0
     is_held: bool = False
 
@@ -235,7 +235,7 @@ class MemberReports:
     def __init__(self, runtime: RaftRuntime) -> None:
         self._runtime = runtime
         self.digests: dict[int, StateDigest] = {}
-        self.verification: Optional[Verification] = None
+        self.verification: Verification | None = None
         self.latest: Mapping[Member, MemberReport] = {}
         self.rounds = 0
         self._started_at = runtime.loop.time()
@@ -297,12 +297,12 @@ class MemberReports:
         return self.latest
 
 
-def _set_reply(future: 'Future[Optional[Reply]]', _: Request, reply: Optional[Reply]) -> None:
+def _set_reply(future: 'Future[Reply | None]', _: Request, reply: Reply | None) -> None:
     if not future.done():
         future.set_result(reply)
 
 
-def _read_reply(future: 'Future[Optional[Reply]]') -> MemberReport:
+def _read_reply(future: 'Future[Reply | None]') -> MemberReport:
     reply = future.result() if future.done() else None
     match reply:
         case ReportReply(report=report):

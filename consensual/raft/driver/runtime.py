@@ -18,7 +18,7 @@ from collections.abc import Callable, Sequence
 from contextvars import copy_context
 from functools import partial
 from random import Random
-from typing import Any, Optional, Union
+from typing import Any
 
 from consensual._host.scheduling import Timer
 from consensual._host.takeover import take_over
@@ -89,7 +89,7 @@ class RaftRuntime:
         peers: PeerClient,
         storage: Storage,
         applier: Applier,
-        recorder: Optional[Recorder],
+        recorder: Recorder | None,
         metrics_reporter: MetricsReporter,
         logger: logging.Logger,
         on_change: Callable[[], None],
@@ -110,18 +110,18 @@ class RaftRuntime:
         self._on_change = on_change
         self._on_failure = on_failure
         self._peers = peers
-        self._raft: Union[Raft, RecordedRaft]  # created by `start`, before any other call
+        self._raft: Raft | RecordedRaft  # created by `start`, before any other call
         self._inbox: list[Event] = []
         self._reply_callbacks: dict[int, Callable[[Reply], None]] = {}
         self._last_request_id = 0
         self._until_durable: list[tuple[int, Future[None]]] = []  # (write number, its waiter)
         self._is_scheduled = False
         self._timer = Timer(loop, self._reach_deadline)
-        self._writing: Optional[Future[None]] = None
-        self._staging: Optional[Future[None]] = None
+        self._writing: Future[None] | None = None
+        self._staging: Future[None] | None = None
         self._published_status: object = None
         self._peer_urls_key: object = None
-        self._stopped_by: Optional[ConsensualError] = None
+        self._stopped_by: ConsensualError | None = None
 
     # Start and stop.
 
@@ -151,7 +151,7 @@ class RaftRuntime:
             self.applier.expect_snapshot(stored.snapshot)
         self.schedule()
 
-    def _check_stored(self, stored: Stored) -> Optional[Stored]:
+    def _check_stored(self, stored: Stored) -> Stored | None:
         """Return the data if they are this node's; None for an empty storage of another node."""
         me = self.address
         owner = stored.hard_state.node_id or me.id  # '' if the storage does not name its owner
@@ -170,7 +170,7 @@ class RaftRuntime:
             )
         return stored
 
-    async def stop(self, error: Optional[ConsensualError] = None) -> None:
+    async def stop(self, error: ConsensualError | None = None) -> None:
         """Fail waiting calls, write the rest of the log, and close the storage. See `lifecycle`."""
         is_orderly = self._stopped_by is None  # after an error, nothing more may be written
         self._stop_turns(error or NodeStopped('the node was stopped'))
@@ -225,7 +225,7 @@ class RaftRuntime:
         self._check_applied()
         await result_of(self._storage.close())
 
-    def measure_disk(self) -> Optional[tuple[int, int]]:
+    def measure_disk(self) -> tuple[int, int] | None:
         """Return how much of the disk is used and free; see `MeasuredStorage`."""
         return self._storage.measure_disk() if isinstance(self._storage, MeasuredStorage) else None
 
@@ -359,7 +359,7 @@ class RaftRuntime:
         else:
             self._send_request(request, on_reply)
 
-    def find_leader(self) -> Optional[Member]:
+    def find_leader(self) -> Member | None:
         """Return the leader, or None if no leader is known or its address is not known."""
         state = self.state
         if state.leader is None:
@@ -440,7 +440,7 @@ class RaftRuntime:
             self._peers.set_urls(peer_urls(self.state))
         self._peers.call(request, on_reply)
 
-    def _handle_reply(self, request: Request, reply: Optional[Reply]) -> None:
+    def _handle_reply(self, request: Request, reply: Reply | None) -> None:
         reason = self._peers.failures.get(request.route.receiver, '')
         self.add_event(ReplyReceived(request, reply) if reply else RequestFailed(request, reason))
 

@@ -2,7 +2,7 @@
 
 from asyncio import Queue
 from collections.abc import AsyncGenerator
-from typing import TYPE_CHECKING, Any, Optional
+from typing import TYPE_CHECKING, Any
 
 from msgspec import Struct
 from yarl import URL
@@ -70,8 +70,8 @@ class NodeStatus(Struct, frozen=True):
     id: str
     role: RoleName
     term: int = 0
-    leader: Optional[URL] = None
-    cluster_id: Optional[str] = None
+    leader: URL | None = None
+    cluster_id: str | None = None
     voters: tuple[URL, ...] = ()
     learners: tuple[URL, ...] = ()
     stable: bool = True
@@ -79,25 +79,25 @@ class NodeStatus(Struct, frozen=True):
     commit_index: int = 0
     applied_index: int = 0
     snapshot_index: int = 0
-    failure: Optional[str] = None
+    failure: str | None = None
     awaits_readmission: bool = False
     obstacles: tuple[str, ...] = ()
-    snapshot_progress: Optional[float] = None
+    snapshot_progress: float | None = None
     version: str = __version__
     in_use: str = ''
     differing: tuple[URL, ...] = ()
     last_count: int = 0
     commit_count: int = 0
     applied_count: int = 0
-    snapshot_failure: Optional[str] = None
+    snapshot_failure: str | None = None
 
 
 def make_status(
     url: URL,
     node_id: str,
-    state: Optional[State],
+    state: State | None,
     applier: 'Applier',
-    failure: Optional[Exception],
+    failure: Exception | None,
     differing: tuple[URL, ...] = (),
 ) -> NodeStatus:
     """Return the status of a node.
@@ -183,9 +183,9 @@ class Watchers:
     """The callers that iterate over `Node.watch`, each with a queue of statuses to read."""
 
     def __init__(self) -> None:
-        self._queues: set[Queue[Optional[NodeStatus]]] = set()
+        self._queues: set[Queue[NodeStatus | None]] = set()
 
-    def publish(self, status: Optional[NodeStatus]) -> None:
+    def publish(self, status: NodeStatus | None) -> None:
         """Send a new status to all watchers. None ends their iteration."""
         for queue in self._queues:
             if queue.full():
@@ -198,7 +198,7 @@ class Watchers:
 
     async def watch(self, current: NodeStatus) -> AsyncGenerator[NodeStatus, None]:
         """Yield the current status, then each new one."""
-        queue: Queue[Optional[NodeStatus]] = Queue(WATCH_LIMIT)
+        queue: Queue[NodeStatus | None] = Queue(WATCH_LIMIT)
         queue.put_nowait(current)
         self._queues.add(queue)
         try:

@@ -8,7 +8,7 @@ are written.
 
 from collections.abc import Iterable, Iterator
 from types import NoneType
-from typing import Any, NamedTuple, Optional
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -72,7 +72,7 @@ class Narrower:
                     return False
         return True
 
-    def _pairs(self, new: Any, old: Any) -> Iterator[Optional[tuple[Any, Any]]]:
+    def _pairs(self, new: Any, old: Any) -> Iterator[tuple[Any, Any] | None]:
         """Yield (new, old) for each type directly inside; None if `new` itself has an addition."""
         if len(members(new)) > len(members(old)):
             yield None

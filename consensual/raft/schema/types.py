@@ -14,7 +14,7 @@ can be renamed, moved and split. A type is written as one of these JSON values:
 """
 
 from functools import lru_cache
-from typing import Any, Optional, Union
+from typing import Any
 
 import msgspec
 from msgspec import Struct
@@ -57,7 +57,7 @@ class Record(Struct, frozen=True, array_like=True, tag='record'):
 
     fields: tuple[Field, ...]
     is_array: bool = False
-    tag: Optional[tuple[str, Union[str, int]]] = None
+    tag: tuple[str, str | int] | None = None
 
 
 class Enum(Struct, frozen=True, array_like=True, tag='enum'):
@@ -68,10 +68,10 @@ class Enum(Struct, frozen=True, array_like=True, tag='enum'):
         values, too; or 'literal'.
     """
 
-    members: tuple[tuple[str, Union[str, int]], ...]
+    members: tuple[tuple[str, str | int], ...]
     kind: str = 'enum'
 
-    def has(self, value: Union[str, int]) -> bool:
+    def has(self, value: str | int) -> bool:
         """Return whether this type accepts a value that another program's type has accepted."""
         if self.kind == 'flag':
             known = 0
@@ -100,7 +100,7 @@ class Shape(Struct, frozen=True, omit_defaults=True):
 
     commands: dict[str, Command]
     state: dict[str, Any] = {}
-    types: tuple[Union[Record, Enum], ...] = ()
+    types: tuple[Record | Enum, ...] = ()
 
     def encode(self) -> str:
         """Return the JSON text. The caller has sorted the commands and the parts of the state."""

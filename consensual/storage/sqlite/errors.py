@@ -6,10 +6,10 @@ Does not open, read or write a storage.
 import errno
 import shlex
 import sqlite3
-import sys
 import tempfile
 from pathlib import Path
 
+from consensual._host.resources import file_size_limit
 from consensual.raft.errors import (
     StorageCorrupted,
     StorageError,
@@ -151,19 +151,9 @@ def _has_space(path: Path) -> bool:
     except OSError as error:
         return error.errno not in _NO_SPACE
     # The size limit applies to each file by itself, so the small temporary file does not reach it.
-    limit = _size_limit()
+    limit = file_size_limit()
     sizes = _size(path), _size(wal_of(path))
     return limit < 0 or all(size + len(_PROBE) <= limit for size in sizes)
-
-
-def _size_limit() -> int:
-    """Return the size in bytes that a file of this process may have; -1 for no limit."""
-    if sys.platform == 'win32':
-        return -1
-    import resource  # noqa: PLC0415 - not on every platform
-
-    limit = resource.getrlimit(resource.RLIMIT_FSIZE)[0]
-    return -1 if limit == resource.RLIM_INFINITY else limit
 
 
 def _size(path: Path) -> int:

@@ -5,7 +5,6 @@ A node converts such a file when it loads it. Commands that only read a file do 
 """
 
 import sqlite3
-from typing import Optional
 
 import msgspec
 
@@ -39,7 +38,7 @@ def _payload_of(kind: str, parameters: str) -> Payload:
     raise ValueError(f'unknown kind of entry: {kind!r}')
 
 
-def convert(connection: sqlite3.Connection, stored: Optional[Stored]) -> None:
+def convert(connection: sqlite3.Connection, stored: Stored | None) -> None:
     """Convert the file to the present format, in one transaction.
 
     stored: all data of the file.

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from pathlib import Path
 from secrets import token_hex
-from typing import Any, Optional
+from typing import Any
 
 from consensual import __version__
 from consensual.raft import Entry, HardState, Snapshot, Stored
@@ -67,7 +67,7 @@ def open_exclusive(path: Path) -> sqlite3.Connection:
     Raises `StorageLocked` if the file is in use, `StorageCorrupted` if the file or its write-ahead
     log is damaged, and `StorageFull` or `StorageFailed` if the file cannot be opened.
     """
-    connection: Optional[sqlite3.Connection] = None
+    connection: sqlite3.Connection | None = None
     try:
         # Earlier releases created the files with the modes that the umask allows.
         make_private(path, wal_of(path), shared_memory_of(path))
@@ -327,7 +327,7 @@ class Reader:
         """The format in the header of the file."""
         return int(next(self._rows('PRAGMA user_version', lambda: 'the header'))[0])
 
-    def stored(self) -> Optional[Stored]:
+    def stored(self) -> Stored | None:
         """Return all stored data; None if nothing was written yet."""
         self.meta()  # only checks the table
         node, stored = self.node(), None
@@ -362,7 +362,7 @@ class Reader:
         if self.lacks_wal():
             raise missing_wal(self._path)
 
-    def node(self) -> Optional[tuple[HardState, int]]:
+    def node(self) -> tuple[HardState, int] | None:
         """Return the hard state and the first index of the log; None if nothing was written."""
         row = self._row(records.SELECT_NODE, 'the hard state (table node)')
         if row is not None:
@@ -374,7 +374,7 @@ class Reader:
                 raise corrupted(self._path, 'the hard state (table node)', 'is missing')
         return None
 
-    def snapshot(self, first_index: int) -> Optional[Snapshot]:
+    def snapshot(self, first_index: int) -> Snapshot | None:
         """Return the snapshot, or None if there is none.
 
         first_index: the first index of the log. The snapshot must cover all entries before it,
@@ -452,7 +452,7 @@ class Reader:
             if text != 'ok':
                 raise corrupted(self._path, 'the file', f'is malformed ({text})')
 
-    def _row(self, sql: str, record: str) -> Optional[Row]:
+    def _row(self, sql: str, record: str) -> Row | None:
         """Return the row of a query that has at most one; None if it has none."""
         rows = self._verified(self._rows(sql, lambda: record), lambda _: record)
         row = next(rows, None)

@@ -4,7 +4,7 @@ Each row ends with a checksum. Does not open a file. See `docs/reference/sqlite.
 """
 
 from collections.abc import Sequence
-from typing import Any, Optional, Union
+from typing import Any
 from zlib import crc32
 
 import msgspec
@@ -188,9 +188,9 @@ class _ConfigurationJson(Struct, frozen=True, omit_defaults=True):
     learners: tuple[_MemberJson, ...]
     request: str
     failure: str
-    founding: Optional[_FoundingJson] = None
+    founding: _FoundingJson | None = None
     detached: tuple[str, ...] = ()
-    program: Optional[Program] = None
+    program: Program | None = None
 
 
 def checksum(columns: Row) -> int:
@@ -408,7 +408,7 @@ def entry_to_json(index: int, entry: Entry) -> dict[str, Any]:
     return fields | {'kind': 'noop'}
 
 
-def _parameters_to_json(text: str) -> Union[msgspec.Raw, str]:
+def _parameters_to_json(text: str) -> msgspec.Raw | str:
     """Return valid JSON as it is, in one line; any other text as a string."""
     try:
         msgspec.json.decode(text)

@@ -14,7 +14,7 @@ from queue import Empty, SimpleQueue
 from shutil import disk_usage
 from threading import Lock, Thread
 from time import monotonic
-from typing import Any, Optional, Union
+from typing import Any
 from weakref import WeakKeyDictionary, WeakSet, finalize
 
 from consensual._host.threads import own_threads
@@ -52,7 +52,7 @@ class Job:
         self.call = call
         self.future: Future[Any] = get_running_loop().create_future()
         self._claim = Lock()
-        self._outcome: SimpleQueue[tuple[Optional[BaseException], Any]] = SimpleQueue()
+        self._outcome: SimpleQueue[tuple[BaseException | None, Any]] = SimpleQueue()
         if not is_awaited:
             self._claim.acquire()
 
@@ -64,7 +64,7 @@ class Job:
             if not self._claim.acquire(blocking=False):  # the job has ended just now
                 self._settle(*self._outcome.get())
 
-    def report(self, error: Optional[BaseException], result: Any) -> None:
+    def report(self, error: BaseException | None, result: Any) -> None:
         """Pass the outcome to the event loop. Called by the thread."""
         if self._claim.acquire(blocking=False):
             return self._outcome.put((error, result))
@@ -75,7 +75,7 @@ class Job:
             if not loop.is_closed():
                 raise
 
-    def _settle(self, error: Optional[BaseException], result: Any) -> None:
+    def _settle(self, error: BaseException | None, result: Any) -> None:
         if self.future.done():  # the caller was cancelled
             return
         if error is None:
@@ -84,7 +84,7 @@ class Job:
             self.future.set_exception(error)
 
 
-Jobs = SimpleQueue[Optional[Job]]
+Jobs = SimpleQueue[Job | None]
 """The jobs of a thread. None ends the thread."""
 
 
@@ -104,7 +104,7 @@ class SQLiteStorage:
     Raises `InvalidParameters` for a path that is not a file path, such as ':memory:'.
     """
 
-    def __init__(self, path: Union[str, 'PathLike[str]']) -> None:
+    def __init__(self, path: str | PathLike[str]) -> None:
         text = fsdecode(path)
         if text in ('', ':memory:') or '\0' in text:
             raise InvalidParameters(
@@ -112,14 +112,14 @@ class SQLiteStorage:
                 'or use MemoryStorage to keep the data in memory only'
             )
         self.path = Path(text).absolute()
-        self._writer: Optional[_Writer] = None
+        self._writer: _Writer | None = None
         # The last writer that was shut down. It may still have the file open.
-        self._previous_writer: Optional[_Writer] = None
+        self._previous_writer: _Writer | None = None
 
     def __repr__(self) -> str:
         return f'SQLiteStorage({str(self.path)!r})'
 
-    async def load(self) -> Optional[Stored]:
+    async def load(self) -> Stored | None:
         """Open and lock the file, check every record, and return the data; None if there are none.
 
         Raises `StorageLocked` if the file is open elsewhere, in this process or another one;
@@ -132,7 +132,7 @@ class SQLiteStorage:
             raise StorageLocked(f'{self!r} is in use by a node: give each node its own storage')
         writer = self._writer = _Writer(self, previous=self._previous_writer)
         try:
-            stored: Optional[Stored] = await writer.submit(writer.database.load)
+            stored: Stored | None = await writer.submit(writer.database.load)
         except BaseException:
             # The thread closes and unlocks the file later. The next `load` waits for its end.
             self._writer, self._previous_writer = None, writer
@@ -178,7 +178,7 @@ class SQLiteStorage:
             while not is_complete:
                 is_complete = await writer.submit(writer.database.stage_piece, data)
 
-    def measure_disk(self) -> Optional[tuple[int, int]]:
+    def measure_disk(self) -> tuple[int, int] | None:
         """Return the files' size and the free space on their disk, in bytes; None if unknown."""
         try:
             path = target_of(self.path)
@@ -189,7 +189,7 @@ class SQLiteStorage:
         except OSError:
             return None
 
-    def close(self) -> Optional[Awaitable[None]]:
+    def close(self) -> Awaitable[None] | None:
         """Let the thread finish all queued writes, then close and unlock the file.
 
         Returns an awaitable that is done when the file is closed, or None if it is closed already.
@@ -223,7 +223,7 @@ class _Writer:
     If the storage is garbage collected without `close`, the thread closes the file and ends, too.
     """
 
-    def __init__(self, storage: SQLiteStorage, *, previous: 'Optional[_Writer]') -> None:
+    def __init__(self, storage: SQLiteStorage, *, previous: '_Writer | None') -> None:
         self.database = Database(storage.path)
         self.jobs: Jobs = SimpleQueue()
         self._is_quick = False
@@ -284,7 +284,7 @@ async def _wait_until_closed(closed: 'Future[None]', thread: Thread) -> None:
             thread.join()  # returns at once, because the last job is done
 
 
-def _run_jobs(database: Database, jobs: Jobs, previous_thread: Optional[Thread]) -> None:
+def _run_jobs(database: Database, jobs: Jobs, previous_thread: Thread | None) -> None:
     """Run jobs until the queue yields None, then close the file.
 
     previous_thread: the thread of the previous writer, which may still have the file open.

@@ -10,7 +10,7 @@ import struct
 import sys
 from collections.abc import Iterator
 from pathlib import Path
-from typing import BinaryIO, NamedTuple, Optional
+from typing import BinaryIO, NamedTuple
 
 _HEADER = struct.Struct('>8I')
 """The log's header: magic number, version, page size, checkpoint count, two salts, two sums."""
@@ -63,7 +63,7 @@ class _Frame(NamedTuple):
     sums: Sums
 
 
-def damaged_frame(path: Path) -> Optional[int]:
+def damaged_frame(path: Path) -> int | None:
     """Return the number of the first frame that was damaged after it had been durable.
 
     SQLite ends its recovery at the first frame with an invalid checksum. That is right for a
@@ -141,7 +141,7 @@ def clear_torn_end(path: Path) -> None:
             os.fsync(file.fileno())
 
 
-def _read_header(file: BinaryIO) -> Optional[_Header]:
+def _read_header(file: BinaryIO) -> _Header | None:
     """Return the header; None if it is damaged or missing."""
     header = file.read(_HEADER.size)
     if len(header) < _HEADER.size:
@@ -154,7 +154,7 @@ def _read_header(file: BinaryIO) -> Optional[_Header]:
     return _Header(page_size, salts, byte_order, sums)
 
 
-def _header_before(frame: bytes, page: bytes) -> Optional[bytes]:
+def _header_before(frame: bytes, page: bytes) -> bytes | None:
     """Return the header of a log that begins with this frame; None if the frame is damaged.
 
     The checksum of a frame continues from that of the header, so computing it backwards gives the
@@ -175,7 +175,7 @@ def _header_before(frame: bytes, page: bytes) -> Optional[bytes]:
     return header if _continue_sums((0, 0), header[:24], byte_order) == sums else None
 
 
-def _find_damage(file: BinaryIO) -> Optional[int]:
+def _find_damage(file: BinaryIO) -> int | None:
     """Return the result of `damaged_frame` for an open log."""
     header = _read_header(file)
     if header is None:

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from traceback import clear_frames
-from typing import Optional, TypeVar
+from typing import TypeVar
 from weakref import WeakSet
 
 from msgspec import Struct
@@ -75,18 +75,18 @@ class Database:
     def __init__(self, path: Path) -> None:
         self._path = path
         self._process_id = os.getpid()
-        self._connection: Optional[sqlite3.Connection] = None
-        self._cursor: Optional[sqlite3.Cursor] = None  # None until the file is loaded
+        self._connection: sqlite3.Connection | None = None
+        self._cursor: sqlite3.Cursor | None = None  # None until the file is loaded
         self._log_range = LogRange()
-        self._hard_state: Optional[HardState] = None
-        self._snapshot_index: Optional[int] = None
+        self._hard_state: HardState | None = None
+        self._snapshot_index: int | None = None
         self._format = FORMAT  # the format number that the file has now
-        self._staged: Optional[StagedSnapshot] = None
+        self._staged: StagedSnapshot | None = None
         self._frames = 0  # estimated number of frames in the write-ahead log since a checkpoint
         self._is_preallocated = False
-        self._failure: Optional[StorageError] = None
+        self._failure: StorageError | None = None
 
-    def load(self, *, accept_missing_wal: bool = False) -> Optional[Stored]:
+    def load(self, *, accept_missing_wal: bool = False) -> Stored | None:
         """Open and lock the file, check every record, make all of them durable, and return them.
 
         accept_missing_wal: also load a file whose write-ahead log is missing. Its data are out of
@@ -222,7 +222,7 @@ class Database:
         connection.close()
 
     def _prepare(
-        self, connection: sqlite3.Connection, stored: Optional[Stored], file_format: int
+        self, connection: sqlite3.Connection, stored: Stored | None, file_format: int
     ) -> None:
         """Convert a file of an earlier format; then make a checkpoint.
 

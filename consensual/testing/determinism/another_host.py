@@ -16,7 +16,7 @@ import time
 from collections.abc import Callable
 from datetime import datetime, timedelta
 from types import CodeType
-from typing import Any, Optional
+from typing import Any
 
 from consensual.testing.determinism import definitions
 
@@ -115,7 +115,7 @@ def _sleep(seconds: Any) -> None:
         _real_sleep(seconds)
 
 
-def _set_variable(name: str, value: Optional[str]) -> None:
+def _set_variable(name: str, value: str | None) -> None:
     if value is None:
         os.environ.pop(name, None)
     else:
@@ -154,7 +154,7 @@ def _drop_assertions() -> None:
     loader: Any = importlib.machinery.SourceFileLoader
     get_code = loader.get_code
 
-    def get_optimised(self: Any, name: str) -> Optional[CodeType]:
+    def get_optimised(self: Any, name: str) -> CodeType | None:
         path = self.get_filename(name)
         if definitions.is_library(path):
             return get_code(self, name)  # type: ignore[no-any-return]

@@ -1,7 +1,7 @@
 """Compares what commands do in two processes: on this host, and as if on another one."""
 
 from collections.abc import Iterable
-from typing import Any, Optional
+from typing import Any
 
 import msgspec
 
@@ -135,7 +135,7 @@ _one = Host(1)
 _other = Host(2, 'another host')
 
 
-def find_difference(request: Request) -> Optional[str]:
+def find_difference(request: Request) -> str | None:
     """Return the first difference between the copies of an object, and its reason; None if equal.
 
     Raises `ValueError` if another process cannot apply the calls, for example because it cannot

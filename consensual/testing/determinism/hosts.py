@@ -8,7 +8,6 @@ import sys
 import time
 from contextlib import suppress
 from threading import Timer
-from typing import Optional
 
 from consensual.testing.determinism.definitions import is_library
 from consensual.testing.determinism.process import Report, Request
@@ -28,7 +27,7 @@ class Host:
     def __init__(self, hash_seed: int, *arguments: str) -> None:
         self._hash_seed = hash_seed
         self._arguments = arguments
-        self._process: Optional[subprocess.Popen[bytes]] = None
+        self._process: subprocess.Popen[bytes] | None = None
         self._owner = 0  # the id of the process that started the child
         self._start_time = 0.0
         self._is_busy = False  # an answer is unread; stays True if `end` was interrupted

@@ -17,7 +17,7 @@ from contextlib import nullcontext
 from functools import partial
 from inspect import isawaitable
 from math import ceil
-from typing import Any, NamedTuple, Optional, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 
@@ -166,7 +166,7 @@ def _in_fork(function: Callable[[], Result]) -> Result:
     return result  # type: ignore[no-any-return]
 
 
-def _result_or_error(function: Callable[[], Result]) -> tuple[Optional[Result], str]:
+def _result_or_error(function: Callable[[], Result]) -> tuple[Result | None, str]:
     try:
         return function(), ''
     except BaseException as error:  # noqa: BLE001 - sent to the process that started this one

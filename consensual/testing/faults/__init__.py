@@ -10,8 +10,6 @@ name: the name of the node; `LEADER` for the node that is the leader when the fa
 seconds: how long the fault lasts, in virtual time.
 """
 
-from typing import Optional, Union
-
 from consensual.raft import SupportsSnapshot
 from consensual.testing.faults.disk_faults import (
     LoseDisksInTurn,
@@ -363,7 +361,7 @@ class Transfer(Fault, frozen=True):
     """
 
     by: str
-    target: Optional[str] = None
+    target: str | None = None
 
     def inject(self, simulation: Simulation) -> None:
         """See `Fault`."""
@@ -371,29 +369,29 @@ class Transfer(Fault, frozen=True):
             host.transfer_leadership(self.target)
 
 
-AnyFault = Union[
-    Partition,
-    Isolate,
-    CutOneWay,
-    Disturb,
-    Pause,
-    SlowDown,
-    SetClockRate,
-    Crash,
-    Stop,
-    CrashAtWrite,
-    FailWrite,
-    FillDisk,
-    SlowDisk,
-    StallDisk,
-    LoseDiskTemporarily,
-    LoseDisksInTurn,
-    LoseEntries,
-    TakeSnapshot,
-    Attach,
-    Detach,
-    Transfer,
-]
+AnyFault = (
+    Partition
+    | Isolate
+    | CutOneWay
+    | Disturb
+    | Pause
+    | SlowDown
+    | SetClockRate
+    | Crash
+    | Stop
+    | CrashAtWrite
+    | FailWrite
+    | FillDisk
+    | SlowDisk
+    | StallDisk
+    | LoseDiskTemporarily
+    | LoseDisksInTurn
+    | LoseEntries
+    | TakeSnapshot
+    | Attach
+    | Detach
+    | Transfer
+)
 
 __all__ = [
     'LEADER',

@@ -10,7 +10,6 @@ leader then adds the node again, first as a *learner*, which receives the log an
 """
 
 from collections.abc import Mapping
-from typing import Optional
 
 from consensual.raft import Write
 from consensual.raft.records import Incarnation
@@ -251,7 +250,7 @@ class LoseEntries(Fault, frozen=True):
         return wait_for_detection()
 
 
-def _match_index(leader: Optional[SimulatedNode], incarnation: str) -> int:
+def _match_index(leader: SimulatedNode | None, incarnation: str) -> int:
     """Return the index of the last entry that an incarnation has acknowledged to the leader.
 
     Returns 0 if there is no leader, or the incarnation is not one of its peers.

@@ -4,7 +4,6 @@ See the package `consensual.testing.faults` for the faults themselves.
 """
 
 from collections.abc import Callable
-from typing import Optional
 
 from msgspec import Struct
 
@@ -32,7 +31,7 @@ class Fault(Struct, frozen=True, tag=True):
         raise NotImplementedError
 
 
-def find_running(simulation: Simulation, name: str) -> Optional[SimulatedNode]:
+def find_running(simulation: Simulation, name: str) -> SimulatedNode | None:
     """Return the running node with that name; None if it is not running.
 
     name: the node's name, or `LEADER`.

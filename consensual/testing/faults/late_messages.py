@@ -6,7 +6,6 @@ one message overtake another across an election, while the cluster works normall
 
 from collections.abc import Callable, Iterator
 from random import Random
-from typing import Optional
 
 from msgspec import Struct
 
@@ -27,7 +26,7 @@ class _Held(Struct, frozen=True):
     """A message that waits for a leader of a term after `term`; for `receiver`, if that is set."""
 
     term: int
-    receiver: Optional[str]
+    receiver: str | None
     deliver: Callable[[], None]
 
 
@@ -121,7 +120,7 @@ class LateMessages:
         self._held.append(_Held(self._term, receiver if is_for_leader else None, deliver))
         return True
 
-    def _find_leader(self) -> Optional[str]:
+    def _find_leader(self) -> str | None:
         """Return the name of the leader of the latest term, if it still leads. Updates `_term`."""
         name = None
         for node in self._simulation:

@@ -14,7 +14,7 @@ import json
 import logging
 from collections import Counter
 from collections.abc import Callable
-from typing import Any, Optional
+from typing import Any
 
 import msgspec
 
@@ -128,7 +128,7 @@ class InvariantChecker:
             self.check_refusal(key, error)
 
     def check_acknowledgement(
-        self, node_checker: 'NodeChecker', key: CommandKey, result: Optional[object]
+        self, node_checker: 'NodeChecker', key: CommandKey, result: object | None
     ) -> None:
         """Check a command that a node has reported to its caller as applied (§8).
 
@@ -223,7 +223,7 @@ class NodeChecker:
         self.applied_in: dict[CommandKey, str] = {}
         self.acknowledged: Counter[CommandKey] = Counter()
         self.is_watching = True
-        self.state: Optional[State] = None
+        self.state: State | None = None
         self._checker = checker
         self._disk = disk
         self._previous = PreviousTurn()
@@ -232,8 +232,8 @@ class NodeChecker:
         self._last_applied_at: tuple[int, float] = (0, 0.0)  # of the last command: index, time
         # The command that is being applied, and the snapshot from which the state machine has to be
         # restored next.
-        self._applying: Optional[tuple[Context, CommandKey]] = None
-        self._restoring: Optional[Snapshot] = None
+        self._applying: tuple[Context, CommandKey] | None = None
+        self._restoring: Snapshot | None = None
 
     def __repr__(self) -> str:
         return f'NodeChecker({self.name}, {self.state!r})'
@@ -250,7 +250,7 @@ class NodeChecker:
         if self.is_watching and not self._disk.has_failed:
             self._checker.report('no_node_fails', f'{self.name}: {text}')
 
-    def check_start(self, error: Optional[BaseException]) -> None:
+    def check_start(self, error: BaseException | None) -> None:
         """Report a violation if the node could not start, for example from the data on its disk."""
         if isinstance(error, ConsensualError) and not isinstance(error, NodeStopped):
             self.report_failure(f'could not start: {error!r}')

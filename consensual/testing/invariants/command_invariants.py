@@ -8,13 +8,12 @@ One log entry can hold several commands, so a command's index can differ from it
 """
 
 from collections.abc import Callable
-from typing import Optional
 
 from consensual.raft.records import Command
 from consensual.testing.invariants.records import Application, command_at
 
 
-def applied_in_order(application: Application) -> Optional[str]:
+def applied_in_order(application: Application) -> str | None:
     """Commands are applied in log order, and their times never decrease (§5.3)."""
     index, time = application.index, application.applied.time
     if index > application.last_index and time >= application.last_time:
@@ -25,7 +24,7 @@ def applied_in_order(application: Application) -> Optional[str]:
     )
 
 
-def applied_is_complete(application: Application) -> Optional[str]:
+def applied_is_complete(application: Application) -> str | None:
     """A node does not skip a command that another node has applied (§5.3)."""
     for index in range(application.last_index + 1, application.index):
         if index in application.cluster_history.applied:
@@ -34,7 +33,7 @@ def applied_is_complete(application: Application) -> Optional[str]:
     return None
 
 
-def applied_is_committed(application: Application) -> Optional[str]:
+def applied_is_committed(application: Application) -> str | None:
     """A command that is applied is the committed one at its index (§5.3)."""
     index, committed = application.index, application.cluster_history.committed
     entry_index, position = application.cluster_history.locate(index)
@@ -47,7 +46,7 @@ def applied_is_committed(application: Application) -> Optional[str]:
     return f'applied {_command_text(application)} at index {index}, where {payload} is committed'
 
 
-def applied_once(application: Application) -> Optional[str]:
+def applied_once(application: Application) -> str | None:
     """A command is applied once, even if retries have put it into the log twice (thesis §6.3)."""
     history, index = application.cluster_history, application.index
     entry_index, position = history.locate(index)
@@ -62,7 +61,7 @@ def applied_once(application: Application) -> Optional[str]:
     return None
 
 
-def applied_is_the_same_everywhere(application: Application) -> Optional[str]:
+def applied_is_the_same_everywhere(application: Application) -> str | None:
     """All nodes apply the same command at an index, with the same result and state (§2, §5.4.3).
 
     If the result or the state differs, the state machine is not deterministic.
@@ -99,7 +98,7 @@ def _command_text(application: Application) -> str:
     return f'{action}({parameters})'
 
 
-AFTER_EVERY_COMMAND: tuple[Callable[[Application], Optional[str]], ...] = (
+AFTER_EVERY_COMMAND: tuple[Callable[[Application], str | None], ...] = (
     applied_in_order,
     applied_is_complete,
     applied_is_committed,

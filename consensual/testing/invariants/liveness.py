@@ -6,8 +6,6 @@ A node is *attached* while it considers itself a member of a cluster. A removed 
 it learns of its removal.
 """
 
-from typing import Optional
-
 from consensual.raft.records import Configuration
 from consensual.raft.sansio import State, is_discovering
 from consensual.testing.invariants.checker import InvariantChecker
@@ -260,7 +258,7 @@ def _removed_but_attached(simulation: Simulation, cluster_id: str) -> list[Simul
     ]
 
 
-def _why_not_at_rest(simulation: Simulation, cluster_id: str) -> Optional[str]:
+def _why_not_at_rest(simulation: Simulation, cluster_id: str) -> str | None:
     """Return why the cluster is not at rest; None if it is."""
     members = _running_members(simulation, cluster_id)
     if not members:

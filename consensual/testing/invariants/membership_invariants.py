@@ -11,14 +11,13 @@ data. A node that loses its data, or erases them in a *reset*, gets a new one.
 
 from collections.abc import Callable
 from itertools import pairwise
-from typing import Optional
 
 from consensual.raft.records import Configuration, Reconfiguration
 from consensual.testing.invariants.records import Turn
 from consensual.testing.simulation.disk import Disk
 
 
-def configuration_is_from_the_log(turn: Turn) -> Optional[str]:
+def configuration_is_from_the_log(turn: Turn) -> str | None:
     """A server uses the latest configuration in its log, committed or not (§6)."""
     latest = turn.configurations[-1] if turn.configurations else 0
     used = turn.state.latest_configuration
@@ -33,7 +32,7 @@ def configuration_is_from_the_log(turn: Turn) -> Optional[str]:
     return None
 
 
-def electorate_is_from_the_configuration(turn: Turn) -> Optional[str]:
+def electorate_is_from_the_configuration(turn: Turn) -> str | None:
     """A node counts only the voters of its configuration towards a majority (§6, thesis §4.2.1).
 
     In a joint configuration, it counts the outgoing voters and the new voters separately.
@@ -48,7 +47,7 @@ def electorate_is_from_the_configuration(turn: Turn) -> Optional[str]:
     return None
 
 
-def one_change_at_a_time(turn: Turn) -> Optional[str]:
+def one_change_at_a_time(turn: Turn) -> str | None:
     """A leader appends a configuration only if the previous one is committed (§6).
 
     It must also have committed an entry of its own term. The first configuration of a new cluster
@@ -73,7 +72,7 @@ def one_change_at_a_time(turn: Turn) -> Optional[str]:
     return None
 
 
-def voters_change_by_joint_consensus(turn: Turn) -> Optional[str]:
+def voters_change_by_joint_consensus(turn: Turn) -> str | None:
     """C_old is followed by C_old,new, and C_old,new by C_new (§6).
 
     Two changes need no joint configuration: one that affects only learners, and `Node.solo`, by
@@ -97,7 +96,7 @@ def voters_change_by_joint_consensus(turn: Turn) -> Optional[str]:
     return None
 
 
-def only_empty_nodes_join(turn: Turn) -> Optional[str]:
+def only_empty_nodes_join(turn: Turn) -> str | None:
     """Only empty nodes join a cluster: new ones, or removed ones after a reset."""
     state, stored = turn.state, turn.disk.hard_state
     if (
@@ -115,7 +114,7 @@ def only_empty_nodes_join(turn: Turn) -> Optional[str]:
     return None
 
 
-def learners_that_answer_stay(turn: Turn) -> Optional[str]:
+def learners_that_answer_stay(turn: Turn) -> str | None:
     """A leader removes an unresponsive learner only after `attach_timeout` without a reply.
 
     Only a reply in the last half of that time makes the removal a violation. The leader ignores
@@ -151,7 +150,7 @@ def _change_at(turn: Turn, index: int) -> Reconfiguration:
     return next(changes, Reconfiguration(Configuration()))
 
 
-AFTER_EVERY_TURN: tuple[Callable[[Turn], Optional[str]], ...] = (
+AFTER_EVERY_TURN: tuple[Callable[[Turn], str | None], ...] = (
     configuration_is_from_the_log,
     electorate_is_from_the_configuration,
     one_change_at_a_time,

@@ -15,7 +15,7 @@ from contextlib import contextmanager
 from datetime import date
 from pathlib import Path
 from types import CodeType, FrameType
-from typing import Any, Optional
+from typing import Any
 
 from consensual.testing.invariants.fingerprint import fingerprint
 
@@ -107,7 +107,7 @@ def _advice(function: Any) -> str:
     return ''
 
 
-def _place(frame: Optional[FrameType]) -> Optional[str]:
+def _place(frame: FrameType | None) -> str | None:
     """Return the file and line of the nearest caller outside the standard library and this package.
 
     Returns None if the call came from `logging`, which reads the clock for each record.

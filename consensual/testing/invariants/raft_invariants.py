@@ -14,7 +14,6 @@ See `membership_invariants` and `snapshot_invariants` for further invariants of 
 """
 
 from collections.abc import Callable
-from typing import Optional
 
 from consensual.raft import Entry
 from consensual.raft.records import Member, VoterGroups
@@ -35,13 +34,13 @@ from consensual.testing.invariants import membership_invariants, snapshot_invari
 from consensual.testing.invariants.records import ClusterHistory, Turn
 from consensual.testing.simulation.disk import Disk
 
-Invariant = Callable[[Turn], Optional[str]]
+Invariant = Callable[[Turn], str | None]
 
 
 # The five properties of Figure 3
 
 
-def election_safety(turn: Turn) -> Optional[str]:
+def election_safety(turn: Turn) -> str | None:
     """At most one leader can be elected in a given term (§5.2, Figure 3)."""
     if not turn.is_leader:
         return None
@@ -52,7 +51,7 @@ def election_safety(turn: Turn) -> Optional[str]:
     return None
 
 
-def leader_append_only(turn: Turn) -> Optional[str]:
+def leader_append_only(turn: Turn) -> str | None:
     """A leader never overwrites or deletes entries in its log (§5.3, Figure 3)."""
     state, previous = turn.state, turn.previous
     if turn.changed_from is None or not (turn.is_leader and _was_already_leader(turn)):
@@ -66,7 +65,7 @@ def leader_append_only(turn: Turn) -> Optional[str]:
     return None
 
 
-def log_matching(turn: Turn) -> Optional[str]:
+def log_matching(turn: Turn) -> str | None:
     """Two logs that have an entry of the same index and term are identical up to that entry.
 
     §5.3, Figure 3.
@@ -89,7 +88,7 @@ def log_matching(turn: Turn) -> Optional[str]:
     return None
 
 
-def leader_completeness(turn: Turn) -> Optional[str]:
+def leader_completeness(turn: Turn) -> str | None:
     """The leader of a later term has all committed entries (§5.4, Figure 3)."""
     if not turn.is_leader or turn.state.current_term in turn.cluster_history.leader_logs:
         return None  # a leader is checked once, after its election
@@ -102,7 +101,7 @@ def leader_completeness(turn: Turn) -> Optional[str]:
     return None
 
 
-def state_machine_safety(turn: Turn) -> Optional[str]:
+def state_machine_safety(turn: Turn) -> str | None:
     """No two nodes have different committed entries at the same index (§5.4.3, Figure 3)."""
     state, history = turn.state, turn.cluster_history
     checked_up_to = 0 if turn.is_new_cluster else turn.previous.commit_index
@@ -126,7 +125,7 @@ def state_machine_safety(turn: Turn) -> Optional[str]:
 
 def _later_leader_without(
     history: ClusterHistory, index: int, entry: Entry, term: int
-) -> Optional[int]:
+) -> int | None:
     """Return a term after `term` whose leader did not have this entry when it was elected.
 
     Returns None if there is no such leader.
@@ -141,7 +140,7 @@ def _later_leader_without(
 # Elections
 
 
-def one_vote_per_term(turn: Turn) -> Optional[str]:
+def one_vote_per_term(turn: Turn) -> str | None:
     """Each server votes for at most one candidate in a given term (§5.2)."""
     state, previous = turn.state, turn.previous
     is_changed = previous.vote is not None and state.voted_for != previous.vote
@@ -165,7 +164,7 @@ def one_vote_per_term(turn: Turn) -> Optional[str]:
     return None
 
 
-def _record_vote(turn: Turn, voter: str, term: int, candidate: str) -> Optional[str]:
+def _record_vote(turn: Turn, voter: str, term: int, candidate: str) -> str | None:
     """Record a vote that was sent; return a text if the voter has voted for another candidate.
 
     voter, candidate: their incarnations.
@@ -176,7 +175,7 @@ def _record_vote(turn: Turn, voter: str, term: int, candidate: str) -> Optional[
     return None
 
 
-def leader_has_a_majority_of_votes(turn: Turn) -> Optional[str]:
+def leader_has_a_majority_of_votes(turn: Turn) -> str | None:
     """A new leader has the votes of a majority (§5.2).
 
     During joint consensus, it needs a majority of the old voters and one of the new voters (§6).
@@ -197,7 +196,7 @@ def leader_has_a_majority_of_votes(turn: Turn) -> Optional[str]:
 # Match indexes
 
 
-def match_index_is_on_the_peers_disk(turn: Turn) -> Optional[str]:
+def match_index_is_on_the_peers_disk(turn: Turn) -> str | None:
     """Entries up to a peer's match index are stored on the peer's disk (Figure 2).
 
     Not checked if a later term has had a leader, which may have overwritten entries of the peer.
@@ -221,7 +220,7 @@ def match_index_is_on_the_peers_disk(turn: Turn) -> Optional[str]:
 # Durability
 
 
-def nothing_is_revealed_before_it_is_durable(turn: Turn) -> Optional[str]:
+def nothing_is_revealed_before_it_is_durable(turn: Turn) -> str | None:
     """Term, vote and entries are durable before a message reveals them (Figure 2)."""
     for request in turn.effects.requests:
         if text := _check_request(turn, request):
@@ -236,7 +235,7 @@ def nothing_is_revealed_before_it_is_durable(turn: Turn) -> Optional[str]:
     return None
 
 
-def _check_request(turn: Turn, request: Request) -> Optional[str]:
+def _check_request(turn: Turn, request: Request) -> str | None:
     """Check that the term in a request, and a candidate's vote for itself, are durable."""
     # A pre-vote names the term after the sender's own, which the sender has not entered yet.
     term = getattr(request, 'term', 0) - (type(request) is RequestPreVote)
@@ -247,7 +246,7 @@ def _check_request(turn: Turn, request: Request) -> Optional[str]:
     return None
 
 
-def _check_promise(turn: Turn, incoming: Request, reply: Reply) -> Optional[str]:
+def _check_promise(turn: Turn, incoming: Request, reply: Reply) -> str | None:
     """Check that what a reply promises is durable: a vote, entries or a snapshot."""
     if incoming.route.receiver_incarnation != turn.state.incarnation:
         return None  # the request was for an earlier incarnation, whose data were erased
@@ -264,7 +263,7 @@ def _check_promise(turn: Turn, incoming: Request, reply: Reply) -> Optional[str]
     return None
 
 
-def _check_term(turn: Turn, incarnation: str, term: int) -> Optional[str]:
+def _check_term(turn: Turn, incarnation: str, term: int) -> str | None:
     """Record a term that a message reveals; return a text if it is not durable yet."""
     if incarnation != turn.state.incarnation:  # sent before a reset, which has erased the data
         return None
@@ -303,7 +302,7 @@ def _first_not_durable(turn: Turn, request: AppendEntries) -> int:
     return 0
 
 
-def durable_index_is_on_disk(turn: Turn) -> Optional[str]:
+def durable_index_is_on_disk(turn: Turn) -> str | None:
     """Entries up to the durable index, as the core knows it, are on the node's disk.
 
     A leader counts itself towards a majority only up to this index (thesis §10.2.1).
@@ -319,7 +318,7 @@ def durable_index_is_on_disk(turn: Turn) -> Optional[str]:
     return None
 
 
-def committed_is_durable_on_a_quorum(turn: Turn) -> Optional[str]:
+def committed_is_durable_on_a_quorum(turn: Turn) -> str | None:
     """A leader commits an entry only if a majority has stored it (§5.3).
 
     The entry must be of the leader's own term (§5.4.2). During joint consensus, a majority of the
@@ -351,7 +350,7 @@ def committed_is_durable_on_a_quorum(turn: Turn) -> Optional[str]:
 # Values that never decrease, and recovery
 
 
-def recovered_is_what_was_stored(state: State, disk: Disk) -> Optional[str]:
+def recovered_is_what_was_stored(state: State, disk: Disk) -> str | None:
     """A node that is started recovers the term, vote, log and snapshot from its disk (Figure 2)."""
     if disk.hard_state is None:  # the disk is new
         return None
@@ -370,7 +369,7 @@ def recovered_is_what_was_stored(state: State, disk: Disk) -> Optional[str]:
     return None
 
 
-def terms_never_go_back(turn: Turn) -> Optional[str]:
+def terms_never_go_back(turn: Turn) -> str | None:
     """A node's term never decreases, not even by a crash (§5.1)."""
     state = turn.state
     known = max(turn.world_history.revealed_terms.get(state.incarnation, 0), turn.previous.term)
@@ -379,7 +378,7 @@ def terms_never_go_back(turn: Turn) -> Optional[str]:
     return None
 
 
-def commit_index_never_goes_back(turn: Turn) -> Optional[str]:
+def commit_index_never_goes_back(turn: Turn) -> str | None:
     """The commit index never decreases, and never passes the end of the log (Figure 2)."""
     state = turn.state
     if state.commit_index < turn.previous.commit_index:
@@ -392,7 +391,7 @@ def commit_index_never_goes_back(turn: Turn) -> Optional[str]:
     return None
 
 
-def committed_entries_stay(turn: Turn) -> Optional[str]:
+def committed_entries_stay(turn: Turn) -> str | None:
     """Committed entries are never changed, unless the node is reset (§5.3, §5.4)."""
     if turn.changed_from is not None and turn.changed_from <= turn.previous.commit_index:
         return (
@@ -402,7 +401,7 @@ def committed_entries_stay(turn: Turn) -> Optional[str]:
     return None
 
 
-def applied_index_never_goes_back(turn: Turn) -> Optional[str]:
+def applied_index_never_goes_back(turn: Turn) -> str | None:
     """The core passes each committed entry to the state machine once, and in order (§5.3)."""
     effects = turn.effects
     if not effects.committed:

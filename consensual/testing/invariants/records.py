@@ -11,7 +11,6 @@ from bisect import bisect_left, bisect_right, insort
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from operator import itemgetter
-from typing import Optional
 
 from msgspec import Struct, field
 
@@ -141,7 +140,7 @@ class ClusterHistory:
         first, end = (bisect_right(self._applied_indexes, index) for index in (after, to))
         return (self.applied[index] for index in self._applied_indexes[first:end])
 
-    def last_applied(self, index: int) -> Optional[Applied]:
+    def last_applied(self, index: int) -> Applied | None:
         """Return the result of the last command at or before `index`; None if there is none."""
         position = bisect_right(self._applied_indexes, index)
         return self.applied[self._applied_indexes[position - 1]] if position else None
@@ -249,7 +248,7 @@ class PreviousTurn(Struct):
     incarnation: Incarnation = ''
     cluster_id: str = ''
     term: int = 0
-    vote: Optional[tuple[str, Incarnation]] = None
+    vote: tuple[str, Incarnation] | None = None
     leads: bool = False
     commit_index: int = 0
     durable_index: int = 0
@@ -298,7 +297,7 @@ class Turn(Struct):
     is_first: bool
     is_new_cluster: bool
     is_leader: bool
-    changed_from: Optional[int]
+    changed_from: int | None
     configurations: list[int]
     requests: dict[int, Request]
     last_replies: dict[Incarnation, float]
@@ -309,13 +308,13 @@ class Turn(Struct):
         return max(self.cluster_history.leaders, default=0) > self.state.current_term
 
 
-def command_at(payload: Payload, position: int) -> Optional[Command]:
+def command_at(payload: Payload, position: int) -> Command | None:
     """Return the command at that position of an entry; None if there is none."""
     commands = unpack(payload) if type(payload) is Command else []
     return commands[position] if position < len(commands) else None
 
 
-def first_change(base_index: int, known: list[Entry], log: Log) -> Optional[int]:
+def first_change(base_index: int, known: list[Entry], log: Log) -> int | None:
     """Return the first index at which a log differs from its known entries; None if it does not.
 
     Entries are immutable objects, and truncation replaces everything from an index on. So it is

@@ -8,7 +8,7 @@ was not restored, and compares the results.
 
 from asyncio import CancelledError
 from collections.abc import Callable, Mapping
-from typing import Any, Optional
+from typing import Any
 
 import msgspec
 
@@ -24,7 +24,7 @@ MOST_COMMANDS = 200
 
 def find_forgotten_state(
     make_machine: Callable[[], Any], applied: Mapping[int, Applied]
-) -> Optional[str]:
+) -> str | None:
     """Describe the first command whose result is changed by a restore; None if there is none.
 
     make_machine: returns a new state machine, which must not share anything with earlier ones.

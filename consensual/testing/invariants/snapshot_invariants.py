@@ -6,7 +6,6 @@ fingerprint is a text that is equal for equal values.
 
 import json
 from collections.abc import Callable
-from typing import Optional
 from zlib import crc32
 
 from consensual.raft import Snapshot
@@ -14,7 +13,7 @@ from consensual.testing.invariants.fingerprint import fingerprint
 from consensual.testing.invariants.records import ClusterHistory, Turn
 
 
-def snapshot_is_of_what_was_applied(turn: Turn) -> Optional[str]:
+def snapshot_is_of_what_was_applied(turn: Turn) -> str | None:
     """A snapshot contains the state, configuration and sessions at its last entry (§7).
 
     All of these must be the results of committed entries, and the same on every node. A *session*
@@ -46,7 +45,7 @@ def snapshot_is_of_what_was_applied(turn: Turn) -> Optional[str]:
     return _check_data(snapshot, history)
 
 
-def _check_data(snapshot: Snapshot, history: ClusterHistory) -> Optional[str]:
+def _check_data(snapshot: Snapshot, history: ClusterHistory) -> str | None:
     """Check the state machine's state and the client sessions in a snapshot."""
     index, checksum = snapshot.index, crc32(snapshot.data)
     if snapshot.checksum != checksum:
@@ -75,7 +74,7 @@ def _check_data(snapshot: Snapshot, history: ClusterHistory) -> Optional[str]:
     return None
 
 
-def snapshots_never_go_back(turn: Turn) -> Optional[str]:
+def snapshots_never_go_back(turn: Turn) -> str | None:
     """A snapshot is replaced only by a later one, and never undoes applied commands (§7)."""
     state, restore = turn.state, turn.effects.restore_snapshot
     if state.snapshot_index < turn.previous.snapshot_index:
@@ -91,7 +90,7 @@ def snapshots_never_go_back(turn: Turn) -> Optional[str]:
     return None
 
 
-def entries_are_dropped_for_a_snapshot(turn: Turn) -> Optional[str]:
+def entries_are_dropped_for_a_snapshot(turn: Turn) -> str | None:
     """Entries are removed only if a snapshot covers them, in memory and on the disk (§7)."""
     state, contents = turn.state, turn.disk.contents
     base = state.log.base_index  # the last entry that was removed; 0 if none was
@@ -115,7 +114,7 @@ def entries_are_dropped_for_a_snapshot(turn: Turn) -> Optional[str]:
     return None
 
 
-def matching_tail_is_kept(turn: Turn) -> Optional[str]:
+def matching_tail_is_kept(turn: Turn) -> str | None:
     """If a log contains the last entry of a received snapshot, it keeps all later entries (§7).
 
     Such a node does not restore the snapshot, but only advances its commit index. So if a node
@@ -130,7 +129,7 @@ def matching_tail_is_kept(turn: Turn) -> Optional[str]:
     return None
 
 
-AFTER_EVERY_TURN: tuple[Callable[[Turn], Optional[str]], ...] = (
+AFTER_EVERY_TURN: tuple[Callable[[Turn], str | None], ...] = (
     snapshot_is_of_what_was_applied,
     snapshots_never_go_back,
     entries_are_dropped_for_a_snapshot,

@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Hashable, Iterable
 from dataclasses import dataclass, field
 from time import monotonic
-from typing import Any, ClassVar, Optional, Self, Union
+from typing import Any, ClassVar, Self
 
 from consensual.testing.linearizability.counterexample import explain
 from consensual.testing.linearizability.history import NotDone, Operation, Unknown
@@ -110,15 +110,15 @@ class Undecided:
         )
 
 
-Result = Union[Linearizable, Violation, Undecided]
+Result = Linearizable | Violation | Undecided
 
 
 def check(
     history: Iterable[Operation],
     model: Model[Any],
     *,
-    max_steps: Optional[int] = MAX_STEPS,
-    timeout: Optional[float] = None,
+    max_steps: int | None = MAX_STEPS,
+    timeout: float | None = None,
 ) -> Result:
     """Return whether the history is linearizable with respect to the model.
 

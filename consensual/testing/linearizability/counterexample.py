@@ -4,7 +4,7 @@ from collections.abc import Callable, Hashable, Sequence
 from itertools import chain
 from math import inf
 from string import ascii_uppercase
-from typing import Any, Optional
+from typing import Any
 
 from consensual.testing.linearizability.history import Operation, Unknown
 from consensual.testing.models import Model
@@ -26,7 +26,7 @@ def probable_cause(
     states: Sequence[Any],
     wrong: Operation,
     not_done: Sequence[Operation],
-) -> Optional[str]:
+) -> str | None:
     """Return the mistake that explains the result of `wrong`; None if no typical one does.
 
     order: the valid order that gets furthest; see `Violation`.
@@ -76,7 +76,7 @@ def _superfluous(
     order: Sequence[Operation],
     last: Any,
     is_right_in: Callable[[Any], bool],
-) -> Optional[tuple[Any, int]]:
+) -> tuple[Any, int] | None:
     """Return a request whose extra executions explain the wrong result, and their number, or None.
 
     last: the state after the operations of `order`.

@@ -8,7 +8,7 @@ from math import inf, nextafter
 from os import PathLike
 from pathlib import Path
 from time import monotonic
-from typing import Any, Optional, TypeVar, Union
+from typing import Any, TypeVar
 
 from consensual.raft.errors import ConsensualError, OutcomeUnknown, ProcessorFailed
 
@@ -65,7 +65,7 @@ class Unknown:
     reason: str = ''
 
 
-Outcome = Union[Returned, Raised, NotDone, Unknown]
+Outcome = Returned | Raised | NotDone | Unknown
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,7 +82,7 @@ class Operation:
     Raises `ValueError` when `returned` is before `called`.
     """
 
-    client: Union[int, str]
+    client: int | str
     request: Any
     outcome: Outcome
     called: float
@@ -167,7 +167,7 @@ class History:
         """Yield all operations. Those that have not ended have an `Unknown` outcome."""
         return iter(tuple(self._operations))
 
-    def begin(self, client: Union[int, str], request: Any) -> int:
+    def begin(self, client: int | str, request: Any) -> int:
         """Record that a call begins now; return its number, for `end`.
 
         client: the client's number or name. It may have several calls at the same time.
@@ -196,11 +196,11 @@ class History:
 
     async def record(
         self,
-        client: Union[int, str],
+        client: int | str,
         request: Any,
         call: Awaitable[Result],
         *,
-        output: Optional[Callable[[Result], Any]] = None,
+        output: Callable[[Result], Any] | None = None,
     ) -> Result:
         """Await a call, and record when it began and ended, and its outcome.
 
@@ -227,7 +227,7 @@ class History:
         self.end(number, Returned(output(result) if output else result))
         return result
 
-    def save(self, path: Union[str, 'PathLike[str]']) -> None:
+    def save(self, path: str | PathLike[str]) -> None:
         """Write the operations to a file, one JSON object per line.
 
         Raises `ValueError` when a request or an output does not consist of JSON types.
@@ -236,7 +236,7 @@ class History:
         Path(path).write_text(''.join(f'{line}\n' for line in lines), encoding='utf-8')
 
     @classmethod
-    def load(cls, path: Union[str, 'PathLike[str]']) -> 'History':
+    def load(cls, path: str | PathLike[str]) -> 'History':
         """Read a file that `save` wrote.
 
         Raises `ValueError`, with the line number, for an invalid line.

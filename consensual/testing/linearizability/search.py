@@ -24,7 +24,7 @@ or never. In most histories, three rules avoid the exponential cost of trying th
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Hashable, Iterator, Sequence
-from typing import Any, NamedTuple, Optional
+from typing import Any, NamedTuple
 
 from consensual.testing.linearizability.history import Operation, Unknown
 from consensual.testing.models import Model
@@ -62,7 +62,7 @@ class Frame(NamedTuple):
     spent: see `Move`.
     """
 
-    moves: Iterator[Optional[Move]]
+    moves: Iterator[Move | None]
     lowest: int
     window: int
     spent: int
@@ -124,7 +124,7 @@ class Search:
             bisect_left(events, (operation.called, 1, -1)) for operation in self._unknown
         ]
 
-    def run(self, steps: int) -> Optional[bool]:
+    def run(self, steps: int) -> bool | None:
         """Continue the search for about `steps` steps.
 
         Returns True if there is a valid order, False if there is none, None if undecided so far.
@@ -155,7 +155,7 @@ class Search:
             operations.append(self._known[self._number_of[move.entry]])
         return operations
 
-    def _moves(self, state: Any, spent: int) -> Iterator[Optional[Move]]:
+    def _moves(self, state: Any, spent: int) -> Iterator[Move | None]:
         """Yield the moves that are possible now, those without a detour first; see `Frame`."""
         direct, is_forced = self._direct_moves(state, spent, ())
         yield from direct
@@ -187,7 +187,7 @@ class Search:
             moves.sort(key=lambda move: self._return_of[move.entry])
         return moves, False
 
-    def _detours(self, state: Any, spent: int) -> Iterator[Optional[Move]]:
+    def _detours(self, state: Any, spent: int) -> Iterator[Move | None]:
         """Yield the moves that become possible after operations with unknown outcome.
 
         A breadth-first search, so that detours with few operations come first. Also yields None

@@ -4,7 +4,7 @@ import asyncio
 from asyncio import CancelledError, Task
 from collections.abc import Callable, Coroutine, Generator
 from contextlib import suppress
-from typing import Any, Generic, Optional, TypeVar
+from typing import Any, Generic, TypeVar
 
 from consensual.testing.simulation.process import Process
 from consensual.testing.simulation.virtual_clock import VirtualClock
@@ -40,7 +40,7 @@ class Call(Generic[Result]):
         timeline: VirtualClock,
     ) -> None:
         self.what = what
-        self.error: Optional[BaseException] = None
+        self.error: BaseException | None = None
         self._value: Any = None
         self._process = process
         self._timeline = timeline
@@ -127,7 +127,7 @@ class Call(Generic[Result]):
         if not self._is_done:
             self._end(None, ProcessCrashed(f'{self.what}: the node crashed before it returned'))
 
-    def _end(self, value: Any, error: Optional[BaseException]) -> None:
+    def _end(self, value: Any, error: BaseException | None) -> None:
         self._is_done, self._value, self.error = True, value, error
         for process, future in self._waiters:
             process.call_soon(_resolve, future)

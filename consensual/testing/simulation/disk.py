@@ -11,7 +11,6 @@ import errno
 from asyncio import Future
 from collections.abc import Callable
 from random import Random
-from typing import Optional
 
 from consensual.raft import HardState, Stored, Write
 from consensual.raft.errors import StorageLocked
@@ -40,8 +39,8 @@ class Disk:
         self.on_replaced: Callable[[str, StoredState], None] = lambda *_: None
         self._timeline = timeline
         self._random = random
-        self._user: Optional[MountedDisk] = None  # the holder of the disk's lock
-        self._unfinished: Optional[Write] = None  # at most one: a node makes one write at a time
+        self._user: MountedDisk | None = None  # the holder of the disk's lock
+        self._unfinished: Write | None = None  # at most one: a node makes one write at a time
         # One item for each write that will fail, the next one first: whether its data are written.
         self._planned_failures: list[bool] = []
         self._writes_until_crash = 0  # 0 if no crash is planned
@@ -53,7 +52,7 @@ class Disk:
         return f'Disk({self.contents!r})'
 
     @property
-    def hard_state(self) -> Optional[HardState]:
+    def hard_state(self) -> HardState | None:
         """The durable term, vote and identity of the node; None on a new disk."""
         return self.contents.hard_state
 
@@ -137,7 +136,7 @@ class Disk:
         """Return the `Storage` with which a process uses the disk."""
         return MountedDisk(self, process)
 
-    def take(self, user: 'MountedDisk') -> Optional[Stored]:
+    def take(self, user: 'MountedDisk') -> Stored | None:
         """Lock the disk for a user, and return the durable data; None if the disk is new.
 
         Raises `StorageLocked` if another user has locked the disk.
@@ -152,7 +151,7 @@ class Disk:
         if self._user is user:
             self._user = None
 
-    def write(self, write: Write, process: Process) -> 'Optional[Future[None]]':
+    def write(self, write: Write, process: Process) -> 'Future[None] | None':
         """Write now and return None, or return a future that ends when the write is durable.
 
         A write that fails either raises an error or sets the error of the future.
@@ -183,7 +182,7 @@ class Disk:
         self._timeline.call_later(seconds, self._complete, write, written, process, error)
         return written
 
-    def _take_failure(self, write: Write) -> Optional[OSError]:
+    def _take_failure(self, write: Write) -> OSError | None:
         """Return the error of this write, or None if it succeeds.
 
         Uses up one call of `fail_next_write`, and applies the write if that call had `is_written`.
@@ -199,7 +198,7 @@ class Disk:
         return OSError(errno.EIO, 'Input/output error of the simulated disk')
 
     def _complete(
-        self, write: Write, written: 'Future[None]', process: Process, error: Optional[OSError]
+        self, write: Write, written: 'Future[None]', process: Process, error: OSError | None
     ) -> None:
         """Apply a delayed write unless it failed, and report the outcome to the process."""
         if error is not None:
@@ -242,11 +241,11 @@ class MountedDisk:
     def __repr__(self) -> str:
         return f'MountedDisk({self._disk!r})'
 
-    def load(self) -> Optional[Stored]:
+    def load(self) -> Stored | None:
         """Lock the disk and return the durable data; see `Disk.take`."""
         return self._disk.take(self)
 
-    def write(self, write: Write) -> 'Optional[Future[None]]':
+    def write(self, write: Write) -> 'Future[None] | None':
         """Write to the disk; see `Disk.write`. Writes of a killed process never complete."""
         # The `finally` blocks of a killed process still run, and may try to write.
         if not self._process.is_alive:
@@ -258,7 +257,7 @@ class MountedDisk:
         self._disk.release(self)
 
 
-def _resolve(written: 'Future[None]', error: Optional[OSError]) -> None:
+def _resolve(written: 'Future[None]', error: OSError | None) -> None:
     if written.done():  # cancelled
         return
     if error is None:

@@ -4,7 +4,7 @@ from collections import defaultdict
 from collections.abc import Callable, Mapping
 from itertools import cycle
 from random import Random
-from typing import Any, Optional
+from typing import Any
 
 from consensual.testing.invariants.checker import InvariantChecker
 from consensual.testing.linearizability.history import History
@@ -40,7 +40,7 @@ class Environment:
         seed: int,
         *,
         heartbeat: float,
-        election_timeout: Optional[float],
+        election_timeout: float | None,
         snapshot_every: int,
         write_time: float,
         timeout: float,
@@ -61,7 +61,7 @@ class Environment:
         self.trace = Trace() if is_traced else None
         self.time_zones = cycle(TIME_ZONES)
         self.lock_holders: defaultdict[str, dict[int, str]] = defaultdict(dict)
-        self.initial_state: Optional[dict[str, Any]] = None
+        self.initial_state: dict[str, Any] | None = None
         self.make_disk: Callable[..., Disk] = Disk
         self.limits: Mapping[str, int] = {}
 

@@ -13,7 +13,7 @@ from asyncio import CancelledError
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import replace
-from typing import Any, Optional, Union
+from typing import Any
 
 from consensual.raft import Context, Processor, StateMachine, SupportsSnapshot
 from consensual.raft import parameters as codec
@@ -24,7 +24,7 @@ from consensual.testing.invariants.checker import NodeChecker
 from consensual.testing.invariants.fingerprint import fingerprint
 from consensual.testing.invariants.outside_inputs import OutsideInputs
 
-Machine = Union[StateMachine, Mapping[str, Processor]]
+Machine = StateMachine | Mapping[str, Processor]
 """A state machine, or a dict of processors by name."""
 
 
@@ -95,9 +95,9 @@ class InstrumentedMachine:
         return f'InstrumentedMachine({self.machine!r})'
 
     @property
-    def next_expiry(self) -> Optional[float]:
+    def next_expiry(self) -> float | None:
         """The state machine's `Expiring.next_expiry`; None if it has no such attribute."""
-        expiry: Optional[float] = getattr(self.machine, 'next_expiry', None)
+        expiry: float | None = getattr(self.machine, 'next_expiry', None)
         return expiry
 
     def reset(self) -> None:

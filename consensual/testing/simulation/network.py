@@ -9,7 +9,7 @@ from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass
 from functools import partial
 from random import Random
-from typing import Any, Optional, Union
+from typing import Any
 
 import msgspec
 from msgspec import Struct
@@ -47,7 +47,7 @@ class LinkConditions(Struct, frozen=True):
     drop: float = 0.0
     duplicate: float = 0.0
     delay: float = 0.0
-    bandwidth: Optional[float] = None
+    bandwidth: float | None = None
 
 
 QUIET = LinkConditions()
@@ -79,7 +79,7 @@ class Network:
     def __init__(self, timeline: VirtualClock, seed: int) -> None:
         self.carried = self.lost = self.carried_bytes = 0
         self.on_failure: Callable[[str, BaseException], None] = lambda *_: None
-        self.intercept: Optional[Callable[[Link, Exchange, Callable[[], None]], bool]] = None
+        self.intercept: Callable[[Link, Exchange, Callable[[], None]], bool] | None = None
         self._timeline = timeline
         self._seed = seed
         self._endpoints: dict[str, Endpoint] = {}
@@ -144,7 +144,7 @@ class Network:
         return links
 
     def disturb(
-        self, noise: LinkConditions, source: Optional[str] = None, target: Optional[str] = None
+        self, noise: LinkConditions, source: str | None = None, target: str | None = None
     ) -> None:
         """Set the conditions of one link, or of all links that have no conditions of their own.
 
@@ -173,7 +173,7 @@ class Network:
         """Disconnect a node, so that it receives no more requests. What it sends still arrives."""
         self._endpoints.pop(name, None)
 
-    def endpoint(self, name: str) -> Optional[Endpoint]:
+    def endpoint(self, name: str) -> Endpoint | None:
         """Return the connected node with that name; None if there is none."""
         return self._endpoints.get(name)
 
@@ -206,7 +206,7 @@ class Network:
         target.process.create_task(self._answer(target, exchange))
 
     async def _answer(self, target: Endpoint, exchange: 'Exchange') -> None:
-        reply: Union[bytes, ReceiverUnavailable]
+        reply: bytes | ReceiverUnavailable
         try:
             reply = _encode(
                 await target.node.receive(kind=exchange.kind, message=_decode(exchange.text))
@@ -292,7 +292,7 @@ class _Queue:
     bandwidth: returns the link's present bandwidth in bytes per second; None for no limit.
     """
 
-    def __init__(self, timeline: VirtualClock, bandwidth: Callable[[], Optional[float]]) -> None:
+    def __init__(self, timeline: VirtualClock, bandwidth: Callable[[], float | None]) -> None:
         self._timeline = timeline
         self._bandwidth = bandwidth
         self._small: deque[_Waiting] = deque()
@@ -352,14 +352,14 @@ class Exchange:
     text: bytes  # the request as JSON
     reply: Future[bytes]
 
-    def end(self, reply: Union[bytes, ReceiverUnavailable]) -> None:
+    def end(self, reply: bytes | ReceiverUnavailable) -> None:
         """Deliver the reply, or an error, to the sender.
 
         Later calls do nothing: if the request was duplicated, there are two replies.
         """
         self.process.call_soon(self._resolve, reply)
 
-    def _resolve(self, reply: Union[bytes, ReceiverUnavailable]) -> None:
+    def _resolve(self, reply: bytes | ReceiverUnavailable) -> None:
         if self.reply.done():
             return
         if isinstance(reply, ReceiverUnavailable):

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Mapp
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, Optional, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 from uuid import UUID
 
 from msgspec.structs import replace
@@ -182,7 +182,7 @@ class SimulatedNode(Generic[Made]):
         self._make_machine = make_machine
         self._clock_rate, self._lag = 1.0, 0.0
         self._time_zone = next(world.time_zones)
-        self._life: Optional[Life] = None
+        self._life: Life | None = None
         self.disk = self._new_disk(world.write_time)
         self._begin_life()
 
@@ -234,7 +234,7 @@ class SimulatedNode(Generic[Made]):
         return self.node.status
 
     @property
-    def state(self) -> Optional[State]:
+    def state(self) -> State | None:
         """The internal state of Raft, read only; None after a crash, or with is_watched=False."""
         return self._life.checker.state if self._life is not None else None
 
@@ -325,18 +325,18 @@ class SimulatedNode(Generic[Made]):
 
     # membership, snapshots, start and stop
 
-    def solo(self) -> Call[Optional[str]]:
+    def solo(self) -> Call[str | None]:
         """Leave the cluster, if any, and form a new one of this node only; see `Node.solo`."""
         return self._call_checked('solo', self.node.solo())
 
-    def attach_nodes(self, *names: str, timeout: float = 30.0) -> Call[Optional[str]]:
+    def attach_nodes(self, *names: str, timeout: float = 30.0) -> Call[str | None]:
         """Add nodes to this node's cluster; see `Node.attach_nodes`."""
         coroutine = self.node.attach_nodes(list(map(url_of, names)), timeout=timeout)
         call = self._call_checked(f'attach {names}', coroutine)
         call.on_end(self._change_check(names, ()))
         return call
 
-    def detach_nodes(self, *names: str, timeout: float = 30.0) -> Call[Optional[str]]:
+    def detach_nodes(self, *names: str, timeout: float = 30.0) -> Call[str | None]:
         """Remove nodes from this node's cluster; see `Node.detach_nodes`."""
         coroutine = self.node.detach_nodes(list(map(url_of, names)), timeout=timeout)
         call = self._call_checked(f'detach {names}', coroutine)
@@ -370,7 +370,7 @@ class SimulatedNode(Generic[Made]):
 
         return check
 
-    def detach(self) -> Call[Optional[str]]:
+    def detach(self) -> Call[str | None]:
         """Leave the cluster. A node that has already left erases its data; see `Node.detach`."""
         return self._call_checked('detach itself', self.node.detach())
 
@@ -378,7 +378,7 @@ class SimulatedNode(Generic[Made]):
         """Take a snapshot of the state machine, and compact the log; see `Node.take_snapshot`."""
         return self._call_checked('take a snapshot', self.node.take_snapshot())
 
-    def transfer_leadership(self, name: Optional[str] = None) -> Call[Optional[str]]:
+    def transfer_leadership(self, name: str | None = None) -> Call[str | None]:
         """Make another node the leader; see `Node.transfer_leadership`."""
         coroutine = self.node.transfer_leadership(None if name is None else url_of(name))
         return self._call_checked(f'transfer to {name}', coroutine)
@@ -427,7 +427,7 @@ class SimulatedNode(Generic[Made]):
         self.disk.unmount()
         life.end()
 
-    def restart(self, *, with_disk: bool = True, disk: Optional[Disk] = None) -> None:
+    def restart(self, *, with_disk: bool = True, disk: Disk | None = None) -> None:
         """Start the node again with a new state machine. Crashes it first if it has not crashed.
 
         with_disk: False to start with a new, empty disk: the old one was lost.
@@ -472,7 +472,7 @@ class SimulatedNode(Generic[Made]):
         """Let all disk writes fail with "no space left". The node stops at the next one."""
         self.disk.is_full = True
 
-    def pause(self, seconds: Optional[float] = None) -> None:
+    def pause(self, seconds: float | None = None) -> None:
         """Suspend the process, as SIGSTOP does, for some seconds or until `resume` is called."""
         life, now = self.life, self._world.timeline.now
         life.process.pause()
@@ -551,7 +551,7 @@ class SimulatedNode(Generic[Made]):
         world.note(f'{name} starts, life {self.lives}')
         self.start()
 
-    def _recorder(self, checker: NodeChecker) -> Optional[Recorder]:
+    def _recorder(self, checker: NodeChecker) -> Recorder | None:
         world = self._world
         traced = world.trace.recorder(self.name) if world.trace is not None else None
         if not world.is_watched:

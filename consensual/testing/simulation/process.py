@@ -18,7 +18,7 @@ from collections.abc import AsyncGenerator, Callable, Coroutine, Generator
 from contextvars import Context
 from functools import partial
 from random import Random
-from typing import Any, Optional, TypeVar, TypeVarTuple, Union
+from typing import Any, TypeVar, TypeVarTuple
 
 from consensual.testing.simulation.virtual_clock import VirtualClock
 
@@ -54,7 +54,7 @@ class Process(AbstractEventLoop):
         name: str = 'process',
         *,
         origin: float = 0.0,
-        random: Optional[Random] = None,
+        random: Random | None = None,
         on_error: Callable[[dict[str, Any]], None] = lambda _: None,
     ) -> None:
         self.name = name
@@ -220,7 +220,7 @@ class Process(AbstractEventLoop):
         self,
         callback: Callable[[*Arguments], object],
         *args: *Arguments,
-        context: Optional[Context] = None,
+        context: Context | None = None,
     ) -> Handle:
         """Run a callback in the next turn."""
         handle = Handle(callback, args, self, context)
@@ -233,7 +233,7 @@ class Process(AbstractEventLoop):
         self,
         callback: Callable[[*Arguments], object],
         *args: *Arguments,
-        context: Optional[Context] = None,
+        context: Context | None = None,
     ) -> Handle:
         """Run a callback in the next turn. The same as `call_soon`: there are no threads."""
         return self.call_soon(callback, *args, context=context)
@@ -243,7 +243,7 @@ class Process(AbstractEventLoop):
         delay: float,
         callback: Callable[[*Arguments], object],
         *args: *Arguments,
-        context: Optional[Context] = None,
+        context: Context | None = None,
     ) -> TimerHandle:
         """Run a callback after `delay` seconds of the process's clock."""
         return self.call_at(self.time() + delay, callback, *args, context=context)
@@ -253,7 +253,7 @@ class Process(AbstractEventLoop):
         when: float,
         callback: Callable[[*Arguments], object],
         *args: *Arguments,
-        context: Optional[Context] = None,
+        context: Context | None = None,
     ) -> TimerHandle:
         """Run a callback when the process's clock reaches `when`; never if it was killed."""
         timer = TimerHandle(when, callback, args, self, context)
@@ -267,10 +267,10 @@ class Process(AbstractEventLoop):
 
     def create_task(
         self,
-        coro: Union[Generator[Any, None, Result], Coroutine[Any, Any, Result]],
+        coro: Generator[Any, None, Result] | Coroutine[Any, Any, Result],
         *,
-        name: Optional[str] = None,
-        context: Optional[Context] = None,
+        name: str | None = None,
+        context: Context | None = None,
     ) -> Task[Result]:
         """Run a coroutine as a task."""
         return Task(coro, loop=self, name=name, context=context)

@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Generic, Optional, Self, Union
+from typing import Generic, Self
 
 from consensual._compat import with_old_names
 from consensual.testing import hash_order
@@ -98,7 +98,7 @@ class Simulation(Generic[Made]):
         *,
         seed: int = 0,
         heartbeat: float = 0.1,
-        election_timeout: Optional[float] = None,
+        election_timeout: float | None = None,
         snapshot_every: int = 10_000,
         write_time: float = 0.0,
         timeout: float = 5.0,
@@ -128,7 +128,7 @@ class Simulation(Generic[Made]):
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, _: object, error: Optional[BaseException], __: object) -> None:
+    def __exit__(self, _: object, error: BaseException | None, __: object) -> None:
         __tracebackhide__ = True  # so that pytest shows the test's `with` block, not this method
         try:
             if error is not None and not isinstance(error, _INTERRUPTIONS):
@@ -159,7 +159,7 @@ class Simulation(Generic[Made]):
         return [node for node in self._nodes.values() if node.is_running]
 
     @property
-    def leader(self) -> Optional[SimulatedNode[Made]]:
+    def leader(self) -> SimulatedNode[Made] | None:
         """The running leader with the highest term; None if there is no leader.
 
         A leader that is cut off does not know of a later one, so there can be several.
@@ -209,7 +209,7 @@ class Simulation(Generic[Made]):
         node = self._nodes[name] = SimulatedNode(self._world, name, self._make_machine, [*peers])
         return node
 
-    def start_cluster(self, nodes: Union[int, Iterable[str]] = 3) -> list[SimulatedNode[Made]]:
+    def start_cluster(self, nodes: int | Iterable[str] = 3) -> list[SimulatedNode[Made]]:
         """Start new nodes, form a cluster of them, and return them.
 
         nodes: the number of nodes, which are then named n1, n2, …; or their names.
@@ -225,7 +225,7 @@ class Simulation(Generic[Made]):
             _wait_until_done(first.attach_nodes(*names[1:]))
         return added
 
-    def start_peers(self, nodes: Union[int, Iterable[str]] = 3) -> list[SimulatedNode[Made]]:
+    def start_peers(self, nodes: int | Iterable[str] = 3) -> list[SimulatedNode[Made]]:
         """Start new nodes that have the same list of peers, and return them at once.
 
         They form a cluster by themselves while time passes, as with `Node.from_url(peers=…)`. So
@@ -306,7 +306,7 @@ class Simulation(Generic[Made]):
         if self.broken:
             raise InvariantsBroken(self.broken)
 
-    def save_trace(self, path: Union[str, Path]) -> None:
+    def save_trace(self, path: str | Path) -> None:
         """Write the trace to a file, for `python -m consensual replay`.
 
         Raises `ValueError` when tracing is off.
@@ -349,7 +349,7 @@ class Simulation(Generic[Made]):
         clusters = self._world.checker.world_history.clusters.values()
         return max((cluster.applied for cluster in clusters), key=len, default={})
 
-    def find_forgotten_state(self) -> Optional[str]:
+    def find_forgotten_state(self) -> str | None:
         """Look for state that `snapshot` leaves out; return a description, or None.
 
         See `invariants.restoration`. The check needs new, independent state machines, so it runs
@@ -378,7 +378,7 @@ class Simulation(Generic[Made]):
         self._world.checker.report('no_node_fails', f'{name} failed to answer: {error!r}')
 
 
-def _names_of(nodes: Union[int, Iterable[str]]) -> list[str]:
+def _names_of(nodes: int | Iterable[str]) -> list[str]:
     """Return the names of new nodes; see `Simulation.start_cluster`."""
     names = [f'n{n}' for n in range(1, nodes + 1)] if isinstance(nodes, int) else [*nodes]
     if not names:
@@ -386,7 +386,7 @@ def _names_of(nodes: Union[int, Iterable[str]]) -> list[str]:
     return names
 
 
-def _wait_until_done(change: Call[Optional[str]]) -> None:
+def _wait_until_done(change: Call[str | None]) -> None:
     """Wait for a membership change, and raise `RuntimeError` if it failed."""
     reason = change.result()  # None if the change is done
     if reason is not None:

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Mapping
 from functools import cache
 from os import PathLike, fspath
 from pathlib import Path
-from typing import Annotated, Final, Optional, Union, get_args
+from typing import Annotated, Final, get_args
 from zlib import crc32
 
 import msgspec
@@ -34,7 +34,7 @@ FORMAT, FORMAT_VERSION = 'consensual-trace', 2
 FIRST_LINE: Final = 2
 """The number of the line with the first record. Line 1 is the header."""
 
-FilePath = Union[str, 'PathLike[str]']
+FilePath = str | PathLike[str]
 
 LifeNumber = Annotated[int, Meta(ge=1)]
 """How often the node has been started in this trace: 1 for its first life."""
@@ -109,7 +109,7 @@ class Note(Struct, frozen=True, tag='note', tag_field='record'):
     text: str
 
 
-Record = Union[Begin, Step, EffectsTaken, Note]
+Record = Begin | Step | EffectsTaken | Note
 
 
 def digest_of(effects: Effects) -> str:
@@ -267,7 +267,7 @@ class _EventHead(Struct, frozen=True):
     """The fields of an event that say how to decode it. Only an event with a request has a kind."""
 
     type: str
-    kind: Optional[MessageKind] = None
+    kind: MessageKind | None = None
 
 
 _EventWithRequest = RequestReceived | ReplyReceived | RequestFailed
@@ -298,6 +298,6 @@ def _with_request_of(kind: MessageKind, event_type: type[Event]) -> type[Struct]
 
 _encode = msgspec.json.Encoder().encode
 _decode_header = msgspec.json.Decoder(_Header).decode
-_decode_record: Callable[[bytes], Union[Begin, _StepJson, EffectsTaken, Note]] = (
-    msgspec.json.Decoder(Union[Begin, _StepJson, EffectsTaken, Note]).decode
-)
+_decode_record: Callable[[bytes], Begin | _StepJson | EffectsTaken | Note] = msgspec.json.Decoder(
+    Begin | _StepJson | EffectsTaken | Note
+).decode

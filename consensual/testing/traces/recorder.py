@@ -13,7 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 from tempfile import gettempdir
 from types import TracebackType
-from typing import BinaryIO, Optional, Self, Union
+from typing import BinaryIO, Self
 
 from msgspec import structs
 
@@ -40,7 +40,7 @@ Life = tuple[str, int]
 _NO_LIFE: Life = '', 0
 """Placeholder for a note, which belongs to no node, and for a node that has not been started."""
 
-_Item = tuple[Life, Union[InitialState, Event, Effects, str], float]
+_Item = tuple[Life, InitialState | Event | Effects | str, float]
 """What `Trace` keeps for a record: its life, its content, and its time. A string is a note."""
 
 
@@ -185,7 +185,7 @@ class TraceRecorder:
 
     def __init__(self, path: FilePath, *, overwrite: bool = False) -> None:
         self.path = Path(path)
-        self.error: Optional[TraceIncomplete] = None
+        self.error: TraceIncomplete | None = None
         self._life = _NO_LIFE
         self._written = 0
         try:
@@ -196,7 +196,7 @@ class TraceRecorder:
                 'the file exists already: use another path, or pass overwrite=True to replace it',
                 str(path),
             ) from None
-        self._file: Optional[BinaryIO] = file
+        self._file: BinaryIO | None = file
         self._write(encode_header, is_flushed=True)
 
     def __repr__(self) -> str:
@@ -246,9 +246,9 @@ class TraceRecorder:
 
     def __exit__(
         self,
-        error_type: Optional[type[BaseException]],
-        error: Optional[BaseException],
-        traceback: Optional[TracebackType],
+        error_type: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
     ) -> None:
         try:
             self.close()

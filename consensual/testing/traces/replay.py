@@ -6,7 +6,7 @@ creates a new core, and begins a new *life* in the trace. See `codec` for the re
 
 from collections.abc import Iterable, Iterator
 from copy import deepcopy
-from typing import NamedTuple, Optional
+from typing import NamedTuple
 
 from consensual.raft.errors import ConsensualError, InvariantViolated
 from consensual.raft.sansio import Effects, Raft, State
@@ -41,7 +41,7 @@ class Divergence(Exception):
         problem: str,
         *,
         found: str = '',
-        effects: Optional[Effects] = None,
+        effects: Effects | None = None,
     ) -> None:
         self.line = line
         self.node, self.life = record.node, record.life
@@ -67,9 +67,9 @@ class ReplayedRecord(NamedTuple):
 
     line: int
     record: Record
-    state: Optional[State] = None
-    error: Optional[Exception] = None
-    effects: Optional[Effects] = None
+    state: State | None = None
+    error: Exception | None = None
+    effects: Effects | None = None
 
 
 class Replay:

@@ -6,7 +6,7 @@
 import asyncio
 import copy
 from collections.abc import Callable, Sequence
-from typing import Any, Optional
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -19,10 +19,10 @@ class CorrectStorage:
     """Storage in memory that obeys all rules. Each mutant overrides a method to break one."""
 
     def __init__(self) -> None:
-        self.hard_state: Optional[HardState] = None
+        self.hard_state: HardState | None = None
         self.entries: list[Entry] = []
         self.first = 1  # the index of the first entry
-        self.snapshot: Optional[Snapshot] = None
+        self.snapshot: Snapshot | None = None
         self.is_in_use = False
 
     def load(self) -> Any:
@@ -31,7 +31,7 @@ class CorrectStorage:
         self.is_in_use = True
         return self.stored()
 
-    def stored(self) -> Optional[Stored]:
+    def stored(self) -> Stored | None:
         if self.hard_state is None:
             return None
         return Stored(self.hard_state, [*self.entries], self.snapshot, self.first)
@@ -91,7 +91,7 @@ class CorrectStorage:
 
 
 class ReturnsEmptyDataWhenNew(CorrectStorage):
-    def stored(self) -> Optional[Stored]:
+    def stored(self) -> Stored | None:
         return super().stored() or Stored(HardState(''))
 
 
@@ -280,7 +280,7 @@ class ReturnsTrue(CorrectStorage):
 class DelaysEachWrite(CorrectStorage):
     """Reports a write as durable before it is: it is stored with the next write, or by `close`."""
 
-    delayed: Optional[Write] = None
+    delayed: Write | None = None
 
     def write(self, write: Write) -> None:
         self.flush()
@@ -355,7 +355,7 @@ class StaysLockedAfterACrash(CorrectStorage):
 
 
 class ReturnsItsOwnList(CorrectStorage):
-    def stored(self) -> Optional[Stored]:
+    def stored(self) -> Stored | None:
         stored = super().stored()
         return None if stored is None else replace(stored, entries=self.entries)
 

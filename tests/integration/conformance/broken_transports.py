@@ -8,7 +8,7 @@ import json
 from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping, MutableMapping
 from contextlib import suppress
-from typing import Any, Optional
+from typing import Any
 
 import msgspec
 from yarl import URL
@@ -198,7 +198,7 @@ class IgnoresCancellation(CorrectSender):
 class ReadsLateReplies(CorrectSender):
     """Keeps the connection of a cancelled call. The next call then reads the late reply there."""
 
-    connection: Optional[asyncio.Queue[Any]] = None
+    connection: asyncio.Queue[Any] | None = None
 
     async def carry(self, kind: MessageKind, message: Any, url: URL) -> Any:
         connection, self.connection = self.connection or asyncio.Queue(), None

@@ -11,7 +11,7 @@ import threading
 import time
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, BinaryIO, Optional
+from typing import Any, BinaryIO
 from zlib import crc32
 
 import msgspec
@@ -36,9 +36,9 @@ class FileStorage:
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        self.file: Optional[BinaryIO] = None
+        self.file: BinaryIO | None = None
 
-    def load(self) -> Optional[Stored]:
+    def load(self) -> Stored | None:
         file = self.path.open('a+b', buffering=0)
         try:
             self.lock(file)
@@ -61,7 +61,7 @@ class FileStorage:
             memory.write(write)
         return memory.load()
 
-    def decode(self, line: bytes) -> Optional[Write]:
+    def decode(self, line: bytes) -> Write | None:
         checksum, _, text = line.partition(b' ')
         if checksum != b'%08x' % crc32(text):
             raise ValueError('the line does not match its checksum')
@@ -168,7 +168,7 @@ class OverwritesTheOldState(FileStorage):
 
     memory: MemoryStorage
 
-    def load(self) -> Optional[Stored]:
+    def load(self) -> Stored | None:
         stored = super().load()
         self.memory = MemoryStorage()
         if stored is not None:
@@ -212,7 +212,7 @@ class WritesTheHardStateLast(FileStorage):
 class SyncsBeforeItFlushes(FileStorage):
     """The data are in the buffer of the file object, which `fsync` does not know."""
 
-    def load(self) -> Optional[Stored]:
+    def load(self) -> Stored | None:
         stored = super().load()
         assert self.file is not None
         self.buffered = os.fdopen(os.dup(self.file.fileno()), 'ab')
@@ -263,7 +263,7 @@ class LocksForOtherProcessesOnly(FileStorage):
 class StopsAtADamagedLine(FileStorage):
     """Takes every damaged line for an incomplete one at the end."""
 
-    def decode(self, line: bytes) -> Optional[Write]:
+    def decode(self, line: bytes) -> Write | None:
         with suppress(ValueError):
             return super().decode(line)
         return None
@@ -272,7 +272,7 @@ class StopsAtADamagedLine(FileStorage):
 class StaysLockedAfterAnError(FileStorage):
     """It waits for a call of `close`, which does not come."""
 
-    def decode(self, line: bytes) -> Optional[Write]:
+    def decode(self, line: bytes) -> Write | None:
         try:
             return super().decode(line)
         except ValueError as error:
@@ -282,14 +282,14 @@ class StaysLockedAfterAnError(FileStorage):
 class HasNoChecksums(FileStorage):
     """A damaged line can still be valid JSON."""
 
-    def decode(self, line: bytes) -> Optional[Write]:
+    def decode(self, line: bytes) -> Write | None:
         return msgspec.json.decode(line.partition(b' ')[2], type=Write)
 
 
 class IgnoresADamagedLastLine(FileStorage):
     """Takes it for an incomplete one, although it has its end."""
 
-    def decode(self, line: bytes) -> Optional[Write]:
+    def decode(self, line: bytes) -> Write | None:
         try:
             return super().decode(line)
         except ValueError:
@@ -304,7 +304,7 @@ class TrustsTheLengthOfARecord(FileStorage):
     A damaged one makes the record look as if it was cut off at the end of the file.
     """
 
-    def load(self) -> Optional[Stored]:
+    def load(self) -> Stored | None:
         self.file = self.path.open('a+b', buffering=0)
         self.lock(self.file)
         self.file.seek(0)
@@ -332,7 +332,7 @@ class DatabaseStorage:
     def __init__(self, path: Path) -> None:
         self.path = path
 
-    def load(self) -> Optional[Stored]:
+    def load(self) -> Stored | None:
         self.lock()
         self.database = sqlite3.connect(self.path, check_same_thread=False, isolation_level=None)
         try:
@@ -341,7 +341,7 @@ class DatabaseStorage:
             self.close()
             raise
 
-    def read(self) -> Optional[Stored]:
+    def read(self) -> Stored | None:
         self.database.executescript(self.settings)
         self.database.execute('CREATE TABLE IF NOT EXISTS writes (data BLOB)')
         rows = self.database.execute('SELECT data FROM writes ORDER BY rowid').fetchall()

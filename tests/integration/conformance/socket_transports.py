@@ -10,7 +10,7 @@ import time
 from collections import defaultdict
 from contextlib import suppress
 from itertools import count
-from typing import Any, Optional
+from typing import Any
 
 from yarl import URL
 
@@ -129,7 +129,7 @@ class SocketReceiver(raft.Receiver):
         self.node = node
         self.writers: set[asyncio.StreamWriter] = set()
         self.tasks: set[asyncio.Task[None]] = set()
-        self.server: Optional[asyncio.Server] = None
+        self.server: asyncio.Server | None = None
 
     async def start(self) -> None:
         if self.is_running:

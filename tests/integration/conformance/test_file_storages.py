@@ -3,7 +3,7 @@
 import shutil
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, Optional
+from typing import Any
 
 import pytest
 
@@ -62,7 +62,7 @@ class SetsDamagedDataAside(storages.FileStorage):
         path.mkdir(exist_ok=True)
         super().__init__(path / 'log')
 
-    def load(self) -> Optional[Stored]:
+    def load(self) -> Stored | None:
         try:
             return super().load()
         except StorageCorrupted:

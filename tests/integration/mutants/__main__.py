@@ -4,7 +4,6 @@ import argparse
 import sys
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
-from typing import Optional
 
 from tests.integration.mutants.catalogue import MUTANTS, TESTED
 from tests.integration.mutants.mutant import Mutant
@@ -46,7 +45,7 @@ def main(arguments: Sequence[str]) -> int:
     return show(named or MUTANTS, options.seeds, options.jobs)
 
 
-def show(mutants: Sequence[Mutant], seeds: Optional[int] = None, jobs: int = 1) -> int:
+def show(mutants: Sequence[Mutant], seeds: int | None = None, jobs: int = 1) -> int:
     """Run the simulator with each mutant, then without any; print the results."""
     print('| mutant | what is broken | killed within | at seed | by | seconds |')
     print('|---|---|---:|---:|---|---:|')

@@ -5,7 +5,6 @@ See `catalogue` for all mutants, and `runner` for running them.
 
 import shutil
 from pathlib import Path
-from typing import Optional
 
 from msgspec import Struct
 
@@ -57,7 +56,7 @@ class Mutant(Struct, frozen=True):
     edit: Edit
     rule: str
     seeds: int
-    also: Optional[Edit] = None
+    also: Edit | None = None
     killed_by: tuple[str, str] = ('', '')
     has_stress: bool = False
 

@@ -14,7 +14,7 @@ import time
 import tomllib
 from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import Any, Optional
+from typing import Any
 
 from msgspec import Struct
 
@@ -53,13 +53,13 @@ class SimulationResult(Struct, frozen=True):
 
     seeds: int
     wall: float
-    seed: Optional[int] = None
+    seed: int | None = None
     invariant: str = ''
     text: str = ''
 
 
 def simulate(
-    mutant: Optional[Mutant], seeds: Sequence[int], *, has_stress: bool = False
+    mutant: Mutant | None, seeds: Sequence[int], *, has_stress: bool = False
 ) -> SimulationResult:
     """Run the simulator with a mutant, or without one, until an invariant is broken.
 

@@ -9,7 +9,7 @@ import sys
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from pathlib import Path
-from typing import Any, Optional, Self
+from typing import Any, Self
 
 from yarl import URL
 
@@ -39,7 +39,7 @@ class Process(Program):
         folder: Path,
         *,
         wrapper: Sequence[str] = (),
-        environment: Optional[Mapping[str, str]] = None,
+        environment: Mapping[str, str] | None = None,
         flags: Sequence[object] = (),
     ) -> None:
         serve = [*wrapper, sys.executable, '-m', 'consensual', 'serve']
@@ -81,7 +81,7 @@ class Cluster:
         status: dict[str, Any] = await self.client.ask_one(process.url, 'GET', '/status')
         return status
 
-    async def leader(self, among: Optional[Sequence[Process]] = None) -> Process:
+    async def leader(self, among: Sequence[Process] | None = None) -> Process:
         """Wait until a majority of these nodes names one of them as the leader; return it.
 
         among: the nodes to ask; by default all.
@@ -98,7 +98,7 @@ class Cluster:
         await wait_until(is_found)
         return found[0]
 
-    async def _leader_of(self, process: Process) -> Optional[URL]:
+    async def _leader_of(self, process: Process) -> URL | None:
         try:
             leader = (await self.status(process))['leader']
         except RequestError:
@@ -149,7 +149,7 @@ def local_cluster(size: int, folder: Path) -> AbstractAsyncContextManager[Cluste
 
 @asynccontextmanager
 async def started_cluster(
-    processes: Sequence[Process], token: Optional[str] = None
+    processes: Sequence[Process], token: str | None = None
 ) -> AsyncIterator[Cluster]:
     """Start these nodes; yield their cluster. The first node creates it, and the others join.
 

@@ -14,9 +14,9 @@ from tests.integration.releases.history import ROOT
 EDITS = {
     'raft/core/versions.py': (rf'(?m)^RELEASE = {RELEASE}$', f'RELEASE = {RELEASE + 1}'),
     'raft/core/log.py': (
-        r'(?m)^Payload = Union\[',
+        r'(?m)^Payload = ',
         "class Milestone(NoOp, frozen=True, array_like=True, gc=False, tag='milestone'):\n"
-        '    pass\n\n\nPayload = Union[Milestone, ',
+        '    pass\n\n\nPayload = Milestone | ',
     ),
     'raft/core/replication.py': (
         r'append_as_leader\(state, \[NoOp\(\)\]\)',

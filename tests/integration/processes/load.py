@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from itertools import count
 from random import Random
-from typing import Any, Optional
+from typing import Any
 
 from yarl import URL
 
@@ -99,7 +99,7 @@ class Load:
 
         Raises the last `RequestError`.
         """
-        error: Optional[RequestError] = None
+        error: RequestError | None = None
         for url in urls:
             try:
                 return await self._ask_one(url, request)

@@ -6,7 +6,7 @@ import signal
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
-from typing import Optional, Self
+from typing import Self
 
 TIMEOUT = 60
 """The default timeout of `killed_at_the_end`, in seconds."""
@@ -25,15 +25,15 @@ class Program:
         self,
         command: Sequence[object],
         *,
-        folder: Optional[Path] = None,
-        environment: Optional[Mapping[str, str]] = None,
+        folder: Path | None = None,
+        environment: Mapping[str, str] | None = None,
     ) -> None:
         self.command = command
         self.environment = environment or {}
         self.log: list[str] = []
         self._working_directory = folder
-        self._process: Optional[asyncio.subprocess.Process] = None
-        self._reading: Optional[asyncio.Task[None]] = None
+        self._process: asyncio.subprocess.Process | None = None
+        self._reading: asyncio.Task[None] | None = None
         self._first_line = 0  # of the current process, in `log`
         self._is_open = False  # whether its output can continue
         self._changed = asyncio.Condition()  # a line was printed, or the output has ended
@@ -123,7 +123,7 @@ class Program:
 
 @asynccontextmanager
 async def killed_at_the_end(
-    *programs: Program, timeout: Optional[float] = TIMEOUT
+    *programs: Program, timeout: float | None = TIMEOUT
 ) -> AsyncIterator[None]:
     """Kill these programs at the end of the block, or after a timeout in seconds.
 

@@ -14,7 +14,6 @@ from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from enum import Enum
 from pathlib import Path
-from typing import Optional, Union
 from uuid import UUID
 
 from consensual import Cluster, command, query
@@ -33,7 +32,7 @@ class Sale:
     price: float
     payment: Payment = Payment.CASH
     tags: frozenset[str] = frozenset()
-    note: Optional[str] = None
+    note: str | None = None
 
 
 @dataclass
@@ -42,13 +41,13 @@ class Till:
     tags: set[str] = field(default_factory=set)
     by_payment: dict[Payment, Decimal] = field(default_factory=dict)
     closes_at: datetime = datetime(2026, 1, 31, tzinfo=UTC)
-    last: Union[UUID, int, None] = None
+    last: UUID | int | None = None
     share: Decimal = Decimal(1)
     total: float = 0.0
     printed: int = 0
 
     @command
-    def sell(self, sale: Sale, number: Union[UUID, int]) -> set[str]:
+    def sell(self, sale: Sale, number: UUID | int) -> set[str]:
         """Follow all rules."""
         self.sales.append(sale)
         self.tags |= sale.tags

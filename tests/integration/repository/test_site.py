@@ -9,7 +9,6 @@ from html.parser import HTMLParser
 from importlib import import_module
 from pathlib import Path
 from textwrap import indent
-from typing import Optional
 from urllib.parse import unquote, urldefrag, urlsplit
 from xml.etree import ElementTree as ET
 
@@ -39,7 +38,7 @@ class Page(HTMLParser):
         self.anchors: set[str] = set()
         self.feed(path.read_text(encoding='utf-8'))
 
-    def handle_starttag(self, _: str, attrs: list[tuple[str, Optional[str]]]) -> None:
+    def handle_starttag(self, _: str, attrs: list[tuple[str, str | None]]) -> None:
         for name, value in attrs:
             if name in ('href', 'src') and value:
                 self.links.append(value)

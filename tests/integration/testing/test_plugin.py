@@ -394,7 +394,6 @@ def test_run_that_does_not_use_the_plugin_imports_no_part_of_the_kit(tmp_path: P
         'consensual',
         'consensual._compat',
         'consensual._host.logs',
-        'consensual._compat',
         'consensual.testing',
         'consensual.testing.plugin',
     }

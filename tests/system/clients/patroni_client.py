@@ -6,7 +6,7 @@ from contextlib import contextmanager
 from multiprocessing import get_context
 from multiprocessing.connection import Connection
 from multiprocessing.context import SpawnProcess
-from typing import Any, Optional
+from typing import Any
 
 from yarl import URL
 
@@ -26,8 +26,8 @@ class Patroni:
 
     def __init__(self, name: str) -> None:
         self.name = name
-        self._process: Optional[SpawnProcess] = None
-        self._connection: Optional[Connection[Any, Any]] = None
+        self._process: SpawnProcess | None = None
+        self._connection: Connection[Any, Any] | None = None
 
     def __repr__(self) -> str:
         return f'Patroni({self.name})'

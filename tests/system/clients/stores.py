@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import Optional, Self
+from typing import Self
 
 from aiohttp import ClientError, ClientSession, ClientTimeout
 from yarl import URL
@@ -54,7 +54,7 @@ async def reports_to_lead(url: URL) -> bool:
             status = await response.json()
     except (ClientError, TimeoutError):
         return False
-    leader: Optional[str] = status.get('leader')
+    leader: str | None = status.get('leader')
     return leader is not None and leader == status['header']['member_id']
 
 

@@ -8,7 +8,6 @@ ends without a crash.
 from collections import Counter
 from collections.abc import Callable
 from itertools import product, starmap
-from typing import Optional
 
 from msgspec import Struct, field
 
@@ -112,7 +111,7 @@ def lives_of(name: str) -> int:
     return story.simulation[name].lives
 
 
-def play(at: Boundary) -> Optional[str]:
+def play(at: Boundary) -> str | None:
     """Run the story with a crash; return the role of the node then, or None if it did not crash."""
     story = Story(at)
     try:

@@ -5,7 +5,7 @@ disk. It repeats each request until the cluster is in the wanted state.
 """
 
 from collections.abc import Callable
-from typing import Any, Optional
+from typing import Any
 
 from msgspec import Struct
 
@@ -63,7 +63,7 @@ class Story:
     restored: the nodes that restored a snapshot in their last life.
     """
 
-    def __init__(self, boundary: Optional[Boundary] = None) -> None:
+    def __init__(self, boundary: Boundary | None = None) -> None:
         self.simulation = Simulation(
             SummarisingLedger,
             seed=SEED,
@@ -72,7 +72,7 @@ class Story:
             is_traced=False,
         )
         self.boundary = boundary
-        self.role_at_crash: Optional[str] = None
+        self.role_at_crash: str | None = None
         self.submitted = 0
         self.acknowledged: list[int] = []
         self.restored: list[str] = []
@@ -176,7 +176,7 @@ class Story:
     def _wait_until(
         self,
         condition: Callable[[], bool],
-        request: Optional[Callable[[SimulatedNode], Call[Any]]] = None,
+        request: Callable[[SimulatedNode], Call[Any]] | None = None,
         name: str = '',
     ) -> None:
         """Wait until a condition holds.

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from itertools import zip_longest
-from typing import Any, Optional
+from typing import Any
 
 from hypothesis import HealthCheck, Phase, Verbosity, given, seed, settings
 from hypothesis.errors import Flaky
@@ -74,8 +74,8 @@ def find_difference(
     first_seed: int = 0,
     paths: Collection[str] = tuple(requests),
     known: Sequence[Difference] = (),
-    compared: Optional[Callable[[], None]] = None,
-) -> Optional[Difference]:
+    compared: Callable[[], None] | None = None,
+) -> Difference | None:
     """Compare drawn sequences; return the smallest one that differs, or None if all are equal.
 
     :param count: the number of sequences

@@ -6,7 +6,7 @@ The clients of the standard library wait for each answer. That takes several tim
 import json
 import socket
 from collections.abc import Sequence
-from typing import Any, Optional
+from typing import Any
 from urllib.parse import urlsplit
 
 Answer = tuple[int, Any]
@@ -23,7 +23,7 @@ class Connection:
         address = urlsplit(url)
         self._address = address.hostname or 'localhost', address.port or 80
         self._timeout = timeout
-        self._socket: Optional[socket.socket] = None
+        self._socket: socket.socket | None = None
 
     def close(self) -> None:
         """Close the connection; `send` opens another one."""

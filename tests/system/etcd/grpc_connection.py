@@ -7,7 +7,7 @@ import asyncio
 from collections import deque
 from collections.abc import Iterator, Sequence
 from queue import SimpleQueue
-from typing import Any, Optional
+from typing import Any
 
 import grpc
 from google.protobuf.json_format import MessageToDict, ParseDict
@@ -48,7 +48,7 @@ class GrpcConnection:
         self._channel = grpc.insecure_channel(url.removeprefix('grpc://'), OPTIONS)
         self._timeout = timeout
         self._requests: deque[tuple[Any, ...]] = deque()
-        self._stream: Optional[Iterator[Any]] = None
+        self._stream: Iterator[Any] | None = None
         self._stream_requests: SimpleQueue[Any] = SimpleQueue()
 
     def close(self) -> None:

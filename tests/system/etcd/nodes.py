@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable, Sequence
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
-from typing import Any, Optional, Self, TypeVar
+from typing import Any, Self, TypeVar
 
 from consensual.testing.free_ports import free_url
 
@@ -20,7 +20,7 @@ TIMEOUT = 60.0
 """Seconds to wait for anything. Only a test that fails waits so long."""
 
 
-def wait_for(name: str, condition: Callable[[], Optional[T]], seconds: float = TIMEOUT) -> T:
+def wait_for(name: str, condition: Callable[[], T | None], seconds: float = TIMEOUT) -> T:
     """Call the condition until its result is true, and return that. Raises `TimeoutError`."""
     deadline = time.monotonic() + seconds
     while not (result := condition()):

@@ -8,7 +8,7 @@ There are few keys, so that the requests of a sequence meet each other's keys. I
 """
 
 from collections.abc import Collection, Mapping
-from typing import Any, NamedTuple, Union
+from typing import Any, NamedTuple
 
 from hypothesis import strategies as st
 
@@ -21,7 +21,7 @@ class Request(NamedTuple):
     """A POST to a path below /v3/. A body that is text is sent as it is, others as JSON."""
 
     path: str
-    body: Union[Mapping[str, Any], str]
+    body: Mapping[str, Any] | str
 
 
 class Expiry(NamedTuple):
@@ -37,7 +37,7 @@ class Watch(NamedTuple):
     messages: int
 
 
-Step = Union[Request, Expiry, Watch]
+Step = Request | Expiry | Watch
 
 _keys = st.sampled_from([b'a', b'aa', b'b', b'\0', b'\xff', b''])
 _ends = st.sampled_from([b'\0', b'b', b'c', b'a', b'aa', b'\xff', b'', b'\0\0'])

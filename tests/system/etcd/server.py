@@ -4,7 +4,7 @@ import base64
 import binascii
 import time
 from collections.abc import Mapping, Sequence
-from typing import Any, Union
+from typing import Any
 
 from tests.system.etcd.connection import Answer, Connection
 from tests.system.etcd.examples import EVERYTHING
@@ -139,7 +139,7 @@ class Server:
         return [{'error': 'the watch of all keys has ended, or has never begun'}]
 
 
-def connect(url: str, timeout: float) -> Union[Connection, GrpcConnection]:
+def connect(url: str, timeout: float) -> Connection | GrpcConnection:
     """Return a connection for the protocol in a URL."""
     return (GrpcConnection if url.startswith('grpc:') else Connection)(url, timeout)
 

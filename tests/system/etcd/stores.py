@@ -7,13 +7,12 @@ import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
-from typing import Optional
 
 from consensual.testing.free_ports import free_url
 from tests.system.etcd.connection import Connection
 from tests.system.etcd.nodes import TIMEOUT, wait_for
 
-ETCD: Optional[str] = shutil.which('etcd')
+ETCD: str | None = shutil.which('etcd')
 
 
 @contextmanager
@@ -62,7 +61,7 @@ def _running(command: Sequence[str], url: str) -> Iterator[None]:
             process.kill()
 
 
-def _memory() -> Optional[Path]:
+def _memory() -> Path | None:
     """Return a folder in memory, unless it is as small as in most containers."""
     folder = Path('/dev/shm')  # noqa: S108 - a folder with a random name is created in it
     is_large = folder.is_dir() and shutil.disk_usage(folder).free > 2**30

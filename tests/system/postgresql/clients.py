@@ -6,7 +6,6 @@ import socket
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from typing import Optional
 
 import psycopg
 
@@ -49,7 +48,7 @@ class Client:
         accepted: list[Accepted],
         *,
         pause: float,
-        timeout: Optional[float],
+        timeout: float | None,
     ) -> None:
         self.accepted = accepted
         self.is_stopped = False
@@ -109,7 +108,7 @@ async def connect(hosts: Iterable[Host], password: str) -> psycopg.AsyncConnecti
 
 @contextmanager
 def disconnected_after(
-    connection: psycopg.AsyncConnection, timeout: Optional[float]
+    connection: psycopg.AsyncConnection, timeout: float | None
 ) -> Iterator[None]:
     """End the connection if the block takes longer than the timeout in seconds.
 

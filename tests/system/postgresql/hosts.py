@@ -6,7 +6,7 @@ import sys
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Optional
+from typing import Any
 
 from yarl import URL
 
@@ -107,7 +107,7 @@ def programs() -> Path:
     return Path(found).resolve().parent
 
 
-async def roles(hosts: Sequence[Host]) -> Optional[dict[str, str]]:
+async def roles(hosts: Sequence[Host]) -> dict[str, str] | None:
     """Return the role of each host, if all of them agree, and the standbys follow; otherwise None.
 
     The primary is the `leader`. At least one host is a `sync_standby`, as `synchronous_mode`

@@ -7,7 +7,6 @@ import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Optional
 
 MARK = 'SERVICE_FOLDER'
 """The environment variable by which the processes of a service are found."""
@@ -32,13 +31,13 @@ class Service:
         command: Sequence[object],
         folder: Path,
         *,
-        environment: Optional[Mapping[str, str]] = None,
+        environment: Mapping[str, str] | None = None,
     ) -> None:
         folder.mkdir(parents=True, exist_ok=True)
         self.command = [*map(str, command)]
         self.folder = folder
         self._environment = {**os.environ, **(environment or {}), MARK: str(folder)}
-        self._process: Optional[subprocess.Popen[bytes]] = None
+        self._process: subprocess.Popen[bytes] | None = None
 
     def start(self) -> None:
         """Start the command."""

@@ -3,7 +3,7 @@
 import sys
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any, Optional, Protocol
+from typing import Any, Protocol
 
 from aiohttp import ClientError, ClientSession, ClientTimeout
 from yarl import URL
@@ -23,7 +23,7 @@ class Store(Protocol):
 
     members: dict[URL, Service]
 
-    async def leader(self) -> Optional[URL]:
+    async def leader(self) -> URL | None:
         """Return the leader if all members are running and name the same one, else None."""
 
 
@@ -50,7 +50,7 @@ class Etcd:
             command = ['etcd', *(f'--{key}={value}' for key, value in settings.items())]
             self.members[url] = Service(command, folder / name)
 
-    async def leader(self) -> Optional[URL]:
+    async def leader(self) -> URL | None:
         """Return the leader if all members are running and name the same one, else None."""
         answers = await ask(self.members, 'POST', '/v3/maintenance/status')
         ids = {answer['header']['member_id']: url for url, answer in answers.items()}
@@ -68,7 +68,7 @@ class Consensual:
             data = folder / f'consensual{number}'
             self.members[url] = Service([*serve, '--url', url, '--data-dir', data], data)
 
-    async def leader(self) -> Optional[URL]:
+    async def leader(self) -> URL | None:
         """Return the leader if all members are running and name the same one, else None."""
         answers = await ask(self.members, 'GET', '/status')
         leaders = [answer['result']['leader'] for answer in answers.values()]
@@ -94,6 +94,6 @@ async def ask(urls: Sequence[URL] | dict[URL, Any], method: str, path: str) -> d
     return answers
 
 
-def agreed(leaders: Sequence[Optional[URL]]) -> Optional[URL]:
+def agreed(leaders: Sequence[URL | None]) -> URL | None:
     """Return the leader if each of the members names the same one, else None."""
     return leaders[0] if len(leaders) == SIZE and len({*leaders}) == 1 else None

@@ -10,7 +10,7 @@ import stat
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, closing
 from pathlib import Path
-from typing import Any, Optional
+from typing import Any
 
 import pytest
 from aiohttp import web
@@ -61,7 +61,7 @@ def moved_files(path: Path) -> list[str]:
 async def serve_statuses(
     *statuses: dict[str, Any],
     dead: URL,
-    before_reply: Optional[Callable[[], Awaitable[None]]] = None,
+    before_reply: Callable[[], Awaitable[None]] | None = None,
 ) -> AsyncIterator[list[URL]]:
     """Serve a member for each status, and yield their URLs.
 

@@ -3,7 +3,7 @@
 import ssl
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import Any, NamedTuple, Optional
+from typing import Any, NamedTuple
 
 from grpc import aio
 
@@ -33,10 +33,10 @@ class Served(NamedTuple):
 @asynccontextmanager
 async def served(
     node: Node,
-    access: Optional[Access] = None,
+    access: Access | None = None,
     *,
-    context: Optional[ssl.SSLContext] = None,
-    unread: Optional[UnreadAnswers] = None,
+    context: ssl.SSLContext | None = None,
+    unread: UnreadAnswers | None = None,
 ) -> AsyncIterator[Served]:
     """Serve the API of a node on a free port."""
     port = free_url().port or 0
@@ -52,7 +52,7 @@ async def served(
 
 
 @asynccontextmanager
-async def served_store(access: Optional[Access] = None, **options: Any) -> AsyncIterator[Served]:
+async def served_store(access: Access | None = None, **options: Any) -> AsyncIterator[Served]:
     """Serve the API of a cluster of one node. See `served`."""
     async with Stores('a') as cluster, served(cluster['a'], access, **options) as port:
         yield port

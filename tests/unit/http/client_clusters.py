@@ -6,7 +6,7 @@ Each node has its own port for clients. The port can be closed and opened again 
 import asyncio
 import re
 from collections import Counter
-from typing import Any, Optional, Self
+from typing import Any, Self
 
 import pytest
 from aiohttp import web
@@ -47,7 +47,7 @@ class ServedNode:
         )
         self.receiver = communication.Receiver(self.node, network.nodes)
         self.receiver.start()
-        self.runner: Optional[web.AppRunner] = None
+        self.runner: web.AppRunner | None = None
 
     async def open(self) -> None:
         """Open the port for clients."""
@@ -93,7 +93,7 @@ class ServedCluster:
             await member.close()
         await asyncio.gather(*(member.node.stop() for member in self.members))
 
-    async def __aexit__(self, _: object, error: Optional[BaseException], __: object) -> None:
+    async def __aexit__(self, _: object, error: BaseException | None, __: object) -> None:
         await self.stop()
         if error is None:
             assert not asyncio.all_tasks() - self._tasks, 'a task is left'

@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager, suppress
 from email.message import Message as Headers
 from email.parser import Parser
 from struct import Struct
-from typing import NamedTuple, Optional
+from typing import NamedTuple
 
 from yarl import URL
 
@@ -71,7 +71,7 @@ class RawConnection:
         line, _, headers = text.partition('\r\n')
         return HTTPHead(line, Parser().parsestr(headers))
 
-    async def accept(self, headers: Optional[Mapping[str, str]] = None) -> HTTPHead:
+    async def accept(self, headers: Mapping[str, str] | None = None) -> HTTPHead:
         """Receive a request for an upgrade, and accept it. Return the request."""
         request = await self.receive_http()
         self.send_http('HTTP/1.1 101 Switching Protocols', UPGRADE | dict(headers or {}))
@@ -143,7 +143,7 @@ async def connection_to(
 
 @asynccontextmanager
 async def fake_server(
-    serve: Callable[[RawConnection], Awaitable[None]], url: Optional[URL] = None
+    serve: Callable[[RawConnection], Awaitable[None]], url: URL | None = None
 ) -> AsyncIterator[URL]:
     """Listen in place of a node; yield the URL.
 

@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import Any, NamedTuple, Optional
+from typing import Any, NamedTuple
 
 from aiohttp import ClientResponse, web
 from aiohttp.test_utils import TestClient, TestServer
@@ -33,7 +33,7 @@ class Answer(NamedTuple):
     """A JSON response: its HTTP status, the fields of its body, and its headers."""
 
     status: int
-    error: Optional[str]
+    error: str | None
     result: Any
     headers: Any
 
@@ -60,7 +60,7 @@ async def ask(client: Client, method: str, path: str, body: Any = None, **option
 
 @asynccontextmanager
 async def served(
-    node: Node, *, access: Any = None, streams: Optional[EventStreams] = None
+    node: Node, *, access: Any = None, streams: EventStreams | None = None
 ) -> AsyncIterator[Client]:
     """Serve the REST routes of a node; yield an HTTP client that is connected to it."""
     app = web.Application()

@@ -7,7 +7,7 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import Any, Optional
+from typing import Any
 
 import pytest
 from aiohttp import ClientSession, web
@@ -53,7 +53,7 @@ async def listening(**options: Any) -> AsyncIterator[tuple[Node, ClientSession]]
 
 
 async def status_of(
-    session: ClientSession, method: str, path: str, token: Optional[str] = None, **headers: str
+    session: ClientSession, method: str, path: str, token: str | None = None, **headers: str
 ) -> int:
     """Send a request; return the HTTP status of the response."""
     if token is not None:

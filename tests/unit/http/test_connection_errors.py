@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from datetime import UTC, datetime
 from socket import EAI_NONAME, gaierror, socket
-from typing import Any, Optional
+from typing import Any
 
 import pytest
 import trustme
@@ -50,7 +50,7 @@ def client_context(authority: trustme.CA = OTHER, **dates: Any) -> ssl.SSLContex
 
 
 @asynccontextmanager
-async def serving(context: Optional[ssl.SSLContext], scheme: str = 'https') -> AsyncIterator[URL]:
+async def serving(context: ssl.SSLContext | None, scheme: str = 'https') -> AsyncIterator[URL]:
     """Serve a node with these TLS settings; yield its URL with that scheme."""
     async with listening(**{'ssl': context} if context else {}) as node:
         yield node.url.with_scheme(scheme)

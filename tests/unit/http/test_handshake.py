@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping
 from email.message import Message
 from operator import methodcaller
 from types import SimpleNamespace
-from typing import Any, Optional
+from typing import Any
 
 import pytest
 from aiohttp import web
@@ -253,7 +253,7 @@ async def test_request_with_one_changed_header_is_refused(name: str) -> None:
     ('own', 'other'), [(TOKEN, None), (None, TOKEN), ('of clients', TOKEN), (TOKEN.title(), TOKEN)]
 )
 async def test_peer_with_another_token_is_refused_and_both_nodes_log_that(
-    own: Optional[str], other: Optional[str], caplog: pytest.LogCaptureFixture
+    own: str | None, other: str | None, caplog: pytest.LogCaptureFixture
 ) -> None:
     """The warning names the options to check, and both nodes. It is logged only once.
 
@@ -290,7 +290,7 @@ async def test_warnings_about_refused_nodes_are_limited(caplog: pytest.LogCaptur
 
 @pytest.mark.parametrize('token', [None, TOKEN])
 async def test_node_with_another_version_is_refused_with_a_text_that_names_both(
-    token: Optional[str], monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    token: str | None, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """The sender raises the text of the other node, and logs it."""
     monkeypatch.setitem(UPGRADE, 'Upgrade', 'consensual/99')

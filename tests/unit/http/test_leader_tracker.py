@@ -7,7 +7,7 @@ import asyncio
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from random import Random
-from typing import Any, Optional
+from typing import Any
 
 import pytest
 from yarl import URL
@@ -49,7 +49,7 @@ class Nodes:
     has_calls: whether the client has calls.
     """
 
-    def __init__(self, delays: Mapping[URL, Optional[float]], leader: Optional[URL] = None) -> None:
+    def __init__(self, delays: Mapping[URL, float | None], leader: URL | None = None) -> None:
         self.delays, self.leader = delays, leader
         self.begun: list[tuple[URL, float]] = []
         self.opened: list[FakeConnection] = []

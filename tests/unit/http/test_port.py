@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator
 from contextlib import ExitStack, asynccontextmanager
 from select import select
 from socket import create_server, socket
-from typing import Any, Optional
+from typing import Any
 
 import pytest
 import trustme
@@ -21,8 +21,8 @@ from yarl import URL
 
 from consensual._host.takeover import TAKEOVER_TIMEOUT
 from consensual._net import listener
+from consensual._net.limits import PEER_PATH
 from consensual._net.listener import Port
-from consensual.http.peer.sender import PEER_PATH
 from consensual.testing.free_ports import free_url
 
 pytestmark = pytest.mark.asyncio
@@ -60,7 +60,7 @@ async def answer(request: web.Request) -> web.StreamResponse:
 
 @asynccontextmanager
 async def served(
-    context: Optional[ssl.SSLContext] = None,
+    context: ssl.SSLContext | None = None,
 ) -> AsyncIterator[tuple[URL, SlowRequest]]:
     """Serve an application on a `Port`; yield its URL, and the events of a slow request."""
     url, app = free_url(), web.Application()

@@ -10,7 +10,7 @@ import socket
 import ssl
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
-from typing import Any, NamedTuple, Optional
+from typing import Any, NamedTuple
 
 import pytest
 import trustme
@@ -82,7 +82,7 @@ class Server:
         store = KeyValueStore()
         store.queries = {**store.queries, 'wait': self._wait}
         self.node = Node.from_url(self.url, sender=Sender(self.url), state_machine=store)
-        self.context: Optional[ssl.SSLContext] = None
+        self.context: ssl.SSLContext | None = None
         if has_tls:
             self.context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
             AUTHORITY.configure_trust(self.context)

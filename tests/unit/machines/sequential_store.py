@@ -15,7 +15,7 @@ import operator
 from collections.abc import Iterator, Mapping
 from copy import copy
 from math import inf
-from typing import Any, NamedTuple, Optional
+from typing import Any, NamedTuple
 
 from consensual.machines import KeyValueStore
 from consensual.machines.kv import store as key_value_store
@@ -52,7 +52,7 @@ class Written(NamedTuple):
 
     revision: int
     key: str
-    value: Optional[str]
+    value: str | None
 
 
 class SequentialStore:
@@ -93,7 +93,7 @@ class SequentialStore:
             self.change({parameters['key']: None})
         return getattr(self, action)(**(parameters or {}))
 
-    def change(self, writes: Mapping[str, Optional[dict[str, Any]]]) -> None:
+    def change(self, writes: Mapping[str, dict[str, Any] | None]) -> None:
         """Write or delete keys in a new revision. Does nothing if there are none."""
         if not writes:
             return
@@ -126,7 +126,7 @@ class SequentialStore:
 
     # actions
 
-    def put(self, key: str, value: Any, ttl: Optional[float] = None) -> Any:
+    def put(self, key: str, value: Any, ttl: float | None = None) -> Any:
         """Write a key without a lease."""
         self.change({key: {'value': json.dumps(value)}})
         if ttl is not None:
@@ -150,7 +150,7 @@ class SequentialStore:
         """Compare, then read or write. No key is written twice, and reads come first."""
         succeeded = all(map(self.is_true, compare))
         steps = success if succeeded else failure
-        writes: dict[str, Optional[dict[str, Any]]] = {}
+        writes: dict[str, dict[str, Any] | None] = {}
         responses = []
         for step in steps:
             match step:

@@ -2,7 +2,7 @@
 
 import json
 from math import inf
-from typing import Any, Optional
+from typing import Any
 
 import pytest
 from hypothesis import settings
@@ -25,7 +25,7 @@ class Model:
     def __init__(self) -> None:
         self.entries: dict[str, tuple[Any, int, float]] = {}
 
-    def find(self, key: str, time: float) -> Optional[tuple[Any, int]]:
+    def find(self, key: str, time: float) -> tuple[Any, int] | None:
         value, version, end = self.entries.get(key, (None, 0, -inf))
         return (value, version) if time < end else None
 
@@ -59,11 +59,11 @@ class Stores(RuleBasedStateMachine):
         self.read_time = self.store.time
         return result
 
-    def end_of(self, ttl: Optional[float]) -> float:
+    def end_of(self, ttl: float | None) -> float:
         return inf if ttl is None else self.store.time + ttl
 
     @rule(key=KEYS, value=VALUES, ttl=TTLS)
-    def put(self, key: str, value: Any, ttl: Optional[float]) -> None:
+    def put(self, key: str, value: Any, ttl: float | None) -> None:
         parameters = {} if ttl is None else {'ttl': ttl}
         version = self.store.index + 1
         assert self.apply_to_both('put', key=key, value=value, **parameters) == {'version': version}
@@ -76,7 +76,7 @@ class Stores(RuleBasedStateMachine):
         self.model.entries.pop(key, None)
 
     @rule(key=KEYS, value=VALUES, expected=VALUES, ttl=TTLS)
-    def cas_by_value(self, key: str, value: Any, expected: Any, ttl: Optional[float]) -> None:
+    def cas_by_value(self, key: str, value: Any, expected: Any, ttl: float | None) -> None:
         found = self.model.find(key, self.store.time)
         if found is None or expected is None:
             is_match = found is None and expected is None
@@ -85,7 +85,7 @@ class Stores(RuleBasedStateMachine):
         self.check_cas(key, value, ttl, found, is_match, {'expected': expected})
 
     @rule(key=KEYS, value=VALUES, back=st.integers(0, 3), ttl=TTLS)
-    def cas_by_version(self, key: str, value: Any, back: int, ttl: Optional[float]) -> None:
+    def cas_by_version(self, key: str, value: Any, back: int, ttl: float | None) -> None:
         """Expect the present version of the key, or one that is lower by `back`.
 
         If the key is missing, no version matches.

@@ -3,7 +3,7 @@
 import logging
 from collections.abc import Callable
 from random import Random
-from typing import Any, NamedTuple, Optional
+from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
@@ -36,7 +36,7 @@ class Version(NamedTuple):
     release: int
     number: int
 
-    def describe(self, machine: ObjectMachine) -> Optional[Program]:
+    def describe(self, machine: ObjectMachine) -> Program | None:
         """Return what a node with this version understands."""
         program = describe(None, machine, shops.changes_of(self.number))
         return None if self.release == 1 else replace(program, release=self.release)
@@ -117,7 +117,7 @@ class Installation:
         self.name = name
         self._network, self._clock = network, clock
         self._starts = 0
-        self.life: Optional[Life] = None
+        self.life: Life | None = None
         self.versions: list[Version] = []
         self.disk = Disk(clock, Random(name))
 

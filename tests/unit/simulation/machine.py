@@ -6,7 +6,7 @@ continues while other rules run. The simulation checks all invariants after each
 
 from collections.abc import Callable
 from functools import wraps
-from typing import Any, Optional
+from typing import Any
 
 from hypothesis import strategies as st
 from hypothesis.stateful import (
@@ -102,7 +102,7 @@ class Clusters(RuleBasedStateMachine):
 
     @precondition(lambda self: self.made < MOST_NODES)
     @step(target=names, write_time=WRITE_TIMES, host=st.none() | names)
-    def make(self, write_time: float, host: Optional[str]) -> str:
+    def make(self, write_time: float, host: str | None) -> str:
         """Create a node. If there is a host, ask this node to attach the new one."""
         name = self._name()
         self.simulation.add(name).disk.write_time = write_time
@@ -182,7 +182,7 @@ class Clusters(RuleBasedStateMachine):
             self.simulation.solo(name)
 
     @step(name=names, successor=st.none() | names)
-    def transfer(self, name: str, successor: Optional[str]) -> None:
+    def transfer(self, name: str, successor: str | None) -> None:
         if self._runs(name):
             self.simulation[name].transfer_leadership(successor)
 

@@ -4,7 +4,7 @@ import json
 from collections.abc import Callable
 from dataclasses import replace
 from random import Random
-from typing import Any, Optional
+from typing import Any
 
 from consensual.objects.machine import ObjectMachine
 from consensual.raft import Context
@@ -42,7 +42,7 @@ class MixedCluster:
         self.clock = VirtualClock()
         self.network = Network(self.clock, seed)
         self.nodes = {name: Installation(name, self.network, self.clock) for name in NAMES}
-        self.applied: dict[tuple[Optional[str], int], str] = {}
+        self.applied: dict[tuple[str | None, int], str] = {}
         self.acknowledged: set[int] = set()
         self.refused: set[int] = set()
         self.is_known = False
@@ -135,7 +135,7 @@ class MixedCluster:
         return [(name, node.life) for name, node in self.nodes.items() if node.life is not None]
 
     @property
-    def leader(self) -> Optional[str]:
+    def leader(self) -> str | None:
         """The leader of the latest term."""
         statuses = [(life.node.status, name) for name, life in self.running]
         leaders = [(status.term, name) for status, name in statuses if status.role == 'leader']

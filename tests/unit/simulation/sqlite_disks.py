@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from random import Random
-from typing import Any, ClassVar, Optional
+from typing import Any, ClassVar
 
 from consensual.raft.core.effects import Stored, Write
 from consensual.raft.errors import StorageError
@@ -79,11 +79,11 @@ class File:
         self._path = path
         self._log_path = path.with_name(f'{path.name}-wal')
         self._random = random
-        self._database: Optional[Database] = None
+        self._database: Database | None = None
         # The write-ahead log as it was last synced, and as it was synced before the latest write.
         self._synced = self._synced_before = b''
 
-    def open(self) -> Optional[Stored]:
+    def open(self) -> Stored | None:
         """Return the stored data to a new process. Raises the errors of the storage."""
         is_new = not self._path.exists()
         self._database = Database(self._path)
@@ -143,7 +143,7 @@ class File:
         self._database = None
         self._synced = self._log()
 
-    def end(self, kept: Optional[Stored], *, is_under_way: bool) -> None:
+    def end(self, kept: Stored | None, *, is_under_way: bool) -> None:
         """Simulate a crash of the process.
 
         kept: the data that the file must contain afterwards.
@@ -172,7 +172,7 @@ class File:
         if left:
             self._log_path.write_bytes(left)
 
-    def _load_all(self) -> Optional[Stored]:
+    def _load_all(self) -> Stored | None:
         """Return the data in the file, including all writes that are not synced."""
         database = Database(self._path)
         stored = database.load()
@@ -198,7 +198,7 @@ class FileDisk(Disk):
         super().__init__(*arguments, **options)
         self.file = file
         self._report = report
-        self._mounted: Optional[MountedDisk] = None
+        self._mounted: MountedDisk | None = None
         self._fails_next = False
 
     def fail_next_write(self, *, is_written: bool) -> None:
@@ -235,7 +235,7 @@ class FileDisk(Disk):
         super().release(user)
         self.file.end(after, is_under_way=before != after)
 
-    def take(self, user: MountedDisk) -> Optional[Stored]:
+    def take(self, user: MountedDisk) -> Stored | None:
         """Return the data in the file, which must be those on the simulated disk."""
         expected = super().take(user)
         try:
@@ -256,7 +256,7 @@ class FileDisk(Disk):
             self._mounted = None
             self.file.close()
 
-    def write(self, write: Write, process: Process) -> 'Optional[Future[None]]':
+    def write(self, write: Write, process: Process) -> 'Future[None] | None':
         """Write to the file, then to the simulated disk, which may delay the write or fail."""
         is_full, fails = self.is_full, self.is_full or self._fails_next
         self._fails_next = False

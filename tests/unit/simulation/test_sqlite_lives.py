@@ -11,7 +11,7 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from random import Random
-from typing import Any, Optional
+from typing import Any
 
 import pytest
 from msgspec.structs import replace
@@ -208,7 +208,7 @@ def write_and_crash_many(directory: Path, seeds: int = 40) -> list[File]:
     return files
 
 
-def stored_of(model: StorageModel) -> Optional[Stored]:
+def stored_of(model: StorageModel) -> Stored | None:
     if model.hard_state is None:
         return None
     return Stored(model.hard_state, [*model.entries], model.snapshot, model.first_index)

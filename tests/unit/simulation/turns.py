@@ -7,7 +7,7 @@ the id 'c'. i1, i2 and i3 are the incarnations of the nodes: the random ids of t
 
 from collections.abc import Callable, Sequence
 from random import Random
-from typing import Any, Optional
+from typing import Any
 from zlib import crc32
 
 from consensual.raft.core.configuration import Address, Configuration, Member
@@ -95,9 +95,9 @@ def snapshot_of(index: int = 3, data: bytes = DATA) -> Snapshot:
 
 def contents_of(
     log: Sequence[Entry] = LOG,
-    hard_state: Optional[HardState] = None,
+    hard_state: HardState | None = None,
     *,
-    snapshot: Optional[Snapshot] = None,
+    snapshot: Snapshot | None = None,
     first: int = 1,
 ) -> StoredState:
     """Return the contents of a disk, with the log from the index `first` on.
@@ -114,7 +114,7 @@ def turn_of(
     log: Sequence[Entry] = LOG,
     *,
     commit_index: int = 4,
-    snapshot: Optional[Snapshot] = None,
+    snapshot: Snapshot | None = None,
     base: int = 0,
 ) -> Turn:
     """Return a turn in which nothing happens.

@@ -19,7 +19,7 @@ import argparse
 import sys
 import time
 from collections.abc import Iterable, Sequence
-from typing import Any, Optional
+from typing import Any
 
 from consensual.raft.core import upgrades
 from consensual.raft.core.effects import Stored
@@ -48,7 +48,7 @@ class History(MixedCluster):
 
     def __init__(self, seed: int) -> None:
         super().__init__(seed)
-        self.backup: Optional[tuple[Stored, set[int]]] = None
+        self.backup: tuple[Stored, set[int]] | None = None
         self._changes: list[Call[Any]] = []  # membership changes that may not have ended
         self._detached = {*NAMES} - {*FOUNDERS}  # nodes that can be erased
         self._target = self._draw([2, 3])

@@ -8,7 +8,7 @@ import sqlite3
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
-from typing import Any, Optional
+from typing import Any
 
 import pytest
 from msgspec import Struct
@@ -29,7 +29,7 @@ class Files(Struct, frozen=True):
     """
 
     main: bytes
-    wal: Optional[bytes]
+    wal: bytes | None
     acknowledged: int
 
     def write(self, path: Path) -> Path:
@@ -116,7 +116,7 @@ def recorded(path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Recorder]:
     recorder.copy()
 
 
-def load(path: Path) -> Optional[Stored]:
+def load(path: Path) -> Stored | None:
     """Return the data of a file, without an event loop."""
     with closing(Database(path)) as database:
         return database.load()

@@ -4,7 +4,7 @@ import sqlite3
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, closing
 from pathlib import Path
-from typing import Any, Optional
+from typing import Any
 from zlib import crc32
 
 from consensual.raft import Entry, HardState, Stored, Write
@@ -61,7 +61,7 @@ def command(number: int) -> Entry:
     return Entry(1, float(number), Command(1, number, 1, 'act', f'{number}'))
 
 
-def append(number: int, *, index: Optional[int] = None) -> Write:
+def append(number: int, *, index: int | None = None) -> Write:
     """Return the write of a command. The first one also contains a hard state.
 
     index: the index of its entry; by default, the number of the command.
@@ -71,7 +71,7 @@ def append(number: int, *, index: Optional[int] = None) -> Write:
 
 
 @asynccontextmanager
-async def loaded(path: Path) -> AsyncIterator[tuple[SQLiteStorage, Optional[Stored]]]:
+async def loaded(path: Path) -> AsyncIterator[tuple[SQLiteStorage, Stored | None]]:
     """Open a storage; yield it and the data that it contained."""
     storage = SQLiteStorage(path)
     stored = await storage.load()
@@ -88,13 +88,13 @@ async def close(storage: SQLiteStorage) -> None:
         await closing
 
 
-async def load(path: Path) -> Optional[Stored]:
+async def load(path: Path) -> Stored | None:
     """Return the data of a storage."""
     async with loaded(path) as (_, stored):
         return stored
 
 
-def count_commands(stored: Optional[Stored]) -> int:
+def count_commands(stored: Stored | None) -> int:
     """Return the number of entries. They must be the commands from 1 on; see `command`."""
     entries = [] if stored is None else [*stored.entries]
     assert entries == [command(1 + number) for number in range(len(entries))]

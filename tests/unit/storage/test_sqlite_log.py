@@ -4,7 +4,6 @@ import sqlite3
 from collections.abc import Sequence
 from contextlib import closing
 from pathlib import Path
-from typing import Optional
 
 import pytest
 from msgspec.structs import replace
@@ -52,7 +51,7 @@ def write_all(path: Path, writes: Sequence[Write]) -> Path:
     return path
 
 
-def model_of(writes: Sequence[Write]) -> Optional[Stored]:
+def model_of(writes: Sequence[Write]) -> Stored | None:
     """Return the data that a storage in memory has after the writes."""
     storage = MemoryStorage()
     for write in writes:

@@ -6,7 +6,6 @@ The file records whether it needs a log. A log without a complete frame counts a
 import sqlite3
 from contextlib import closing
 from pathlib import Path
-from typing import Optional
 from zlib import crc32
 
 import pytest
@@ -50,9 +49,7 @@ def test_file_is_refused_if_its_write_ahead_log_was_deleted(tmp_path: Path, writ
 
 
 @pytest.mark.parametrize('size', [0, 16, 32, 4000, None])
-def test_log_without_a_complete_frame_counts_as_missing(
-    tmp_path: Path, size: Optional[int]
-) -> None:
+def test_log_without_a_complete_frame_counts_as_missing(tmp_path: Path, size: int | None) -> None:
     """A kill cannot leave such a log: after a checkpoint, SQLite overwrites it in place.
 
     size: None for a log of zeros, by which a file system may replace lost blocks.

@@ -8,7 +8,7 @@ import asyncio
 import itertools
 import string
 from collections.abc import AsyncIterator, Coroutine
-from typing import Annotated, Any, Union
+from typing import Annotated, Any
 
 import msgspec
 from msgspec import Meta, Struct
@@ -89,7 +89,7 @@ class Tune(_Order, frozen=True):
     loss: Annotated[float, Meta(ge=0, le=LOSS_LIMIT)]
 
 
-Order = Union[Enqueue, Cut, Heal, Kill, Restart, Attach, Detach, Tune]
+Order = Enqueue | Cut | Heal | Kill | Restart | Attach | Detach | Tune
 
 decode_order = msgspec.json.Decoder(Order).decode
 """Return the order in a request body. Raises `msgspec.DecodeError`."""

@@ -1,6 +1,6 @@
 """The state of the nodes and the network, as the page of `demo --web` draws it."""
 
-from typing import Any, Optional
+from typing import Any
 
 from msgspec import Struct
 
@@ -45,7 +45,7 @@ def picture(controls: Controls) -> dict[str, Any]:
     }
 
 
-def _node_picture(replica: Replica, latest: Optional[NodeStatus]) -> dict[str, Any]:
+def _node_picture(replica: Replica, latest: NodeStatus | None) -> dict[str, Any]:
     """Return the picture of one node. `latest` is the status with the latest membership."""
     status, stored = replica.status, replica.disk.copy_after_crash().load()
     is_learner = latest is not None and replica.url in latest.learners
@@ -62,7 +62,7 @@ def _node_picture(replica: Replica, latest: Optional[NodeStatus]) -> dict[str, A
     }
 
 
-def _entry_at(index: int, status: NodeStatus, stored: Optional[Stored]) -> int:
+def _entry_at(index: int, status: NodeStatus, stored: Stored | None) -> int:
     """Return the log entry at an index of a status, which counts the commands of a batch."""
     if stored is None or not index:
         return 0

@@ -11,7 +11,7 @@ import signal
 from asyncio import timeout as time_limit
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Any, Optional
+from typing import Any
 
 import msgspec
 from aiohttp import web
@@ -188,7 +188,7 @@ class Frames:
         self._event_count = 0
         self._message_count = controls.cluster.network.message_count
 
-    def next(self) -> Optional[bytes]:
+    def next(self) -> bytes | None:
         """Return the changes since the last call as JSON; None without changes."""
         events, network = self._controls.events, self._controls.cluster.network
         frame: dict[str, Any] = {}

@@ -9,7 +9,7 @@ import logging
 from asyncio import AbstractEventLoop, Future, Task, get_running_loop, sleep, wait
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import Any, Optional, Union, cast
+from typing import Any, cast
 
 from consensual._host.forked_job import Job
 from consensual._host.logs import describe_error, protect
@@ -86,7 +86,7 @@ In the pause, callers whose commands were applied send the next ones. So a short
 batches into smaller ones.
 """
 
-AwaitedEntry = tuple[int, Union[EntryCommands, Reconfiguration], Awaitable[Any]]
+AwaitedEntry = tuple[int, EntryCommands | Reconfiguration, Awaitable[Any]]
 """An entry that is applied asynchronously: its index, its content, and what must be awaited.
 
 Either the processor of a command is asynchronous, or the state machine converts its state because
@@ -116,12 +116,12 @@ class Applier:
     def __init__(
         self,
         processors: Mapping[str, Processor],
-        state_machine: Optional[StateMachine],
+        state_machine: StateMachine | None,
         logger: logging.Logger,
         on_failure: Callable[[ConsensualError], None],
     ) -> None:
         self.applied_index = self.restored_index = self.resets = 0
-        self.fatal_error: Optional[ConsensualError] = None
+        self.fatal_error: ConsensualError | None = None
         self.is_suspect = False
         self.parts: Sequence[RunPart] = ()
         self.session_limit = CAPACITY
@@ -133,14 +133,14 @@ class Applier:
         self._on_failure = on_failure
         self._sessions: Sessions[Outcome] = Sessions()
         self._backlog: deque[Entry] = deque()  # the first one comes after `begun_index`
-        self._commands: Optional[EntryCommands] = None  # of the entry that is being applied
+        self._commands: EntryCommands | None = None  # of the entry that is being applied
         self._between = CallsBetweenCommands()
-        self._loop: Optional[AbstractEventLoop] = None
-        self._drain_task: Optional[Task[None]] = None
+        self._loop: AbstractEventLoop | None = None
+        self._drain_task: Task[None] | None = None
         self._is_awaiting = False  # an asynchronous processor has not returned yet
         self._is_scheduled = False  # the event loop will call `_continue`
         self._is_reset_due = False  # the state is erased when the running processor has returned
-        self._restoring: Optional[PendingRestore] = None
+        self._restoring: PendingRestore | None = None
         # Active while a processor runs. Then the node refuses calls from it that would deadlock.
         self._processor_call = ProcessorCall()
         protect(logger)  # for all parts of the node
@@ -295,7 +295,7 @@ class Applier:
         """True while the state is out of date and is about to be replaced by a snapshot."""
         return self._restoring is not None
 
-    def measure_restoring(self) -> Optional[tuple[int, int]]:
+    def measure_restoring(self) -> tuple[int, int] | None:
         """Return how many bytes of a snapshot are decoded, and its size; None without one."""
         return None if self._restoring is None else self._restoring.progress
 
@@ -362,7 +362,7 @@ class Applier:
         self._is_scheduled = False
         self.run()
 
-    def _apply_slice(self, loop: AbstractEventLoop) -> Optional[AwaitedEntry]:
+    def _apply_slice(self, loop: AbstractEventLoop) -> AwaitedEntry | None:
         """Apply entries until the time is up, or return a command that must be awaited."""
         end = loop.time() + MAX_LOOP_TIME
         awaited = None
@@ -393,7 +393,7 @@ class Applier:
         self,
         loop: AbstractEventLoop,
         index: int,
-        content: Union[EntryCommands, Reconfiguration],
+        content: EntryCommands | Reconfiguration,
         awaitable: Awaitable[Any],
     ) -> None:
         """Await one asynchronous processor after another until all entries are applied."""
@@ -417,7 +417,7 @@ class Applier:
             self._drain_task = None
 
     def _end_awaited(
-        self, index: int, content: Union[EntryCommands, Reconfiguration], outcome: Outcome
+        self, index: int, content: EntryCommands | Reconfiguration, outcome: Outcome
     ) -> None:
         # If `reset` or `restore` was called meanwhile, report nothing: the outcome belongs to the
         # state that is erased, or the snapshot contains it.
@@ -438,7 +438,7 @@ class Applier:
             self._fail_half_applied(self.applied_index + 1)
 
     async def _await(
-        self, index: int, content: Union[EntryCommands, Reconfiguration], awaitable: Awaitable[Any]
+        self, index: int, content: EntryCommands | Reconfiguration, awaitable: Awaitable[Any]
     ) -> Outcome:
         """Await a processor and return the outcome of its command; see `is_interruption`."""
         processor_call = ProcessorCall()
@@ -474,7 +474,7 @@ class Applier:
         )
         return self.fatal_error
 
-    def _apply(self, index: int, loop: AbstractEventLoop, end: float) -> Optional[AwaitedEntry]:
+    def _apply(self, index: int, loop: AbstractEventLoop, end: float) -> AwaitedEntry | None:
         """Apply the next entry, or a part of it until the time `end`; see `AwaitedEntry`."""
         if self._commands is None:
             entry = self._backlog.popleft()
@@ -506,7 +506,7 @@ class Applier:
         self._run_between()
         return None
 
-    def _begin_commands(self, index: int, entry: Entry, batch: Command) -> Optional[EntryCommands]:
+    def _begin_commands(self, index: int, entry: Entry, batch: Command) -> EntryCommands | None:
         """Report the commands that their session rejects. Return the rest; None if none is left."""
         session = self._sessions.find(batch)
         if session is None or batch.sequence < session.lowest_pending:

@@ -11,7 +11,6 @@ import logging
 from asyncio import FIRST_COMPLETED, AbstractEventLoop, Future, get_running_loop, wait, wrap_future
 from collections.abc import Callable, Generator, Iterable, Iterator
 from itertools import chain
-from typing import Optional
 
 from consensual._host.forked_job import (
     IS_SUPPORTED,
@@ -55,7 +54,7 @@ class StateCopies:
         self._logger = logging.getLogger('consensual')
         self.may_fork = False
         self.is_state_large = False
-        self.snapshot_failure: Optional[str] = None
+        self.snapshot_failure: str | None = None
         self._has_fork_failed = False  # so the next copy is made in slices
         self._forked: dict[Future[Copy], ForkedJob] = {}
         self._in_slices: set[Future[list[bytes]]] = set()
@@ -92,7 +91,7 @@ class StateCopies:
     def begin(
         self,
         job: Job,
-        sessions: Optional[Sessions[Outcome]] = None,
+        sessions: Sessions[Outcome] | None = None,
         *,
         only_small: bool = False,
     ) -> 'Future[Copy]':
@@ -116,7 +115,7 @@ class StateCopies:
         self,
         loop: AbstractEventLoop,
         job: Job,
-        sessions: Optional[Sessions[Outcome]],
+        sessions: Sessions[Outcome] | None,
         *,
         only_small: bool,
     ) -> 'Future[Copy]':

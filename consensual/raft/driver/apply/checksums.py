@@ -22,7 +22,7 @@ it is active, or their checksums would differ from those of release 2.
 
 from collections import defaultdict, deque
 from collections.abc import Callable
-from typing import Any, Optional
+from typing import Any
 from zlib import adler32, crc32
 
 from msgspec import Struct, json
@@ -81,7 +81,7 @@ class OutcomeChecksums:
         self._sums: dict[str, int] = {}
         self._batch_end = 0
         self._is_protocol_2 = False
-        self._start: Optional[int] = None  # None if the node has not applied the whole interval
+        self._start: int | None = None  # None if the node has not applied the whole interval
         self._ended: deque[Interval] = deque(maxlen=INTERVALS_KEPT)
 
     @property
@@ -133,7 +133,7 @@ class OutcomeChecksums:
             self._sums[action] = crc32(b',', crc32(text, self._sums.get(action, 0)))
         self.results.clear()
 
-    def begin(self, index: Optional[int], changes: frozenset[str]) -> None:
+    def begin(self, index: int | None, changes: frozenset[str]) -> None:
         """Drop all checksums and begin an interval at `index`. With None, it is never compared.
 
         changes: `Context.changes` from now on.
@@ -152,7 +152,7 @@ class OutcomeChecksums:
             self._ended.append(Interval(start, index, sums))
 
     @property
-    def latest(self) -> Optional[Interval]:
+    def latest(self) -> Interval | None:
         """The last ended interval that has a command and that this node applied whole, or None.
 
         Two nodes can end intervals at the same time. Then the second one is empty, and both nodes
@@ -208,11 +208,11 @@ def _is_of_process(error: BaseException) -> bool:
     return isinstance(error, MemoryError | RecursionError | SystemExit)
 
 
-def decode_interval(text: str) -> Optional[Interval]:
+def decode_interval(text: str) -> Interval | None:
     """Return the checksums in an entry; None if it only ends an interval."""
-    return json.decode(text, type=Optional[Interval])
+    return json.decode(text, type=Interval | None)
 
 
-def encode_interval(interval: Optional[Interval]) -> str:
+def encode_interval(interval: Interval | None) -> str:
     """Return the parameters of an `@outcomes` entry. With None, the entry only ends an interval."""
     return json.encode(interval).decode()

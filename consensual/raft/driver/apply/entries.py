@@ -1,7 +1,7 @@
 """Runs the processors for the commands of one log entry: one command, or a batch of them."""
 
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Any, Optional
+from typing import Any
 
 from msgspec import Struct
 
@@ -81,7 +81,7 @@ class EntryCommands:
         call: ProcessorCall,
         clock: Callable[[], float],
         end: float,
-    ) -> Optional[Awaitable[Any]]:
+    ) -> Awaitable[Any] | None:
         """Apply commands until all are applied, or the clock has passed `end`.
 
         If a processor is asynchronous, return what must be awaited. Pass its outcome to `add`.

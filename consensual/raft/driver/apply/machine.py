@@ -4,7 +4,7 @@ from asyncio import AbstractEventLoop, Future
 from collections.abc import Awaitable, Callable, Generator, Iterator
 from functools import partial
 from io import BytesIO
-from typing import Any, Optional
+from typing import Any
 
 from consensual._host.logs import describe_error
 from consensual._host.scheduling import run_in_slices
@@ -41,12 +41,12 @@ class GuardedMachine:
     changes: the names of the changes in behaviour that are in use; see `Context.changes`.
     """
 
-    def __init__(self, state_machine: Optional[StateMachine]) -> None:
+    def __init__(self, state_machine: StateMachine | None) -> None:
         self.state_machine = state_machine
         self.can_snapshot = isinstance(state_machine, SupportsSnapshot)
         self.hooks = hooks_of(state_machine) or MachineHooks()
         self.has_views = self.hooks.view is not None
-        self._program: Optional[Program] = None
+        self._program: Program | None = None
         self.changes = changes_of(None)
 
     def reset(self) -> None:
@@ -55,9 +55,7 @@ class GuardedMachine:
             self.state_machine.reset()
         self.use(None, is_restoring=True)
 
-    def use(
-        self, program: Optional[Program], *, is_restoring: bool = False
-    ) -> Optional[Awaitable[None]]:
+    def use(self, program: Program | None, *, is_restoring: bool = False) -> Awaitable[None] | None:
         """Tell the state machine which program is in use; return what must be awaited, if anything.
 
         Raises the exceptions of the state machine. See `MachineHooks`.
@@ -94,7 +92,7 @@ class GuardedMachine:
         except Exception as error:
             raise _failure(error) from error
 
-    def restore(self, state: Any, program: Optional[Program]) -> Generator[None, None, None]:
+    def restore(self, state: Any, program: Program | None) -> Generator[None, None, None]:
         """Replace the state by that of a snapshot, in steps. Raises what the state machine raises.
 
         program: the program that was in use at the snapshot's last entry.
@@ -156,8 +154,8 @@ class PendingRestore:
     def __init__(self, snapshot: Snapshot) -> None:
         self.snapshot = snapshot
         self.lines = BytesIO(snapshot.data)
-        self._decoding: Optional[Future[DecodedSnapshot]] = None
-        self._steps: Optional[Generator[None, None, Sessions[Outcome]]] = None
+        self._decoding: Future[DecodedSnapshot] | None = None
+        self._steps: Generator[None, None, Sessions[Outcome]] | None = None
 
     @property
     def progress(self) -> tuple[int, int]:

@@ -24,7 +24,7 @@ from collections.abc import Iterable, Iterator
 from io import BytesIO
 from itertools import chain, islice
 from operator import length_hint
-from typing import Any, Optional
+from typing import Any
 
 import msgspec
 from msgspec import Struct
@@ -69,7 +69,7 @@ class StoredOutcome(Struct, frozen=True, omit_defaults=True):
 
     sequence: int
     value: msgspec.Raw = msgspec.Raw(b'null')
-    error: Optional[str] = None
+    error: str | None = None
     is_unavailable: bool = msgspec.field(default=False, name='is_lost')  # its name in snapshots
 
 
@@ -319,7 +319,7 @@ def _read_value(lines: BytesIO, *, is_divided: bool) -> Any:
             return _decode(line)
 
 
-def _find_batches(opening: bytes, lines: BytesIO) -> Optional[Batches]:
+def _find_batches(opening: bytes, lines: BytesIO) -> Batches | None:
     """Skip the dict or list after `opening`, and return it as `Batches` that read its lines later.
 
     Skip nothing and return None if it has only one line of items, or an item has lines of its own.

@@ -11,7 +11,6 @@ For example:
 """
 
 from functools import partial
-from typing import Optional
 
 from consensual._host.scheduling import Timer
 from consensual.raft.core.bootstrap import reason_for_silence
@@ -111,7 +110,7 @@ class BacklogReporter:
         others = [member for member in state.configuration.all_voters if member != state.me]
         replies_left, replying = len(others), {state.me}
 
-        def handle_reply(member: Member, _: Request, reply: Optional[Reply]) -> None:
+        def handle_reply(member: Member, _: Request, reply: Reply | None) -> None:
             nonlocal replies_left
             replies_left -= 1
             if reply is not None:

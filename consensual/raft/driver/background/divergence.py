@@ -16,7 +16,6 @@ nothing from its state until a comparison shows that a majority has the same one
 from asyncio import Future, Task, wait
 from collections.abc import Collection, Mapping
 from math import inf
-from typing import Optional
 
 from msgspec import Struct, json
 from msgspec.structs import replace
@@ -87,8 +86,8 @@ class Divergence(RunPart):
         self._verifier = verifier
         self._snapshotter = snapshotter
         self._checksums = checksums = runtime.applier.checksums
-        self._task: Optional[Task[None]] = None
-        self._urgent: Optional[Future[None]] = None  # ends the pause of the task
+        self._task: Task[None] | None = None
+        self._urgent: Future[None] | None = None  # ends the pause of the task
         self._early_at = -inf  # when the checksums were last written without a pause
         self._suspects: set[str] = set()  # commands whose outcomes differ
         # For each former suspect, the earliest time at which it may cause another comparison.
@@ -260,7 +259,7 @@ class Divergence(RunPart):
         verification: Verification,
         reports: Mapping[URL, MemberReport],
         disputed: Collection[Interval],
-    ) -> Optional[RightState]:
+    ) -> RightState | None:
         """Return the state that all nodes must have; None if no node may be stopped.
 
         While nodes run different programs, states may differ for that reason.

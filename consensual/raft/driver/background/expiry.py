@@ -6,7 +6,7 @@ on them, and the others follow by applying its command. Any other command delete
 
 from asyncio import Future
 from math import inf
-from typing import Any, Optional
+from typing import Any
 
 from consensual._host.scheduling import Timer
 from consensual.raft.core.replication import cluster_time
@@ -37,7 +37,7 @@ class ExpiryRequests(RunPart):
         self._machine = state_machine if isinstance(state_machine, Expiring) else None
         self._commands = commands
         self._timer = Timer(runtime.loop, runtime.schedule)
-        self._call: Optional[PendingCommand] = None
+        self._call: PendingCommand | None = None
         self._last_sent = -inf  # in the time of the event loop
         # Data that expired up to this time of the cluster were due at the last command. If they
         # still exist, they are a backlog. -inf after a failure, so that a retry waits `INTERVAL`.

@@ -16,7 +16,6 @@ Nodes of any release obey such an entry. It is not sent until release 2 is in us
 from collections import OrderedDict
 from collections.abc import Mapping
 from math import inf
-from typing import Optional
 
 from msgspec import json
 
@@ -171,7 +170,7 @@ class RetainedResults(RunPart):
                     size -= kept.size
         return excess
 
-    def _find_newest_to_drop(self, number: int, kept: KeptSize) -> Optional[int]:
+    def _find_newest_to_drop(self, number: int, kept: KeptSize) -> int | None:
         """Return up to which command the results of a session may be dropped; None for none.
 
         A node of release 2 takes the rejection of an overtaken command for an eviction, and applies

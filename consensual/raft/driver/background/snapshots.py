@@ -10,7 +10,6 @@ from asyncio import Future, Task, sleep, wait
 from collections.abc import Mapping
 from functools import partial
 from secrets import token_hex
-from typing import Optional
 
 from msgspec.structs import replace
 
@@ -26,7 +25,7 @@ from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.errors import ConsensualError, NotMember, SnapshotFailed
 from consensual.raft.interfaces import has_succeeded
 
-Begun = Optional[tuple[int, Incarnation, Future[Copy]]]
+Begun = tuple[int, Incarnation, Future[Copy]] | None
 """A snapshot's last index, the node's incarnation, and the future data; None if none is needed."""
 
 
@@ -36,7 +35,7 @@ class Snapshotter(RunPart):
     def __init__(self, runtime: RaftRuntime) -> None:
         self._runtime = runtime
         self._applier = runtime.applier
-        self._taking: Optional[Task[None]] = None  # the snapshot in progress
+        self._taking: Task[None] | None = None  # the snapshot in progress
         self._retry_at_count = 0  # after a failure, wait for this `Applier.applied_count`
         self._generation = 0  # how often the state was erased or replaced
         self._is_requested = False

@@ -5,7 +5,6 @@ Other nodes ask, too, so that errors can name the member that lacks a command; s
 """
 
 from asyncio import Task
-from typing import Optional
 
 from consensual._host.scheduling import Timer
 from consensual.raft.core.events import MemberProgram, ProgramsReported
@@ -40,8 +39,8 @@ class Upgrades(RunPart):
         self._verifier = verifier
         self._membership_requests = membership_requests
         self._timer = Timer(runtime.loop, runtime.schedule)
-        self._asking: Optional[Task[None]] = None
-        self._complete: Optional[ConfigurationEntry] = None  # the last one for which `has_all` held
+        self._asking: Task[None] | None = None
+        self._complete: ConfigurationEntry | None = None  # the last one for which `has_all` held
         self._missing: frozenset[str] = frozenset()  # the commands of the last warning
 
     def before_step(self) -> None:
@@ -59,7 +58,7 @@ class Upgrades(RunPart):
         self._asking = self._runtime.loop.create_task(self._ask())
         self._asking.add_done_callback(self._end)
 
-    def _warn_of_missing_commands(self, used: Optional[Program]) -> None:
+    def _warn_of_missing_commands(self, used: Program | None) -> None:
         if used is None:
             return
         missing = commands_of(used.shape).difference(self._runtime.applier.handlers)

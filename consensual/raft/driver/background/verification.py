@@ -17,7 +17,6 @@ from asyncio import Future, sleep
 from collections import Counter
 from collections.abc import Mapping
 from functools import partial
-from typing import Optional
 
 from yarl import URL
 
@@ -63,7 +62,7 @@ class Verifier(RunPart):
         self._commands = commands
         self._reports = reports
         # For each marker of this node, by number: the index whose state is compared, once known.
-        self._indexes: dict[int, Optional[int]] = {}
+        self._indexes: dict[int, int | None] = {}
 
     def command_rejected(self, command: Command, _reason: Rejection) -> None:
         """Begin to compute the digest of the state, if the log has a marker here."""
@@ -150,7 +149,7 @@ class Verifier(RunPart):
         return result, reports
 
     async def add_entry(
-        self, action: str, parameters: str, timeout: float, number: Optional[int] = None
+        self, action: str, parameters: str, timeout: float, number: int | None = None
     ) -> None:
         """Add a command in session 0, which no node applies; wait until this node reaches it."""
         number = self._runtime.random.getrandbits(62) if number is None else number

@@ -4,8 +4,6 @@ A command must not enter the log before the programs of all members have it: a m
 would stop. The log records what all of them have: the *program in use*; see `core.versions`.
 """
 
-from typing import Optional
-
 from consensual.raft.core.events import MemberProgram
 from consensual.raft.core.state import ConfigurationEntry
 from consensual.raft.core.upgrades import choose_program
@@ -23,7 +21,7 @@ class CommandCheck:
         self._runtime = runtime
         self._reports = reports
         self._handlers = runtime.applier.handlers
-        self._configuration: Optional[ConfigurationEntry] = None  # for which `_unchanged` holds
+        self._configuration: ConfigurationEntry | None = None  # for which `_unchanged` holds
         self._unchanged = frozenset[str](), frozenset[str]()
 
     @property
@@ -39,7 +37,7 @@ class CommandCheck:
             self._unchanged = frozenset(plain), frozenset(names)
         return self._unchanged
 
-    def _find_unchanged(self, used: Optional[Program]) -> list[str]:
+    def _find_unchanged(self, used: Program | None) -> list[str]:
         own, release = self._runtime.settings.program, 1 if used is None else used.release
         names = [name for name, each in self._handlers.items() if each.release <= release]
         if used is None or own is None:

@@ -17,7 +17,7 @@ the event loop to the Raft core. A *run* of a node lasts from a start to the nex
 from abc import ABC, abstractmethod
 from asyncio import Future
 from collections.abc import Callable, Iterable
-from typing import Any, ClassVar, Generic, Optional, TypeVar
+from typing import Any, ClassVar, Generic, TypeVar
 
 from msgspec import Struct
 
@@ -68,7 +68,7 @@ class LeaderRequests(RunPart, ABC, Generic[AnyCall]):
         )
         self._pause = Timer(runtime.loop, runtime.schedule)
         self._cluster = '', True
-        self._leader: Optional[tuple[int, NodeId]] = None
+        self._leader: tuple[int, NodeId] | None = None
         self._attempt = 0
 
     # What the subclasses decide.
@@ -136,7 +136,7 @@ class LeaderRequests(RunPart, ABC, Generic[AnyCall]):
             if not call.future.done():
                 call.future.set_exception(self._interruption_error(call, error))
 
-    def _not_open_error(self, name: str) -> Optional[ClusterForming]:
+    def _not_open_error(self, name: str) -> ClusterForming | None:
         """Return the error for a call that the cluster does not accept yet; None if it does.
 
         name: the beginning of the error's text, such as "'put' was not applied".
@@ -190,7 +190,7 @@ class LeaderRequests(RunPart, ABC, Generic[AnyCall]):
         self,
         leader: Member,
         make_request: Callable[[Route], Request],
-        on_reply: Callable[[Optional[Reply]], None],
+        on_reply: Callable[[Reply | None], None],
     ) -> None:
         """Send a request to the leader, and call `on_reply` with its reply, or None.
 
@@ -199,7 +199,7 @@ class LeaderRequests(RunPart, ABC, Generic[AnyCall]):
         """
         attempt = self._attempt
 
-        def handle_reply(_: Request, reply: Optional[Reply]) -> None:
+        def handle_reply(_: Request, reply: Reply | None) -> None:
             if self._attempt == attempt:
                 on_reply(reply)
 

@@ -7,7 +7,7 @@ was applied already is not applied again: the client receives the stored outcome
 """
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Optional
+from typing import TYPE_CHECKING, Any
 
 from consensual.raft import parameters
 from consensual.raft.core.log import Command
@@ -37,7 +37,7 @@ class ClientSessions:
         self._applier = applier
 
     @property
-    def leader(self) -> Optional[str]:
+    def leader(self) -> str | None:
         """The URL of the current leader; None if no leader is known."""
         run = self._lifecycle.run
         leader = run.runtime.find_leader() if run is not None else None

@@ -9,7 +9,6 @@ Clients in other processes open sessions of their own and number their commands 
 
 from collections import OrderedDict, deque
 from collections.abc import Mapping
-from typing import Optional, Union
 
 from msgspec.structs import replace
 
@@ -41,8 +40,8 @@ Further commands are refused with `Overloaded`."""
 COMMAND_OVERHEAD = 256
 """Approximate bytes of memory that a command needs in addition to its text."""
 
-Payload = Union[Command, OpenSession]
-Key = Union[tuple[int, int], str]
+Payload = Command | OpenSession
+Key = tuple[int, int] | str
 """Session and sequence number of a command, or the id of a request for a new session."""
 
 
@@ -64,10 +63,10 @@ class PendingCommand(LeaderCall):
     text: str
     size: int
     is_complete: bool = False
-    payload: Optional[Payload] = None
-    key: Optional[Key] = None
+    payload: Payload | None = None
+    key: Key | None = None
     is_proposed: bool = False
-    unfit_since: Optional[int] = None
+    unfit_since: int | None = None
 
     def __repr__(self) -> str:  # without the parameters, which may be secret
         return f'PendingCommand({self.action!r}, {self.size} characters)'
@@ -107,14 +106,14 @@ class CommandRequests(LeaderRequests[PendingCommand]):
         self._check = check
         # With a random part, because earlier runs of this node have requested sessions, too.
         self._session_request_id = f'{runtime.address.id} {runtime.random.getrandbits(64):016x}'
-        self._session: Optional[int] = None  # the id of this node's own session
+        self._session: int | None = None  # the id of this node's own session
         self._next_sequence = 0
         self._lowest = 0  # every command of this node with a lower sequence number is complete
         self._client_session_requests = 0
         self._backlog: OrderedDict[PendingCommand, None] = OrderedDict()
         self._awaiting_session: OrderedDict[PendingCommand, None] = OrderedDict()
-        self._pending: dict[Optional[Key], PendingCommand] = {}
-        self._duplicates: dict[Optional[Key], list[PendingCommand]] = {}
+        self._pending: dict[Key | None, PendingCommand] = {}
+        self._duplicates: dict[Key | None, list[PendingCommand]] = {}
         self._pending_size = self._waiting_size = 0
         self._unsent: deque[PendingCommand] = deque()
         self._withheld: list[tuple[PendingCommand, Outcome]] = []  # see `Applier.is_suspect`
@@ -173,7 +172,7 @@ class CommandRequests(LeaderRequests[PendingCommand]):
         if self._unsent and not self._is_proposing:
             self._propose(leader)
 
-    def _handle_opening(self, reply: Optional[Reply]) -> None:
+    def _handle_opening(self, reply: Reply | None) -> None:
         if not isinstance(reply, Accepted):
             self._is_session_requested = False
             self._retry_later()
@@ -224,7 +223,7 @@ class CommandRequests(LeaderRequests[PendingCommand]):
             waiting = [call for call in unfit if not call.future.done()]
             self._backlog = OrderedDict.fromkeys([*waiting, *self._backlog])
 
-    def _fit(self, call: PendingCommand) -> Optional[str]:
+    def _fit(self, call: PendingCommand) -> str | None:
         """Return the parameters in a form that all members understand; see `CommandCheck.fit`.
 
         Returns None if there is no such form. The call has then failed, unless it has to wait: this
@@ -263,7 +262,7 @@ class CommandRequests(LeaderRequests[PendingCommand]):
         if not calls:
             return
 
-        def handle_reply(reply: Optional[Reply]) -> None:
+        def handle_reply(reply: Reply | None) -> None:
             self._is_proposing = False
             if isinstance(reply, Accepted):
                 if self._unsent:

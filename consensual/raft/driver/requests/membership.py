@@ -6,7 +6,7 @@ then the request is repeated every heartbeat. If the change has failed meanwhile
 it with the reason.
 """
 
-from typing import ClassVar, Optional
+from typing import ClassVar
 
 from consensual.raft import errors
 from consensual.raft.core import bootstrap
@@ -56,7 +56,7 @@ class MembershipCall(LeaderCall, kw_only=True):
 
     state: State
     is_in_flight: bool = False
-    accepted_index: Optional[int] = None
+    accepted_index: int | None = None
     unanswered: int = 0
 
     def make_request(self, route: Route) -> Request:
@@ -200,7 +200,7 @@ class PendingTransfer(MembershipCall):
     waits_for_entry = False
 
     target: NodeId
-    old_leader: Optional[NodeId] = None
+    old_leader: NodeId | None = None
     old_term: int = 0
 
     def make_request(self, route: Route) -> Request:
@@ -320,7 +320,7 @@ class MembershipRequests(LeaderRequests[MembershipCall]):
     def _send_call(self, leader: Member, call: MembershipCall) -> None:
         attempt = self._attempt
 
-        def handle_reply(_: Request, reply: Optional[Reply]) -> None:
+        def handle_reply(_: Request, reply: Reply | None) -> None:
             """Handle the reply, also that of a former leader, which may have begun the change."""
             is_current = self._attempt == attempt
             if is_current:

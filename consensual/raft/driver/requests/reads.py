@@ -11,7 +11,6 @@ after that another read begins here. It must see this command, so index 20 is to
 
 from collections import deque
 from math import inf
-from typing import Optional
 
 from consensual.raft.core.configuration import Member
 from consensual.raft.core.messages import ReadIndex, ReadIndexReply, Reply
@@ -33,7 +32,7 @@ class _Read(LeaderCall):
     index: the index of that entry; None until the leader has replied with it.
     """
 
-    index: Optional[int] = None
+    index: int | None = None
 
 
 _Batch = dict[_Read, None]
@@ -98,7 +97,7 @@ class ReadRequests(LeaderRequests[_Read]):
             self._requested_reads, self._new_reads = self._new_reads, {}
             batch = self._requested_reads
 
-            def handle_reply(reply: Optional[Reply]) -> None:
+            def handle_reply(reply: Reply | None) -> None:
                 # If the callers of all reads in a batch stop waiting, the next batch is requested
                 # although the reply for the first one has not arrived. The index in that late reply
                 # may be too low for the next batch.
@@ -107,7 +106,7 @@ class ReadRequests(LeaderRequests[_Read]):
 
             self._request(leader, ReadIndex, handle_reply)
 
-    def _handle_reply(self, reply: Optional[Reply]) -> None:
+    def _handle_reply(self, reply: Reply | None) -> None:
         if not isinstance(reply, ReadIndexReply):
             self._requeue()
             return self._retry_later()

@@ -12,7 +12,7 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from random import Random
-from typing import Any, NamedTuple, Optional
+from typing import Any, NamedTuple
 
 from consensual.raft.errors import StorageLocked
 from consensual.raft.interfaces import Stored, Write, result_of
@@ -131,7 +131,7 @@ async def _load_each(suite: Any, name: str, files: Files, damages: Sequence[Dama
     return 'correct'
 
 
-async def _load(suite: Any, name: str) -> Optional[Stored]:
+async def _load(suite: Any, name: str) -> Stored | None:
     storage = await result_of(suite.open(name))
     try:
         return await result_of(storage.load())
@@ -140,7 +140,7 @@ async def _load(suite: Any, name: str) -> Optional[Stored]:
             await result_of(storage.close())
 
 
-def _describe(damage: Damage, stored: Optional[Stored], count: int) -> str:
+def _describe(damage: Damage, stored: Stored | None, count: int) -> str:
     """Return an error message for a `load` that did not notice the damage."""
     loaded = 0 if stored is None else len(stored.entries)
     outcome = (

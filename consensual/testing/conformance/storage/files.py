@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from random import Random
-from typing import Any, Optional
+from typing import Any
 
 import pytest
 from msgspec.structs import replace
@@ -211,7 +211,7 @@ class FileStorageConformance:
                     if not largest:
                         pytest.skip('the storage has no files in self.directory')
                     situation = f'a large write to a disk with {space} bytes of space'
-                    unfinished: Optional[Write] = None
+                    unfinished: Write | None = None
                     with _largest_file(largest + space):
                         try:
                             await storage.apply(write)
@@ -227,7 +227,7 @@ class FileStorageConformance:
                         await _check_usable(storage, situation)
 
 
-async def _error_of(load: Callable[[], Any]) -> Optional[Exception]:
+async def _error_of(load: Callable[[], Any]) -> Exception | None:
     """Return the error that `load` raises, or None.
 
     As in a node, the error keeps its traceback, which can keep a file and its lock open.

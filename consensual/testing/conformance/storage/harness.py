@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from itertools import count
 from random import Random
-from typing import Any, Optional, Protocol, Self, TypeVar, Union
+from typing import Any, Protocol, Self, TypeVar
 from zlib import crc32
 
 from msgspec import Struct
@@ -75,19 +75,19 @@ def new_name() -> str:
 class Hooks(Protocol):
     """The methods that a subclass of `StorageConformance` implements."""
 
-    def open(self, name: str) -> Union[Storage, Awaitable[Storage]]:
+    def open(self, name: str) -> Storage | Awaitable[Storage]:
         """See `StorageConformance.open`."""
 
-    def crash(self, storage: Storage, name: str) -> Optional[Awaitable[None]]:
+    def crash(self, storage: Storage, name: str) -> Awaitable[None] | None:
         """See `StorageConformance.crash`."""
 
 
 class StorageModel(Struct):
     """Model of a storage: the contents that `load` must return, in memory."""
 
-    hard_state: Optional[HardState] = None
+    hard_state: HardState | None = None
     entries: list[Entry] = []  # msgspec copies the default for each model
-    snapshot: Optional[Snapshot] = None
+    snapshot: Snapshot | None = None
     first_index: int = 1
 
     @property
@@ -135,10 +135,10 @@ class StorageUnderTest:
 
     def __init__(self, hooks: Hooks) -> None:
         self.name = new_name()
-        self.loaded: Optional[Stored] = None
+        self.loaded: Stored | None = None
         self.model = StorageModel()
         self._hooks = hooks
-        self._storage: Optional[Storage] = None
+        self._storage: Storage | None = None
         self._number = 0  # the number of the last write; 0 after each `load`
         self._crashed: list[Storage] = []
         self._unfinished_writes: list[asyncio.Future[None]] = []
@@ -167,11 +167,11 @@ class StorageUnderTest:
 
     async def write(
         self,
-        hard_state: Optional[HardState] = None,
-        first_index: Optional[int] = None,
+        hard_state: HardState | None = None,
+        first_index: int | None = None,
         entries: Sequence[Entry] = (),
-        snapshot: Optional[Snapshot] = None,
-        log_start: Optional[int] = None,
+        snapshot: Snapshot | None = None,
+        log_start: int | None = None,
     ) -> None:
         """Write, and wait until the write is complete. The parameters are those of `Write`."""
         await self.apply(Write(0, hard_state, first_index, entries, snapshot, log_start))
@@ -186,7 +186,7 @@ class StorageUnderTest:
         await result_of(self.opened.write(self._numbered(write)))
         self.model.apply(write)
 
-    async def reopen_and_check(self, situation: str, unfinished: Optional[Write] = None) -> None:
+    async def reopen_and_check(self, situation: str, unfinished: Write | None = None) -> None:
         """Close, open and load the storage; fail if its contents differ from the model.
 
         situation: what the test has done, for the error message.
@@ -199,7 +199,7 @@ class StorageUnderTest:
         self._settle(unfinished)
         self.check_same(self.loaded, f'{situation}, closed and opened again')
 
-    async def crash_and_check(self, situation: str, unfinished: Optional[Write] = None) -> None:
+    async def crash_and_check(self, situation: str, unfinished: Write | None = None) -> None:
         """Crash, open and load the storage; fail if its contents differ from the model.
 
         The parameters are those of `reopen_and_check`.
@@ -233,11 +233,11 @@ class StorageUnderTest:
             during = 'a crash during a write, of which all or nothing must be stored'
             await self.crash_and_check(situation + during, write)
 
-    def check_same(self, stored: Optional[Stored], situation: str) -> None:
+    def check_same(self, stored: Stored | None, situation: str) -> None:
         """Fail if the loaded contents differ from the model."""
         check_same(stored, self.model, situation)
 
-    def _settle(self, unfinished: Optional[Write]) -> None:
+    def _settle(self, unfinished: Write | None) -> None:
         """If any part of an unfinished write was stored, apply the whole write to the model."""
         if unfinished is not None and not is_same(self.loaded, self.model):
             self.model.apply(unfinished)
@@ -332,7 +332,7 @@ async def check_locked(storage: Storage) -> None:
     )
 
 
-def check_same(stored: Optional[Stored], model: StorageModel, situation: str) -> None:
+def check_same(stored: Stored | None, model: StorageModel, situation: str) -> None:
     """Fail if the loaded contents differ from the model; the error shows the first difference."""
     if is_same(stored, model):
         return
@@ -367,7 +367,7 @@ def _check_equal(written: Any, loaded: Any, where: str) -> None:
     raise AssertionError(f'{where}: wrote {written!r:.200}, loaded {loaded!r:.200}')
 
 
-def is_same(stored: Optional[Stored], model: StorageModel) -> bool:
+def is_same(stored: Stored | None, model: StorageModel) -> bool:
     """Return whether the loaded contents are those of the model."""
     if stored is None or model.hard_state is None:
         return stored is None and model.hard_state is None

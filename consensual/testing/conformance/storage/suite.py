@@ -12,7 +12,7 @@ from contextlib import asynccontextmanager
 from inspect import isawaitable
 from pathlib import Path
 from random import Random
-from typing import Any, Optional, Union
+from typing import Any
 
 import pytest
 from msgspec.structs import replace
@@ -128,7 +128,7 @@ class StorageConformance(FileStorageConformance, SnapshotStagingConformance):
 
     # hooks
 
-    def open(self, name: str) -> Union[Storage, Awaitable[Storage]]:
+    def open(self, name: str) -> Storage | Awaitable[Storage]:
         """Return a storage object for the data with this name.
 
         name: which data the storage contains. The same name always stands for the same data, and
@@ -140,7 +140,7 @@ class StorageConformance(FileStorageConformance, SnapshotStagingConformance):
         """
         raise NotImplementedError('open() is missing: implement open(self, name)')
 
-    def crash(self, storage: Storage, name: str) -> Optional[Awaitable[None]]:  # noqa: ARG002
+    def crash(self, storage: Storage, name: str) -> Awaitable[None] | None:  # noqa: ARG002
         """Simulate `kill -9`: from now on, `open` returns the data as they are at this moment.
 
         storage: the storage that is in use, perhaps during a write. The suite closes it at the

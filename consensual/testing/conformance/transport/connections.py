@@ -10,7 +10,7 @@ from collections.abc import Collection
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from threading import Thread
-from typing import Any, Optional, Self, Union
+from typing import Any, Self
 from unittest.mock import patch
 
 import pytest
@@ -28,7 +28,7 @@ from consensual.testing.conformance.transport.harness import (
 # `ForwardedConnections`: TCP connections that can be lost as in a power failure, or reset.
 
 
-Address = Union[str, bytes, tuple[Any, ...]]
+Address = str | bytes | tuple[Any, ...]
 
 _connect = socket.socket.connect
 _LOOPBACK = {socket.AF_INET: '127.0.0.1', socket.AF_INET6: '::1'}
@@ -371,7 +371,7 @@ class ConnectionConformance:
                     await asyncio.wait(delayed, timeout=transport.patience)
 
 
-def _count_open_files() -> Optional[int]:
+def _count_open_files() -> int | None:
     """Return the number of files and sockets that this process has open; None if unknown."""
     folder = Path('/dev/fd')
     return len([*folder.iterdir()]) if folder.is_dir() else None

@@ -7,7 +7,7 @@ Used by `TransportConformance`, which contains the tests. To *fail* means to rai
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack, suppress
-from typing import Any, Optional, Protocol, Self, TypeVar, Union
+from typing import Any, Protocol, Self, TypeVar
 
 from yarl import URL
 
@@ -40,13 +40,13 @@ class Hooks(Protocol):
     def url(self, name: str) -> URL:
         """See `TransportConformance.url`."""
 
-    def make_sender(self, url: URL) -> Union[Sender, Awaitable[Sender]]:
+    def make_sender(self, url: URL) -> Sender | Awaitable[Sender]:
         """See `TransportConformance.make_sender`."""
 
-    def make_receiver(self, endpoint: Endpoint) -> Union[Receiver, Awaitable[Receiver]]:
+    def make_receiver(self, endpoint: Endpoint) -> Receiver | Awaitable[Receiver]:
         """See `TransportConformance.make_receiver`."""
 
-    def release(self, sender: Sender) -> Optional[Awaitable[None]]:
+    def release(self, sender: Sender) -> Awaitable[None] | None:
         """See `TransportConformance.release`."""
 
 
@@ -73,7 +73,7 @@ def failing(error: Exception) -> Answer:
     return fail
 
 
-def get_running_loop_or_none() -> Optional[asyncio.AbstractEventLoop]:
+def get_running_loop_or_none() -> asyncio.AbstractEventLoop | None:
     """Return the running event loop, if there is one."""
     with suppress(RuntimeError):
         return asyncio.get_running_loop()
@@ -143,7 +143,7 @@ class TransportUnderTest:
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(self, error_type: Optional[type[BaseException]], *_: object) -> None:
+    async def __aexit__(self, error_type: type[BaseException] | None, *_: object) -> None:
         try:
             async with self._stack:  # after the nodes, this stops receivers and releases senders
                 stops = asyncio.gather(*(node.stop() for node in self._nodes))
@@ -365,7 +365,7 @@ class TransportUnderTest:
         return receiver
 
 
-def difference(sent: Any, arrived: Any, path: str = '') -> Optional[str]:
+def difference(sent: Any, arrived: Any, path: str = '') -> str | None:
     """Describe the first difference between two JSON values; return None if they are equal.
 
     An int counts as different from a float.

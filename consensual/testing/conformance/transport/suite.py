@@ -6,7 +6,7 @@ They use a transport only through the methods of these two interfaces, as a node
 import asyncio
 from collections.abc import Awaitable, Mapping
 from random import Random
-from typing import Any, Optional, Union
+from typing import Any
 
 import pytest
 from yarl import URL
@@ -77,11 +77,11 @@ class TransportConformance(ConnectionConformance, DirectSenderConformance):
         """
         return free_url()
 
-    def make_sender(self, url: URL) -> Union[Sender, Awaitable[Sender]]:
+    def make_sender(self, url: URL) -> Sender | Awaitable[Sender]:
         """Return a `Sender` for the node with that URL. The suite assigns `Sender.urls`."""
         raise NotImplementedError('make_sender() is missing: implement make_sender(self, url)')
 
-    def make_receiver(self, endpoint: Endpoint) -> Union[Receiver, Awaitable[Receiver]]:
+    def make_receiver(self, endpoint: Endpoint) -> Receiver | Awaitable[Receiver]:
         """Return a `Receiver`, not started, that passes messages for `endpoint.url` to `endpoint`.
 
         endpoint: a real or fake node. Call its method `receive` with each message.
@@ -90,7 +90,7 @@ class TransportConformance(ConnectionConformance, DirectSenderConformance):
             'make_receiver() is missing: implement make_receiver(self, endpoint)'
         )
 
-    def release(self, sender: Sender) -> Optional[Awaitable[None]]:
+    def release(self, sender: Sender) -> Awaitable[None] | None:
         """Close the connections of a `Sender`. Called at the end of each test.
 
         By default, do nothing: `Sender` itself has no method to close it. Override this method if
@@ -450,7 +450,7 @@ async def _execute(transport: TransportUnderTest, member: RealNode, command: Any
 
 
 async def _check_done(
-    transport: TransportUnderTest, call: Awaitable[Optional[str]], what: str
+    transport: TransportUnderTest, call: Awaitable[str | None], what: str
 ) -> None:
     """Fail unless the call returns None. A call that has failed returns the reason as text."""
     text = await transport.in_time(call, what)

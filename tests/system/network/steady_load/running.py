@@ -10,7 +10,7 @@ from contextlib import contextmanager, suppress
 from itertools import count, cycle
 from pathlib import Path
 from time import monotonic
-from typing import Any, Optional
+from typing import Any
 
 import msgspec
 from yarl import URL
@@ -310,7 +310,7 @@ async def run(
     folder: Path,
     seconds: float,
     report: Callable[[Findings, int], None],
-    logs: Optional[Path] = None,
+    logs: Path | None = None,
 ) -> Findings:
     """Run the load for some time; return what was found.
 

@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from io import BytesIO
 from threading import Event, Thread, current_thread
-from typing import Any, Optional
+from typing import Any
 
 import pytest
 from aiohttp import ClientResponse, web
@@ -39,7 +39,7 @@ class Stores(Cluster):
 
 
 @asynccontextmanager
-async def served(node: Node, access: Optional[Access] = None) -> AsyncIterator[Client]:
+async def served(node: Node, access: Access | None = None) -> AsyncIterator[Client]:
     """Serve the API of a node; yield an HTTP client that is connected to it."""
     app = web.Application()
     EtcdApi(node, access or Open()).install(app)
@@ -48,7 +48,7 @@ async def served(node: Node, access: Optional[Access] = None) -> AsyncIterator[C
 
 
 @asynccontextmanager
-async def served_store(access: Optional[Access] = None) -> AsyncIterator[Client]:
+async def served_store(access: Access | None = None) -> AsyncIterator[Client]:
     """Serve the API of a cluster of one node; yield an HTTP client that is connected to it."""
     async with Stores('a') as cluster, served(cluster['a'], access) as client:
         yield client

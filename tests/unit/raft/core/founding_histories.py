@@ -15,7 +15,6 @@ import sys
 from collections.abc import Sequence
 from itertools import combinations
 from random import Random
-from typing import Optional
 
 from msgspec.structs import replace
 
@@ -47,7 +46,7 @@ class Message:
 
     def __init__(self, sender: Core, request: Request) -> None:
         self.sender, self.request = sender, request
-        self.receiver: Optional[Core] = None
+        self.receiver: Core | None = None
         self.call = 0
 
 

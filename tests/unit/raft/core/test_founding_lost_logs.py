@@ -4,7 +4,6 @@ Neither node can go on alone, because each of them is half of the cluster.
 """
 
 import re
-from typing import Optional
 
 import pytest
 from msgspec.structs import replace
@@ -74,7 +73,7 @@ class Founding:
         self.history.accepted.clear()  # it is a new cluster, with the same commands
         self.history.start(damaged)  # its files were moved aside
 
-    def _sound_node(self) -> Optional[str]:
+    def _sound_node(self) -> str | None:
         for text in self.advice:
             if match := re.search(r'"consensual solo --node memory://(\w)"', text):
                 return match[1]

@@ -3,7 +3,7 @@
 import asyncio
 import logging
 import re
-from typing import Any, Optional
+from typing import Any
 
 import pytest
 
@@ -45,7 +45,7 @@ async def sleep(seconds: int) -> None:
         await asyncio.sleep(1)
 
 
-async def attach_slowly(cluster: SnapshottingCluster) -> 'asyncio.Task[Optional[str]]':
+async def attach_slowly(cluster: SnapshottingCluster) -> 'asyncio.Task[str | None]':
     """Attach b to a. It gets a snapshot of 5 MB, which takes 8 seconds."""
     for _ in range(5):
         await cluster['a'].execute('add', 'x' * 1_000_000)

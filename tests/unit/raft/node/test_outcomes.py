@@ -7,7 +7,7 @@ The command `add` appends a value to the list `entries`, and returns the number 
 """
 
 import asyncio
-from typing import Any, Optional
+from typing import Any
 
 import pytest
 
@@ -86,7 +86,7 @@ async def test_late_copy_of_a_request_does_not_begin_a_change_unnoticed() -> Non
         late_copies.append(asyncio.ensure_future(delay(HEARTBEAT / 4)(deliver)))
         return reply
 
-    error: Optional[ConsensualError] = None
+    error: ConsensualError | None = None
     async with Cluster('abc') as cluster:
         kinds = [MessageKind.CHANGE_MEMBERSHIP]
         cluster.network.add(duplicate_late, sender='b', kinds=kinds)

@@ -1,7 +1,7 @@
 """Storages that store snapshots separately, without delaying the log (`SnapshotStaging`)."""
 
 import asyncio
-from typing import Any, Optional
+from typing import Any
 
 import pytest
 
@@ -24,7 +24,7 @@ class StagingStorage(MemoryStorage):
         super().__init__()
         self.open = asyncio.Event()
         self.open.set()
-        self.error: Optional[BaseException] = None
+        self.error: BaseException | None = None
         self.steps: list[str] = []
         self.staged = b''
 
