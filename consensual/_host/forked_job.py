@@ -135,7 +135,7 @@ class ForkedJob:
             if os.getpid() != parent:
                 _run(end_with_parent, job, lines, of_child)
             of_child.close()
-            self.result = own_threads.submit(collect, self._read_pieces())
+            self.result = own_threads.submit(collect, self._read_chunks())
             self.result.add_done_callback(self._clean_up)
 
     def __repr__(self) -> str:
@@ -167,7 +167,7 @@ class ForkedJob:
         self._socket.close()
         self._lines = None
 
-    def _read_pieces(self) -> Iterator[bytes]:
+    def _read_chunks(self) -> Iterator[bytes]:
         for kind, content in self._read_frames():
             if not self._is_wanted:
                 self._child = int(content)

@@ -18,7 +18,7 @@ def _replace_process() -> None:
 at_fork(after_in_child=_replace_process)
 
 
-class HomeLoop:
+class OwningLoop:
     """The event loop on which this object was created.
 
     Every call checks `is_current`, so it avoids `get_running_loop`, which makes a system call in
@@ -46,7 +46,7 @@ class HomeLoop:
         return self._process is not _process
 
 
-def wrong_loop_error(name: str, home: HomeLoop | None) -> WrongLoop:
+def wrong_loop_error(name: str, home: OwningLoop | None) -> WrongLoop:
     """Return the error for a call that does not run on the event loop of a node.
 
     name: the node's id.

@@ -134,7 +134,7 @@ class Access:
             check(request)
             return
         self.check_host(request)
-        refuse_foreign_cookie(request)
+        reject_foreign_cookie(request)
         session = request.cookies.get(SESSION_COOKIE, '')
         matches = [equals_secret(session, _session_of(token)) for token in self._client_tokens]
         if not (any(matches) or self.accepts(request.headers.get('Authorization'))):
@@ -205,7 +205,7 @@ def equals_secret(given: str, expected: str) -> bool:
     return hmac.compare_digest(given.encode('utf-8', 'surrogateescape'), expected.encode())
 
 
-def refuse_foreign_page(request: web.Request) -> None:
+def reject_foreign_page(request: web.Request) -> None:
     """Raise `HTTPForbidden` for a request that a browser sends for a page of another site.
 
     Such a page could otherwise use the network access of the person who visits it.
@@ -215,7 +215,7 @@ def refuse_foreign_page(request: web.Request) -> None:
         raise web.HTTPForbidden(reason='requests from web pages of other sites are not allowed')
 
 
-def refuse_foreign_cookie(request: web.BaseRequest) -> None:
+def reject_foreign_cookie(request: web.BaseRequest) -> None:
     """Raise `HTTPForbidden` if a browser reports that a page of another origin made the request.
 
     The login cookie is not enough: browsers also send it for pages at other ports of the same host.

@@ -60,7 +60,7 @@ class _Progress(Struct):
     taken: int = 0
 
 
-class UnreadAnswers:
+class Backpressure:
     """Counts the unread answers of one node.
 
     limit: their largest total size, in bytes.

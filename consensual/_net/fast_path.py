@@ -6,7 +6,7 @@ aiohttp's request object. For a later request with that head, the cached object 
 and goes to the same handler, which runs all its checks again. So this module parses no header but
 the length, and knows nothing about hosts, tokens, limits or errors.
 
-"The loop" below is the `while` loop in `ShortWayProtocol.serve`, in the outermost middleware. For
+"The loop" below is the `while` loop in `FastPathProtocol.serve`, in the outermost middleware. For
 aiohttp, it is one long request: aiohttp cancels it if the connection is lost, waits for it in a
 shutdown, and queues other requests behind it. The loop ends and lets aiohttp handle a new head, a
 large or slow request, pipelining, an error, a large response, or a client that does not read.
@@ -58,7 +58,7 @@ class _Sent(web.StreamResponse):
         """Send no body."""
 
 
-def answer_repeated_requests(middlewares: Sequence[Middleware]) -> Middleware:
+def use_fast_path(middlewares: Sequence[Middleware]) -> Middleware:
     """Return the middleware that runs the loop. Add it in front of all other middlewares.
 
     middlewares: the middlewares that each repeated request passes through. All others are skipped:
@@ -68,13 +68,13 @@ def answer_repeated_requests(middlewares: Sequence[Middleware]) -> Middleware:
     @web.middleware
     async def serve(request: web.Request, handler: Handler) -> web.StreamResponse:
         protocol = request.protocol
-        assert isinstance(protocol, ShortWayProtocol)  # noqa: S101 - the server has no other one
+        assert isinstance(protocol, FastPathProtocol)  # noqa: S101 - the server has no other one
         return await protocol.serve(request, handler, middlewares)
 
     return serve
 
 
-class ShortWayProtocol(HTTPProtocol):
+class FastPathProtocol(HTTPProtocol):
     """Receives the requests on one connection, and passes to aiohttp those that are not repeated.
 
     The loop may take data only if aiohttp has no part of a request.

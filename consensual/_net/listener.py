@@ -278,7 +278,7 @@ class Port:
         try:
             if request.path != f'/{PEER_PATH}':
                 if self._clients.is_full():
-                    refusal = error_response(503, self._log_refusal())
+                    refusal = error_response(503, self._log_rejection())
                     refusal.force_close()
                     return refusal
                 self._clients[protocol] = connection
@@ -290,7 +290,7 @@ class Port:
                 self._clients.pop(protocol, None)
                 self._unauthorised[protocol] = connection
 
-    def _log_refusal(self) -> str:
+    def _log_rejection(self) -> str:
         """Log that a client is refused at the connection limit. Return the error text to send."""
         text = (
             f'too many connections of clients are open ({len(self._clients)}): use another node, '

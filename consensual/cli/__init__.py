@@ -8,7 +8,7 @@ from typing import Any
 
 from consensual import __version__
 from consensual.cli import admin, backup, bench, demo, kv, replay, serve, status, storage
-from consensual.cli.terminal import refuse_tokens
+from consensual.cli.terminal import reject_tokens
 
 
 class _Parser(argparse.ArgumentParser):
@@ -45,7 +45,7 @@ def main(arguments: Sequence[str]) -> int:
     replay.add_to(commands)
     storage.add_to(commands)
     try:
-        refuse_tokens(arguments)
+        reject_tokens(arguments)
     except ValueError as error:
         parser.error(str(error))
     options = parser.parse_args(arguments)

@@ -30,7 +30,7 @@ from consensual.cli.status import describe_transfer
 from consensual.cli.terminal import printable, printable_json
 from consensual.raft import Verification
 
-CHANGE_TIMEOUT, COPY_TIMEOUT = 30.0, 60.0
+CHANGE_TIMEOUT, CAPTURE_TIMEOUT = 30.0, 60.0
 """Default timeouts, in seconds: for a change of the cluster, and for work on the whole state."""
 
 PROGRESS_INTERVAL = 2.0
@@ -91,7 +91,7 @@ def add_to(commands: Any) -> None:
         description='Take a snapshot of the state of the node given by --node, and '
         'compact its log.',
     )
-    add_options(parser, snapshot, timeout=COPY_TIMEOUT, limit=ATTACH_LIMIT)
+    add_options(parser, snapshot, timeout=CAPTURE_TIMEOUT, limit=ATTACH_LIMIT)
 
     parser = commands.add_parser(
         'verify',
@@ -100,7 +100,7 @@ def add_to(commands: Any) -> None:
         'members\nhave another state than the majority. Exit status 1 if some differ, or if no two '
         'states\ncould be compared.',
     )
-    add_options(parser, verify, timeout=COPY_TIMEOUT, limit=ATTACH_LIMIT)
+    add_options(parser, verify, timeout=CAPTURE_TIMEOUT, limit=ATTACH_LIMIT)
 
     parser = commands.add_parser(
         'upgrade',
@@ -110,7 +110,7 @@ def add_to(commands: Any) -> None:
         'member can go back to an earlier version. The states of the members are compared\n'
         'first. If they differ, nothing is changed.',
     )
-    add_options(parser, upgrade, timeout=COPY_TIMEOUT, limit=ATTACH_LIMIT)
+    add_options(parser, upgrade, timeout=CAPTURE_TIMEOUT, limit=ATTACH_LIMIT)
 
     parser = commands.add_parser(
         'solo',

@@ -147,7 +147,7 @@ def check_options(options: argparse.Namespace, trace: LoadedTrace) -> None:
         raise BadInputError(f'--to {options.last} is before --from {options.first}')
 
 
-def read_answer() -> str:
+def read_response() -> str:
     """Return the line that the user enters; 'q' at the end of the input or after Ctrl+C."""
     sys.stdout.flush()
     try:
@@ -240,7 +240,7 @@ class ReplayPrinter:
         if not self.options.step or not self.is_selected(replayed):
             return True
         while True:
-            match read_answer():
+            match read_response():
                 case '':
                     return True
                 case 'q':

@@ -163,7 +163,7 @@ def path_of(text: str | Path, folder: Path = Path()) -> Path:
     return path
 
 
-def refuse_tokens(arguments: Sequence[str]) -> None:
+def reject_tokens(arguments: Sequence[str]) -> None:
     """Raise `ValueError` if a command line contains a token. The message does not show it.
 
     `--token` is not an option, but argparse takes it as an abbreviation of `--token-file`, and an

@@ -19,8 +19,8 @@ from aiohttp import web
 from msgspec import Raw
 
 from consensual import raft
-from consensual._net.access import Access, mark_as_public, refuse_foreign_page
-from consensual._net.backpressure import UnreadAnswers
+from consensual._net.access import Access, mark_as_public, reject_foreign_page
+from consensual._net.backpressure import Backpressure
 from consensual._net.messages import Handler, read_body
 from consensual.etcd import requests, responses
 from consensual.etcd.backups import BackupFiles
@@ -168,12 +168,12 @@ class EtcdApi:
     """
 
     def __init__(
-        self, node: 'raft.Node', access: Access, *, unread: UnreadAnswers | None = None
+        self, node: 'raft.Node', access: Access, *, unread: Backpressure | None = None
     ) -> None:
         self._node = node
         self._access = access
         self._commands = Commands(node)
-        self.unread = UnreadAnswers() if unread is None else unread
+        self.unread = Backpressure() if unread is None else unread
         self.open_requests = OpenRequests(STOPPED)
         self.grpc_port: int | None = None
         self._elections = Elections(node, self.header, self._read, self._apply)
@@ -229,7 +229,7 @@ class EtcdApi:
         for prefix in PREFIXES:
             for path, handler in handlers.items():
                 app.router.add_post(prefix + path, handler)
-            app.router.add_post(prefix + '/{path:.+}', self._wrap(_refuse_unsupported))
+            app.router.add_post(prefix + '/{path:.+}', self._wrap(_reject_unsupported))
         app.router.add_get('/version', self._wrap_public(self._version))
         app.on_shutdown.append(lambda _: self.close())
 
@@ -266,7 +266,7 @@ class EtcdApi:
         async def handle(request: web.Request) -> web.StreamResponse:
             try:
                 self._access.check_host(request)
-                refuse_foreign_page(request)
+                reject_foreign_page(request)
                 if needs_token:
                     self.check_token(request.headers.get('Authorization'), path)
                 return self.unread.send(request, await handler(request))
@@ -510,7 +510,7 @@ def _response(value: Any, status: int = 200) -> web.Response:
     return web.Response(body=_encode(value), status=status, content_type='application/json')
 
 
-async def _refuse_unsupported(request: web.Request) -> web.StreamResponse:
+async def _reject_unsupported(request: web.Request) -> web.StreamResponse:
     raise EtcdError(UNIMPLEMENTED, f'etcdserver: {request.path} is not supported')
 
 

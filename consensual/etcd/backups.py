@@ -21,7 +21,7 @@ from consensual.etcd.streams import Send
 from consensual.raft import Stored
 
 CHUNK_SIZE = 1 << 15
-"""Bytes of the file in each message. `UnreadAnswers` never refuses a message this small."""
+"""Bytes of the file in each message. `Backpressure` never refuses a message this small."""
 
 
 class BackupFiles:

@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 from aiohttp import web
 
-from consensual._net.backpressure import UnreadAnswers
+from consensual._net.backpressure import Backpressure
 from consensual._net.connections import detect_loss
 from consensual._net.limits import SEND_TIMEOUT
 from consensual._net.messages import write_part
@@ -29,7 +29,7 @@ Send = Callable[[dict[str, Any]], Awaitable[None]]
 """Sends the fields of a response, and waits while the client reads slowly.
 
 Do not call it again before it has returned, nor after it was cancelled. Raises `Overloaded` if a
-large response exceeds the limit of `UnreadAnswers`, and `OSError` if the client is disconnected.
+large response exceeds the limit of `Backpressure`, and `OSError` if the client is disconnected.
 """
 
 Stream = Callable[[AsyncIterator[Any], Send], Awaitable[None]]
@@ -86,7 +86,7 @@ class JsonStream:
     unread: counts the messages that clients have not read yet.
     """
 
-    def __init__(self, request: web.Request, unread: UnreadAnswers) -> None:
+    def __init__(self, request: web.Request, unread: Backpressure) -> None:
         self._request = request
         self._unread = unread
         self._response = web.StreamResponse(headers={'Content-Type': 'application/json'})

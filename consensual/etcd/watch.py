@@ -112,7 +112,7 @@ class WatchStream:
         self._node = streams.node
         self._send_fields = send
         self._sending = Lock()
-        self._has_answered = False
+        self._has_replied = False
         self._watches: dict[int, tuple[_Watch, Task[None]]] = {}
         self._next_id = 0
         self._reporting: Task[None] | None = None  # answers a progress request later
@@ -142,7 +142,7 @@ class WatchStream:
         self._tasks.remove(task)
         error = None if task.cancelled() else task.exception()
         if (error is not None or not self._tasks) and not self._end.done():
-            if error is not None and self._has_answered:
+            if error is not None and self._has_replied:
                 self._node.logger.info('a stream of watches has ended: %r', error)
             self._end.set_result(error)
 
@@ -151,7 +151,7 @@ class WatchStream:
             try:
                 message = _request_message(value)
             except EtcdError as error:
-                if self._has_answered:  # as etcd does: the client gets no answer
+                if self._has_replied:  # as etcd does: the client gets no answer
                     continue
                 raise EtcdError(UNKNOWN, str(error)) from error
             if 'create_request' in message:
@@ -290,7 +290,7 @@ class WatchStream:
         """Send a message. The caller holds `_sending`."""
         number = {'watch_id': str(watch_id)} if watch_id else {}
         await self._send_fields({'header': self._streams.header(revision), **number, **fields})
-        self._has_answered = True
+        self._has_replied = True
 
 
 def _events(changes: Sequence[Change], options: dict[str, Any]) -> list[dict[str, Any]]:

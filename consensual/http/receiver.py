@@ -16,9 +16,9 @@ from yarl import URL
 from consensual import raft
 from consensual._host.logs import filtering
 from consensual._net.access import Access, InsecureAddress, is_loopback, needs_certificate
-from consensual._net.backpressure import UnreadAnswers
+from consensual._net.backpressure import Backpressure
 from consensual._net.connections import AcceptedConnections
-from consensual._net.fast_path import ShortWayProtocol, answer_repeated_requests
+from consensual._net.fast_path import FastPathProtocol, use_fast_path
 from consensual._net.limits import CLOSE_DELAY
 from consensual._net.listener import Port
 from consensual._net.messages import Handler, error_response
@@ -138,7 +138,7 @@ class Receiver(_Receiver):
         self._drains.append(requests.drain)
         PeerServer(self._node, self._access, self._handshake).install(app)
         if isinstance(self._node, raft.Node):
-            unread = UnreadAnswers()
+            unread = Backpressure()
             clients = ClientServer(self._node, self._access, unread=unread)
             clients.install(app)
             self._drains.append(clients.drain)
@@ -165,12 +165,12 @@ class Receiver(_Receiver):
             raise RuntimeError(f'the receiver of {self._node.url} is already running')
         self._own_app = app = web.Application()
         self.install(app)
-        # Repeated requests (see `short_way`) skip the middlewares below, which are per connection.
-        short_way = answer_repeated_requests([*app.middlewares])
+        # Repeated requests (see `fast_path`) skip the middlewares below, which are per connection.
+        fast_path = use_fast_path([*app.middlewares])
         self._port.install(app)  # to limit the number of connections
         connections = AcceptedConnections()
         connections.install(app)
-        app.middlewares.insert(0, short_way)
+        app.middlewares.insert(0, fast_path)
         self._runner = runner = web.AppRunner(
             app, handler_cancellation=True, shutdown_timeout=SHUTDOWN_TIMEOUT
         )
@@ -178,7 +178,7 @@ class Receiver(_Receiver):
             await runner.setup()
             assert runner.server is not None  # noqa: S101 - `setup` has made it
             make_protocol = partial(
-                ShortWayProtocol,
+                FastPathProtocol,
                 connections,
                 runner.server,
                 logger=server_logger,
@@ -231,7 +231,7 @@ class RequestsInFlight:
     def __init__(self) -> None:
         self._count_in_flight = 0
         self._is_draining = False
-        self._all_answered = Event()  # set when the last counted request is finished
+        self._all_responded = Event()  # set when the last counted request is finished
 
     def install(self, app: web.Application) -> None:
         """Add the middleware that counts requests. The application must not run yet."""
@@ -247,8 +247,8 @@ class RequestsInFlight:
         with suppress(TimeoutError):
             async with time_limit(timeout):
                 while self._count_in_flight:
-                    self._all_answered.clear()
-                    await self._all_answered.wait()
+                    self._all_responded.clear()
+                    await self._all_responded.wait()
 
     @web.middleware
     async def _count(self, request: web.Request, handler: Handler) -> web.StreamResponse:
@@ -273,7 +273,7 @@ class RequestsInFlight:
         finally:
             self._count_in_flight -= 1
             if not self._count_in_flight:
-                self._all_answered.set()
+                self._all_responded.set()
 
 
 async def _filter_server_log(_: web.Application) -> AsyncIterator[None]:

@@ -23,13 +23,13 @@ from consensual.raft.chunks import (
 )
 from consensual.raft.errors import NotInUse
 from consensual.raft.schema.compatibility import add_commands, commands_of
-from consensual.raft.schema.downgrade import Narrower, Unused
-from consensual.raft.schema.types import Shape, decode
+from consensual.raft.schema.downgrade import Downgrader, Unused
+from consensual.raft.schema.types import Schema, decode
 
-Narrow = Callable[[Any], Any]
+Downgrade = Callable[[Any], Any]
 
 
-class UsedShape:
+class ActiveSchema:
     """Narrows values from this node's own shape to the shape in use.
 
     own, used: the two shapes, passed as JSON text. `own` has everything that `used` has,
@@ -40,8 +40,8 @@ class UsedShape:
     def __init__(self, own: str, used: str) -> None:
         self.own, self.used = decode(add_commands(own, used)), decode(used)
         self.missing_commands = sorted(commands_of(used) - commands_of(own))
-        self._strict = Narrower(self.own, self.used, is_strict=True)
-        self._lenient = Narrower(self.own, self.used, is_strict=False)
+        self._strict = Downgrader(self.own, self.used, is_strict=True)
+        self._lenient = Downgrader(self.own, self.used, is_strict=False)
 
     @cached_property
     def unchanged_commands(self) -> frozenset[str]:
@@ -52,7 +52,7 @@ class UsedShape:
             if self._strict.is_same(self.own.commands[name].parameters, used.parameters)
         )
 
-    def narrow_command(self, action: str, text: bytes) -> str:
+    def downgrade_command(self, action: str, text: bytes) -> str:
         """Return the parameters of a command without what is not in use yet.
 
         text: the parameters as JSON, with the items of sets in order; see `Copier.describe`.
@@ -72,7 +72,7 @@ class UsedShape:
         return msgspec.json.encode(narrowed).decode()
 
     @cached_property
-    def narrowed_results(self) -> frozenset[str]:
+    def downgraded_results(self) -> frozenset[str]:
         """The commands whose results can contain something that is not in use yet."""
         commands = self.own.commands
         return frozenset(
@@ -81,14 +81,14 @@ class UsedShape:
             if not self._lenient.is_same(commands[name].result, used.result)
         )
 
-    def narrow_result(self, action: str, result: Any) -> Any:
+    def downgrade_result(self, action: str, result: Any) -> Any:
         """Return the result of a command, as JSON types, without what is not in use yet."""
         own, used = self.own.commands[action].result, self.used.commands[action].result
         return self._lenient.narrow(result, own, used)
 
     @cached_property
     def has_whole_state(self) -> bool:
-        """Whether `narrow_state` would change nothing."""
+        """Whether `downgrade_state` would change nothing."""
         own, used = self.own.state, self.used.state
         return not used or (
             own.keys() == used.keys()
@@ -98,35 +98,35 @@ class UsedShape:
             )
         )
 
-    def narrow_state(self, state: dict[str, Any]) -> dict[str, Any]:
+    def downgrade_state(self, state: dict[str, Any]) -> dict[str, Any]:
         """Return the state without what is not in use yet.
 
         state: for each part (an object with marked methods), its state by its prefix.
         """
         if not self.used.state:  # the shape in use does not describe the state
             return state
-        return {prefix: self.narrow_part(prefix, state[prefix]) for prefix in self.used.state}
+        return {prefix: self.downgrade_part(prefix, state[prefix]) for prefix in self.used.state}
 
-    def narrow_part(self, prefix: str, state: Any) -> Any:
-        """Like `narrow_state`, for the state of one part."""
+    def downgrade_part(self, prefix: str, state: Any) -> Any:
+        """Like `downgrade_state`, for the state of one part."""
         record = self.used.state[prefix]
         if record is None:
             return state
         return self._lenient.narrow(state, self.own.state[prefix], record)
 
-    def narrow_view(self, prefix: str, view: Any) -> Any:
-        """Like `narrow_part`, for a result of `Attributes.view`. Large values are read later."""
+    def downgrade_view(self, prefix: str, view: Any) -> Any:
+        """Like `downgrade_part`, for a result of `Attributes.view`. Large values are read later."""
         record = self.used.state[prefix]
         if record is None:
             return view
         own, used = _types_in(self.own, self.own.state[prefix]), _types_in(self.used, record)
         return Divided(
-            (name, self._narrow_lazily(value, own[name], used[name]))
+            (name, self._downgrade_lazily(value, own[name], used[name]))
             for name, value in view.items()
             if name in used
         )
 
-    def _narrow_lazily(self, view: Any, own: Any, used: Any) -> Any:
+    def _downgrade_lazily(self, view: Any, own: Any, used: Any) -> Any:
         if self._lenient.is_same(own, used):
             return view
         narrow = partial(self._lenient.narrow, new=own, old=used)
@@ -135,12 +135,12 @@ class UsedShape:
             return Batches(texts, is_dict=view.is_dict)
         return Deferred(lambda: narrow(join(view))) if is_large(view) else narrow(join(view))
 
-    def find_changes(self, later: 'UsedShape') -> Iterator[tuple[str, str, Narrow | None]]:
+    def find_changes(self, later: 'ActiveSchema') -> Iterator[tuple[str, str, Downgrade | None]]:
         """Yield `(prefix, name, narrow)` for each attribute that a later shape adds or extends.
 
         `narrow` narrows a value of JSON types to the shape in use now; None for a new attribute.
         """
-        narrower = Narrower(later.used, self.used, is_strict=False)
+        downgrader = Downgrader(later.used, self.used, is_strict=False)
         for prefix, record in later.used.state.items() if self.used.state else ():
             if record is None:
                 continue
@@ -149,17 +149,17 @@ class UsedShape:
             for name, type_ in _types_in(later.used, record).items():
                 if name not in old:
                     yield prefix, name, None
-                elif not narrower.is_same(type_, old[name]):
+                elif not downgrader.is_same(type_, old[name]):
                     yield prefix, name, partial(self._lenient.narrow, new=own[name], old=old[name])
 
 
 @lru_cache(maxsize=16)
-def find_used_shape(own: str, used: str) -> UsedShape:
-    """Return the `UsedShape` for these shapes."""
-    return UsedShape(own, used)
+def find_active_schema(own: str, used: str) -> ActiveSchema:
+    """Return the `ActiveSchema` for these shapes."""
+    return ActiveSchema(own, used)
 
 
-def _types_in(shape: Shape, record: int | None) -> dict[str, Any]:
+def _types_in(shape: Schema, record: int | None) -> dict[str, Any]:
     if record is None:  # the part is new
         return {}
     return {field.name: field.type for field in shape.types[record].fields}  # type: ignore[union-attr]

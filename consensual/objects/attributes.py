@@ -10,7 +10,7 @@ from typing import Any, ClassVar, get_origin
 
 import msgspec
 
-from consensual.objects.active_schema import Narrow
+from consensual.objects.active_schema import Downgrade
 from consensual.objects.codec.canonical import SCALARS
 from consensual.objects.codec.codec import Comparison, Copier, attributes_of
 from consensual.objects.codec.defaults import default_of_attribute
@@ -171,10 +171,11 @@ class Attributes:
             for name, copier in self._copiers.items()
         } or state  # an object with its own snapshots has no copiers
 
-    async def convert(self, name: str, narrow: Narrow | None, protocol: int) -> Any:
+    async def convert(self, name: str, narrow: Downgrade | None, protocol: int) -> Any:
         """Return the value that an attribute must have after an upgrade: new fields get defaults.
 
-        narrow: removes the new fields; None if the attribute is new. See `UsedShape.find_changes`.
+        narrow: removes the new fields; None if the attribute is new. See
+            `ActiveSchema.find_changes`.
         protocol: the active protocol version.
 
         A large value is converted in slices, so that heartbeats go on. A value that JSON cannot

@@ -19,7 +19,7 @@ from weakref import WeakKeyDictionary
 from yarl import URL
 
 from consensual import raft
-from consensual._host.owning_loop import HomeLoop, wrong_loop_error
+from consensual._host.owning_loop import OwningLoop, wrong_loop_error
 from consensual._host.scheduling import Timer
 from consensual._host.signals import must_uvicorn_exit
 from consensual._locks.api import Locks
@@ -114,8 +114,8 @@ class Cluster(Locks, Generic[S]):
             )
         self._verify_every = verify_every
         self._verifying: asyncio.Task[None] | None = None
-        self._home: HomeLoop | None = None  # the node's event loop, from `start` until `stop`
-        self._home_lock = Lock()  # held for a moment by a thread that sets `_home`
+        self._home: OwningLoop | None = None  # the node's event loop, from `start` until `stop`
+        self._owner_lock = Lock()  # held for a moment by a thread that sets `_home`
         # Held during a start or stop. One lock per event loop: loops cannot share an asyncio lock.
         self._turns: WeakKeyDictionary[AbstractEventLoop, asyncio.Lock] = WeakKeyDictionary()
         if (tls is not None) is not (url.scheme == 'https'):
@@ -218,13 +218,13 @@ class Cluster(Locks, Generic[S]):
 
         Raises `WrongLoop` if it runs on another one. Threads may call this at the same time.
         """
-        with self._home_lock:
+        with self._owner_lock:
             home = self._home
             if home is not None and home.is_current:
                 return False
             if home is not None and (home.is_forked or not home.loop.is_closed()):
                 raise wrong_loop_error(self.node.status.id, home)
-            self._home = HomeLoop()
+            self._home = OwningLoop()
             return True
 
     async def ready(self) -> None:

@@ -18,7 +18,7 @@ from typing import Any
 
 from msgspec import Struct, json
 
-from consensual.raft.handlers import ProcessorCall, current_processor
+from consensual.raft.handlers import HandlerCall, current_handler
 
 logger = logging.getLogger('consensual')
 
@@ -109,12 +109,12 @@ def isolate(context: decimal.Context | None) -> Runner:
     """
     if context is None or _settings_of(context) != _settings_of(decimal.DefaultContext):
         return partial(run_in, context)
-    caller: ProcessorCall | None = None
+    caller: HandlerCall | None = None
     variables = Context()
 
     def run_isolated(run: Callable[[Any], Any], argument: Any) -> Any:
         nonlocal caller, variables
-        if (call := current_processor.get()) is not caller:  # the first command of this node
+        if (call := current_handler.get()) is not caller:  # the first command of this node
             caller, variables = call, Context()
             for variable, value in copy_context().items():
                 if variable not in _VARIABLES:

@@ -19,7 +19,7 @@ from consensual.objects.codec.canonical import SCALARS
 from consensual.objects.codec.codec import Copier
 from consensual.raft import Context
 from consensual.raft.errors import InvalidParameters, NodeStopped, WaitingInsideProcessor
-from consensual.raft.handlers import current_processor, is_in_processor
+from consensual.raft.handlers import current_handler, is_in_handler
 from consensual.raft.parameters import CheckedText
 
 S = TypeVar('S')
@@ -62,7 +62,7 @@ def context() -> Context:
 
     Raises `RuntimeError` outside of commands.
     """
-    call = current_processor.get()
+    call = current_handler.get()
     if call is None or not call.is_active or call.entry is None:
         raise RuntimeError('context() can be called only by a command, while it is applied')
     return Context(call.index, call.entry.term, call.entry.time, call.changes)
@@ -317,7 +317,7 @@ def _decorate(
     # Not async, so that a wrong call raises at once, and not only when it is awaited.
     @wraps(function)
     def call(self: S, /, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R]:
-        if is_in_processor():
+        if is_in_handler():
             raise WaitingInsideProcessor(
                 f'{method.name}() goes through the cluster, so a command or query cannot call it: '
                 'move the code that both need to a method without a mark'

@@ -16,7 +16,7 @@ import msgspec
 
 from consensual._host.scheduling import finish
 from consensual.machines import Lock
-from consensual.objects.active_schema import Narrow, UsedShape, find_used_shape
+from consensual.objects.active_schema import ActiveSchema, Downgrade, find_active_schema
 from consensual.objects.attributes import Attributes
 from consensual.objects.codec.codec import Comparison, attributes_of
 from consensual.objects.decimal_context import (
@@ -134,7 +134,7 @@ class MethodMachine:
     def __init__(self, state: object) -> None:
         self.parts = _parts_of(state)
         self.has_initial_state = True
-        self._used: UsedShape | None = None  # None while no program is in use
+        self._used: ActiveSchema | None = None  # None while no program is in use
         self._protocol = 1  # the active protocol version
         self._decimal: Context | None = None  # None: that of the process, as in release 1
         self._run_command = isolate(None)
@@ -181,7 +181,7 @@ class MethodMachine:
         )
 
     @property
-    def has_program(self) -> bool:
+    def has_active_version(self) -> bool:
         """Whether a program is in use, so that all nodes have `consensual 2` or later."""
         return self._used is not None
 
@@ -200,7 +200,7 @@ class MethodMachine:
         if context is not None and context is not self._decimal and '"decimal"' in self.shape:
             warn_if_different(context)
         self._decimal, self._run_command = context, isolate(context)
-        used = None if program is None else find_used_shape(self.shape, program.shape)
+        used = None if program is None else find_active_schema(self.shape, program.shape)
         if is_restoring or before is None or used is None or not self.has_initial_state:
             self._used = used
             return None
@@ -208,10 +208,10 @@ class MethodMachine:
         if not changes:
             self._used = used
             return None
-        return self._begin_use(used, changes)
+        return self._activate(used, changes)
 
-    async def _begin_use(
-        self, used: UsedShape, changes: Iterable[tuple[str, str, Narrow | None]]
+    async def _activate(
+        self, used: ActiveSchema, changes: Iterable[tuple[str, str, Downgrade | None]]
     ) -> None:
         converted: Changes = []
         for prefix, name, narrow in changes:
@@ -265,8 +265,8 @@ class MethodMachine:
                     'the replicated object has no initial state yet: wait for Cluster.ready()'
                 )
             result = self._run_command(run, packed)
-            if self._used is not None and name in self._used.narrowed_results:
-                return self._used.narrow_result(name, result)
+            if self._used is not None and name in self._used.downgraded_results:
+                return self._used.downgrade_result(name, result)
             return result
 
         def decode(text: str) -> Any:
@@ -276,10 +276,10 @@ class MethodMachine:
             return packer.complete('{}' if text.strip() == 'null' else text)
 
         def narrow(text: str, used: str) -> str:
-            shape = find_used_shape(self.shape, used)
+            shape = find_active_schema(self.shape, used)
             if name in shape.unchanged_commands:
                 return text
-            return shape.narrow_command(name, packer.describe(packer.restore(text)))
+            return shape.downgrade_command(name, packer.describe(packer.restore(text)))
 
         return CommandHandler(
             apply,
@@ -340,7 +340,7 @@ class MethodMachine:
         used = self._used
         if used is None or used.has_whole_state:
             return state
-        return Divided((name, used.narrow_view(name, state[name])) for name in used.used.state)
+        return Divided((name, used.downgrade_view(name, state[name])) for name in used.used.state)
 
     def _decode(self, state: Mapping[str, Any]) -> Generator[None, None, 'Changes']:
         """Return the values for `_write`, in steps. Attributes that `state` lacks get defaults.
@@ -384,7 +384,7 @@ class ObjectMachine(MethodMachine):
             'locks': self.locks,
             'programs': self.programs,
         }
-        self.processors[SET_INITIAL_STATE] = self._initial_processor()
+        self.processors[SET_INITIAL_STATE] = self._initial_handler()
         for name, service in self._services.items():
             for action, processor in service.processors.items():
                 self.processors[f'@{name}.{action}'] = processor
@@ -418,7 +418,7 @@ class ObjectMachine(MethodMachine):
             service.reset()
         self.has_initial_state = False
 
-    def _initial_processor(self) -> Processor:
+    def _initial_handler(self) -> Processor:
         # If `decode` or `apply` fails, the node stops: its state would differ from the other nodes.
         def decode(text: str) -> Changes:
             # Several nodes can send this command, and only the first command counts. Do not decode
@@ -444,7 +444,7 @@ class ObjectMachine(MethodMachine):
             ).decode()
 
         def narrow(text: str, used: str) -> str:
-            state = find_used_shape(self.shape, used).narrow_state(msgspec.json.decode(text))
+            state = find_active_schema(self.shape, used).downgrade_state(msgspec.json.decode(text))
             return msgspec.json.encode(state).decode()
 
         return CommandHandler(apply, decode=decode, complete=complete, narrow=narrow)

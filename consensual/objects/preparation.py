@@ -52,8 +52,8 @@ class Preparation:
 
     Until both are done, the node refuses the commands of the object. After that, it refuses those
     that a voter does not have, because they would stop that voter; see `Programs`. Once there is a
-    program in use (`machine.has_program`), the log says which commands all members had. A node then
-    announces only those that it lacks, after a rollback.
+    program in use (`machine.has_active_version`), the log says which commands all members had. A
+    node then announces only those that it lacks, after a rollback.
 
     timeout: seconds for one attempt.
     """
@@ -74,7 +74,7 @@ class Preparation:
 
     @property
     def _announcement(self) -> tuple[str, list[str]]:
-        if self._machine.has_program:
+        if self._machine.has_active_version:
             return self._node_id + LACKS, self._machine.missing_commands
         return self._node_id, self._machine.commands
 
@@ -85,7 +85,7 @@ class Preparation:
     def allows(self, action: str) -> bool:
         """Return whether this command or query can be called without a further `attempt`."""
         machine = self._machine
-        if self._is_current and machine.has_program and not machine.programs.nodes_lacking:
+        if self._is_current and machine.has_active_version and not machine.programs.nodes_lacking:
             return machine.has_initial_state  # the usual case
         return self.is_complete and not self.voters_without(action)
 
@@ -156,7 +156,7 @@ class Preparation:
 
         with suppress(TimeoutError):
             async with time_limit(self._timeout):
-                while not self._machine.has_program and (
+                while not self._machine.has_active_version and (
                     self._voter_ids - self._machine.programs.announced
                 ):
                     await sleep(RETRY_DELAY)
@@ -170,7 +170,9 @@ class Preparation:
     def voters_without(self, action: str) -> list[str]:
         """Return the ids of the voters whose programs do not have a command."""
         programs = self._machine.programs
-        by_command = programs.nodes_lacking if self._machine.has_program else programs.nodes_without
+        by_command = (
+            programs.nodes_lacking if self._machine.has_active_version else programs.nodes_without
+        )
         nodes = by_command.get(action)
         # This node has the command, whatever it has announced before its last start.
         return sorted(self._voter_ids.intersection(nodes) - {self._node_id}) if nodes else []
@@ -178,7 +180,7 @@ class Preparation:
     def _check_command(self, action: str) -> None:
         """Raise an error if the command must not enter the log. Nothing was done then."""
         # With a program in use, the node itself compares each command with it.
-        is_ready = self._machine.has_program and self._machine.has_initial_state
+        is_ready = self._machine.has_active_version and self._machine.has_initial_state
         if not is_ready and not self.is_complete:
             self.begin()
             raise ClusterForming(

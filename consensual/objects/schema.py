@@ -28,7 +28,7 @@ from consensual.raft.schema.types import (
     Enum,
     Field,
     Record,
-    Shape,
+    Schema,
 )
 
 Attribute = tuple[str, Any, Default | None]
@@ -84,7 +84,7 @@ def describe(
         prefix: None if attributes is None else description.describe_attributes(attributes)
         for prefix, attributes in sorted(state.items())
     }
-    return Shape(described, parts, tuple(description.types)).encode()
+    return Schema(described, parts, tuple(description.types)).encode()
 
 
 class Description:

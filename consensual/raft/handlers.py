@@ -155,7 +155,7 @@ def handler_of(processor: Processor) -> CommandHandler:
     return CommandHandler(processor, **options)
 
 
-def missing_processor(index: int, action: str) -> UnknownAction:
+def missing_handler(index: int, action: str) -> UnknownAction:
     """Return the error that stops a node without a processor for a committed command."""
     return UnknownAction(
         f'the node stopped at log entry {index}, because it has no processor for the command '
@@ -228,11 +228,11 @@ def text_for_log(action: str, text: str, processor: Processor) -> str:
     return text
 
 
-class ProcessorCall:
-    """A call of a processor, during which `current_processor` is set to this object.
+class HandlerCall:
+    """A call of a processor, during which `current_handler` is set to this object.
 
     is_active: True until the processor returns. A task that the processor creates inherits
-        `current_processor`, but may call the node once the processor has returned.
+        `current_handler`, but may call the node once the processor has returned.
     entry: the log entry of the command.
     index, changes: see `Context`.
     """
@@ -246,22 +246,22 @@ class ProcessorCall:
         self.changes: frozenset[str] = frozenset()
 
 
-current_processor: ContextVar[ProcessorCall | None] = ContextVar('current_processor', default=None)
+current_handler: ContextVar[HandlerCall | None] = ContextVar('current_handler', default=None)
 """The call of a processor that the running code belongs to; None outside processors."""
 
 
-def is_in_processor() -> bool:
+def is_in_handler() -> bool:
     """Return whether the running code belongs to a processor that has not returned yet."""
-    running = current_processor.get()
+    running = current_handler.get()
     return running is not None and running.is_active
 
 
-def forbid_in_processor(call: str) -> None:
+def forbid_in_handler(call: str) -> None:
     """Raise `WaitingInsideProcessor` if called from a processor, where the call would deadlock.
 
     call: the name of the node's method that calls this, for the error text.
     """
-    if (running := current_processor.get()) is not None and running.is_active:
+    if (running := current_handler.get()) is not None and running.is_active:
         raise WaitingInsideProcessor(
             f'{call} inside a processor would wait for that processor to return: '
             'make the call outside of the processors, after this command has returned'

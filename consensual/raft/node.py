@@ -33,7 +33,7 @@ from consensual.raft.handlers import (
     admit,
     collect_processors,
     describe,
-    forbid_in_processor,
+    forbid_in_handler,
 )
 from consensual.raft.interfaces import Observer, Processor, Sender, StateMachine, Storage
 from consensual.raft.parameters import CheckedText
@@ -268,7 +268,7 @@ class Node:
         it contains a snapshot that the state machine cannot restore, and `InvariantViolated` if an
         earlier error left the state machine in an undefined state.
         """
-        forbid_in_processor('start')
+        forbid_in_handler('start')
         await self._lifecycle.start()
 
     async def stop(self) -> None:
@@ -281,7 +281,7 @@ class Node:
 
         Raises `WrongLoop` if the node runs on another event loop that is still open.
         """
-        forbid_in_processor('stop')
+        forbid_in_handler('stop')
         await self._lifecycle.stop()
 
     async def __aenter__(self) -> Self:
@@ -331,7 +331,7 @@ class Node:
     def receive_directly(self, kind: int, data: bytes, on_reply: Callable[[bytes], None]) -> bool:
         """Handle an encoded message without a task, or return False. See `DirectEndpoint`."""
         run = self._lifecycle.run
-        if run is None or not run.home_loop.is_current:
+        if run is None or not run.owning_loop.is_current:
             return False  # the caller then uses `receive`, which starts the node or raises an error
         run.runtime.receive_directly(kind, data, on_reply)
         return True
@@ -372,7 +372,7 @@ class Node:
         have been applied, or may be applied later.
         """
         run = await self._lifecycle.running()
-        forbid_in_processor('execute')
+        forbid_in_handler('execute')
         text = admit(action, parameters, self._applier.handlers, self._address.id)
         call = run.command_requests.submit(action, text, check_timeout(timeout))
         call.is_complete = type(parameters) is CheckedText

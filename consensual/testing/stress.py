@@ -271,7 +271,7 @@ class _RemoteClient:
     def _give_up(self, command: _Command) -> None:
         self._release_number(command)
         if not command.may_have_been_applied:
-            self._load.checker.check_refusal(command.key, SessionLost('no attempt was applied'))
+            self._load.checker.check_rejection(command.key, SessionLost('no attempt was applied'))
 
     def _release_number(self, command: _Command) -> None:
         if command.session is not None:

@@ -41,7 +41,7 @@ from consensual.machines.kv.transactions import TOO_LARGE
 Conversion = Callable[[Any], Any]
 
 PIECE = 16
-"""Items of a list that `encode_in_pieces` encodes at once. Few, because each may be large."""
+"""Items of a list that `encode_in_chunks` encodes at once. Few, because each may be large."""
 
 FILES = FileDescriptorSet.FromString(
     (files('consensual.etcd.grpc') / 'protos' / 'descriptors.binpb').read_bytes()
@@ -103,7 +103,7 @@ def encode(name: str, fields: Mapping[str, Any]) -> bytes:
     return class_of(name)(**_from_json(name, fields)).SerializeToString()
 
 
-def encode_in_pieces(name: str, fields: Mapping[str, Any]) -> bytes:
+def encode_in_chunks(name: str, fields: Mapping[str, Any]) -> bytes:
     """Like `encode`, for a message with long lists. Call this in a thread.
 
     protobuf holds the GIL while it encodes a message, so this encodes many small ones and joins
@@ -240,7 +240,7 @@ class Call:
         For a stream, raises `Overloaded` if the node has too many unread responses.
         """
         if _weigh(fields) > HEAVY_RESPONSE:
-            data = await self._api.run_in_thread(encode_in_pieces, self._method.response, fields)
+            data = await self._api.run_in_thread(encode_in_chunks, self._method.response, fields)
         else:
             data = encode(self._method.response, fields)
         # Only streams are refused, because their clients can continue on another node. The

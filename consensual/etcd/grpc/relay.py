@@ -305,7 +305,7 @@ class GrpcPort(Port):
     def authorise(self, relay: Relay) -> None:
         """Authorise a new relay. Raises `EtcdError` if too many others are authorised."""
         if self._clients.is_full():
-            reason = self._log_refusal()  # returns the text that it has logged
+            reason = self._log_rejection()  # returns the text that it has logged
             raise EtcdError(UNAVAILABLE, f'etcdserver: {reason}')
         client_socket = self._unauthorised.pop(relay, None)
         if client_socket is not None:  # None if `Port` has closed the connection meanwhile

@@ -103,7 +103,7 @@ class Health:
 TIMEOUT = 1.0
 """Seconds to wait for a member. After that, its last known port is used."""
 
-ANSWER_LIMIT = 1 << 12
+RESPONSE_LIMIT = 1 << 12
 """Largest number of bytes that are read of a response to `GET /version`."""
 
 
@@ -158,7 +158,7 @@ class Members:
         with suppress(ClientError, OSError, msgspec.MsgspecError):
             async with session.get(url / 'version', allow_redirects=False) as response:
                 if response.status == 200:
-                    body = await response.content.read(ANSWER_LIMIT)
+                    body = await response.content.read(RESPONSE_LIMIT)
                     self._ports[url] = msgspec.json.decode(body, type=_Version).grpc_port
 
 

@@ -17,7 +17,7 @@ import msgspec
 from msgspec import Struct, field
 from yarl import URL
 
-from consensual._host.owning_loop import HomeLoop
+from consensual._host.owning_loop import OwningLoop
 from consensual._host.scheduling import OpenCalls
 from consensual._locks.api import Locks
 from consensual._locks.client import ClientLease
@@ -245,7 +245,7 @@ class Client(Locks):
         self._leader_tracker = LeaderTracker(
             self._seeds, self._connect, self._handle_connection_change, self._random
         )
-        self._home_loop: HomeLoop | None = None
+        self._owning_loop: OwningLoop | None = None
         self._tracking_task: Task[None] | None = None
         self._last_number = 0  # of the latest request; see `PendingCall.number`
         self._session: Session | None = None
@@ -268,17 +268,17 @@ class Client(Locks):
         return connection.url if connection is not None else None
 
     async def __aenter__(self) -> Self:
-        if self._home_loop is not None:
+        if self._owning_loop is not None:
             raise ClientClosed('a client can be opened only once: create a new one')
-        self._home_loop = HomeLoop()
-        self._calls = OpenCalls(self._home_loop.loop, self._expire)
-        self._tracking_task = self._home_loop.loop.create_task(self._leader_tracker.run())
+        self._owning_loop = OwningLoop()
+        self._calls = OpenCalls(self._owning_loop.loop, self._expire)
+        self._tracking_task = self._owning_loop.loop.create_task(self._leader_tracker.run())
         return self
 
     async def __aexit__(self, *_: object) -> None:
         if self._calls is None or self._tracking_task is None:
             return
-        if self._home_loop is not None and self._home_loop.is_forked:
+        if self._owning_loop is not None and self._owning_loop.is_forked:
             return  # the tasks run in the parent of this process
         calls, self._calls = self._calls, None
         calls.end()
@@ -386,7 +386,7 @@ class Client(Locks):
 
     def _start_call(self, kind: Kind, name: str, text: str, timeout: float) -> PendingCall:
         """Return a new call, which is sent as soon as possible. Raises `ClientClosed`."""
-        home = self._home_loop
+        home = self._owning_loop
         if home is None or not home.is_current or self._calls is None:
             raise ClientClosed(
                 'the client is not open on this event loop: use it inside `async with Client(…)`'
@@ -447,9 +447,9 @@ class Client(Locks):
         while self._waiting and self._waiting[0].future.done():
             self._waiting.popleft()
         connection = self._leader_tracker.request() if self._waiting else None
-        if connection is None or self._home_loop is None:
+        if connection is None or self._owning_loop is None:
             return
-        now, lost = self._home_loop.loop.time(), []
+        now, lost = self._owning_loop.loop.time(), []
         while self._waiting and not self._sent.is_full:
             call = self._waiting.popleft()
             if call.future.done():
@@ -470,7 +470,7 @@ class Client(Locks):
     # connections
 
     async def _connect(self, url: URL) -> ClientConnection:
-        connection = ClientConnection(url, self._handle_answer, self._leader_tracker.wake)
+        connection = ClientConnection(url, self._handle_response, self._leader_tracker.wake)
         await connection.open(self._ssl, self._headers)
         return connection
 
@@ -484,7 +484,7 @@ class Client(Locks):
 
     # results and errors
 
-    def _handle_answer(self, answer: Result | Failure) -> None:
+    def _handle_response(self, answer: Result | Failure) -> None:
         call = self._sent.pop(answer.number)
         if call is not None and not call.future.done():
             if isinstance(answer, Failure):

@@ -15,10 +15,10 @@ from consensual._net.errors import explain
 from consensual._net.framing import Connection
 from consensual._net.upgrade import UPGRADE, open_http
 from consensual.http.client.protocol import (
-    ANSWER_LIMIT,
     CLIENT_PATH,
     LARGE_TEXT,
     MESSAGE_LENGTH,
+    RESPONSE_LIMIT,
     Disconnect,
     Failure,
     Request,
@@ -53,7 +53,7 @@ class Unreachable(Exception):
 class ClientConnection:
     """A connection to one node.
 
-    on_answer: called with each answer.
+    on_response: called with each answer.
     on_update: called when the node reports another leader, when the node is silent, and when the
         connection has ended.
 
@@ -65,13 +65,13 @@ class ClientConnection:
     def __init__(
         self,
         url: URL,
-        on_answer: Callable[[Result | Failure], None],
+        on_response: Callable[[Result | Failure], None],
         on_update: Callable[[], None],
     ) -> None:
         self.url = url
         self.leader: URL | None = None
         self.cluster = ''
-        self._on_answer = on_answer
+        self._on_response = on_response
         self._on_update = on_update
         self._loop = get_running_loop()
         self._requests: list[Request] = []  # sent by `flush`
@@ -80,7 +80,7 @@ class ClientConnection:
         self._connection = Connection(
             f'the connection to {hide_credentials(str(url))}',  # for the log
             self._handle_message,
-            message_limit=ANSWER_LIMIT,
+            message_limit=RESPONSE_LIMIT,
             silence_limit=SILENCE_LIMIT,
             on_silence=self._handle_silence,
         )
@@ -179,7 +179,7 @@ class ClientConnection:
         self.cluster = message.cluster
         self._is_ready.set()
         for answer in message.answers:
-            self._on_answer(answer)
+            self._on_response(answer)
         if message.leader != self._leader_text:
             self._leader_text = message.leader
             self.leader = _parse_leader(message.leader)

@@ -41,7 +41,7 @@ Client and node then work at the same time: 256 concurrent readers do 1.8 times 
 RESULT_LIMIT = 16 << 20
 """Largest result, in characters."""
 
-ANSWER_LIMIT = 5 * RESULT_LIMIT  # a character takes up to 4 bytes
+RESPONSE_LIMIT = 5 * RESULT_LIMIT  # a character takes up to 4 bytes
 """Largest message that a client accepts, in bytes."""
 
 CALL_LIMIT, SIZE_LIMIT = 4096, 16 << 20
@@ -149,7 +149,7 @@ class Answers(Struct, array_like=True, frozen=True, gc=False):
 
 encode = msgspec.msgpack.Encoder().encode
 _requests_from_msgpack = msgspec.msgpack.Decoder(list[Request]).decode
-_answers_from_msgpack = msgspec.msgpack.Decoder(Answers).decode
+_responses_from_msgpack = msgspec.msgpack.Decoder(Answers).decode
 
 
 def decode_requests(data: bytes) -> list[Request]:
@@ -159,7 +159,7 @@ def decode_requests(data: bytes) -> list[Request]:
 
 def decode_answers(data: bytes) -> Answers:
     """Decode a message of a node. Raises `InvalidFrame`."""
-    return _decoded(_answers_from_msgpack, data)
+    return _decoded(_responses_from_msgpack, data)
 
 
 def _decoded(decode: Callable[[bytes], Message], data: bytes) -> Message:

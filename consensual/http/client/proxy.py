@@ -10,10 +10,10 @@ from inspect import getattr_static
 from typing import Any, Protocol, get_type_hints
 
 MARK = '_consensual_method'
-"""The name of the attribute in which a marked function keeps its `MarkedMethod`."""
+"""The name of the attribute in which a marked function keeps its `DecoratedMethod`."""
 
 
-class MarkedMethod(Protocol):
+class DecoratedMethod(Protocol):
     """Converts the arguments and results of a method with the mark `command` or `query`."""
 
     function: Callable[..., Any]
@@ -48,10 +48,10 @@ class RemoteObject:
     """
 
     def __init__(
-        self, type_: Any, call: Callable[[str, MarkedMethod, Any], Any], prefix: str = ''
+        self, type_: Any, call: Callable[[str, DecoratedMethod, Any], Any], prefix: str = ''
     ) -> None:
         vars(self).update(_type=type_, _call=call, _prefix=prefix)  # see `__setattr__`
-        if not isinstance(type_, type) or not (_has_marks(type_) or _parts_of(type_)):
+        if not isinstance(type_, type) or not (_has_decorated_methods(type_) or _parts_of(type_)):
             raise TypeError(
                 f'{type_!r} has no commands: pass the class of the replicated object. If it has '
                 'several parts, each of them needs an annotation in the body of the class'
@@ -67,7 +67,10 @@ class RemoteObject:
             original = method.function.__name__
             name = original if _method_of(self._type, original) is method else name
             return partial(self._send, self._prefix + name, method)
-        if not _has_marks(self._type) and (part := _parts_of(self._type).get(name)) is not None:
+        if (
+            not _has_decorated_methods(self._type)
+            and (part := _parts_of(self._type).get(name)) is not None
+        ):
             return RemoteObject(part, self._call, f'{name}.')
         raise self._unavailable(name)
 
@@ -80,21 +83,23 @@ class RemoteObject:
             'object: only methods with the mark @command or @query are'
         )
 
-    def _send(self, action: str, method: MarkedMethod, /, *arguments: Any, **keywords: Any) -> Any:
+    def _send(
+        self, action: str, method: DecoratedMethod, /, *arguments: Any, **keywords: Any
+    ) -> Any:
         return self._call(action, method, method.pack(arguments, keywords))
 
 
-async def send(sender: Sender, action: str, method: MarkedMethod, packed: Any) -> Any:
+async def send(sender: Sender, action: str, method: DecoratedMethod, packed: Any) -> Any:
     """Carry out a call of a marked method, and return its result."""
     run = sender.execute if method.is_command else sender.query
     return method.unpack_result(await run(action, packed))
 
 
-def _method_of(type_: type, name: str) -> MarkedMethod | None:
+def _method_of(type_: type, name: str) -> DecoratedMethod | None:
     return getattr(getattr_static(type_, name, None), MARK, None)
 
 
-def _has_marks(type_: type) -> bool:
+def _has_decorated_methods(type_: type) -> bool:
     return any(_method_of(type_, name) is not None for name in dir(type_))
 
 
@@ -103,5 +108,5 @@ def _parts_of(type_: type) -> dict[str, type]:
     return {
         name: hint
         for name, hint in get_type_hints(type_).items()
-        if isinstance(hint, type) and _has_marks(hint)
+        if isinstance(hint, type) and _has_decorated_methods(hint)
     }

@@ -20,7 +20,7 @@ from aiohttp import web
 from consensual import raft
 from consensual._host.logs import describe_error
 from consensual._net.access import Access
-from consensual._net.backpressure import PIECE, UnreadAnswers
+from consensual._net.backpressure import PIECE, Backpressure
 from consensual._net.framing import Connection, InvalidFrame, close_all
 from consensual._net.limits import TIMEOUT_LIMIT
 from consensual._net.messages import encode_result, error_response, hide_node_failure
@@ -147,11 +147,11 @@ class ClientServer:
     """
 
     def __init__(
-        self, node: 'raft.Node', access: Access, *, unread: UnreadAnswers | None = None
+        self, node: 'raft.Node', access: Access, *, unread: Backpressure | None = None
     ) -> None:
         self._node = node
         self._access = access
-        self._unread = UnreadAnswers() if unread is None else unread
+        self._unread = Backpressure() if unread is None else unread
         self._turns = QueryTurns()
         self._clients: set[_Client] = set()
         self._is_draining = False
@@ -230,7 +230,7 @@ class _Client:
     The client sends the first message. The answer to it reports the cluster and the leader.
     """
 
-    def __init__(self, node: 'raft.Node', unread: UnreadAnswers, turns: QueryTurns) -> None:
+    def __init__(self, node: 'raft.Node', unread: Backpressure, turns: QueryTurns) -> None:
         self._node = node
         self._sessions = node.client_sessions
         self._turns = turns
@@ -367,7 +367,7 @@ class _Client:
         self._in_flight[number] = call, size
         self._size += size
         if call is not None:
-            call.future.add_done_callback(partial(self._answer_when_done, number, ''))
+            call.future.add_done_callback(partial(self._respond_when_done, number, ''))
 
     def _check_limits(self, timeout: float, size: int) -> None:
         """Raise `ConsensualError` if a call with parameters of that size must be refused."""
@@ -417,7 +417,7 @@ class _Client:
 
     # answers
 
-    def _answer_when_done(self, number: int, name: str, future: 'Future[Any]') -> None:
+    def _respond_when_done(self, number: int, name: str, future: 'Future[Any]') -> None:
         """Answer a request whose future is done. `name` is the query's name; '' for a command."""
         if future.cancelled():
             # A command was cancelled by `abandon`: `_cancel_all` answers it, or the client is gone.
@@ -517,7 +517,7 @@ class _Client:
 
     def _start_query(self, query: Query, result: Awaitable[Any]) -> None:
         """Answer a query when its result is ready."""
-        answer = partial(self._answer_when_done, query.number, query.name)
+        answer = partial(self._respond_when_done, query.number, query.name)
         task = self._start_task(_without_exit(query.name, result))
         if iscoroutine(result):  # never awaited if the task is cancelled before its first step
             task.add_done_callback(lambda _: result.close())

@@ -11,7 +11,7 @@ from aiohttp import web
 from msgspec import json
 
 from consensual import raft
-from consensual._net.access import Access, refuse_foreign_cookie
+from consensual._net.access import Access, reject_foreign_cookie
 from consensual._net.messages import json_response
 from consensual.http.dashboard.view import ClusterView
 from consensual.raft.errors import UnknownQuery
@@ -146,7 +146,7 @@ class Dashboard:
         A session only allows a browser to read what the page shows. Raises `HTTPUnauthorized` or
         `HTTPForbidden`.
         """
-        refuse_foreign_cookie(request)
+        reject_foreign_cookie(request)
         if not (self._access.needs_token and self._sessions.includes(request)):
             self._access.check_client(request)
 

@@ -13,7 +13,7 @@ from typing import Any, Self
 import msgspec
 from yarl import URL
 
-from consensual._host.owning_loop import HomeLoop
+from consensual._host.owning_loop import OwningLoop
 from consensual._net.errors import explain
 from consensual._net.framing import REPLY, Connection
 from consensual._net.limits import PEER_PATH
@@ -189,8 +189,8 @@ class _Peer:
         self._url = url
         self._connect = connect
         self._random = random
-        self._home_loop = HomeLoop()
-        self._loop = self._home_loop.loop
+        self._owning_loop = OwningLoop()
+        self._loop = self._owning_loop.loop
         self._calls: dict[int, OnReply] = {}  # by number
         self._last_number = 0
         # The messages that wait for a connection: kind and data, by number.
@@ -203,7 +203,7 @@ class _Peer:
     @property
     def is_stale(self) -> bool:
         """Whether the connection belongs to another event loop, and so cannot be used or closed."""
-        return not self._home_loop.is_current
+        return not self._owning_loop.is_current
 
     def post(self, kind: MessageKind, data: bytes, on_reply: OnReply) -> Callable[[], None]:
         """Send a message, or keep it until there is a connection. Return a function to cancel."""

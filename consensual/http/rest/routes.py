@@ -17,9 +17,9 @@ from consensual._net.access import (
     Access,
     OwnAccess,
     mark_as_public,
-    refuse_foreign_page,
+    reject_foreign_page,
 )
-from consensual._net.backpressure import UnreadAnswers
+from consensual._net.backpressure import Backpressure
 from consensual._net.limits import ATTACH_LIMIT, MAX_LAG
 from consensual._net.messages import (
     NO_BODY,
@@ -73,14 +73,14 @@ class Rest:
         access: Access,
         *,
         streams: EventStreams | None = None,
-        unread: UnreadAnswers | None = None,
+        unread: Backpressure | None = None,
     ) -> None:
         from consensual.http.dashboard import Dashboard  # noqa: PLC0415 - not before it is needed
 
         self._node = node
         self._access = access if isinstance(access, Access) else OwnAccess(access)
         self._streams = EventStreams(node) if streams is None else streams
-        self._unread = UnreadAnswers() if unread is None else unread
+        self._unread = Backpressure() if unread is None else unread
         self._backups = Backups(node)
         self._dashboard = Dashboard(node, self._access)
         self._prometheus = _prometheus_collector(node)
@@ -174,7 +174,7 @@ class Rest:
         async def handle(request: web.Request) -> web.StreamResponse:
             try:
                 check(request)
-                refuse_foreign_page(request)
+                reject_foreign_page(request)
                 check_cluster(request, self._node)
                 return self._unread.send(request, await handler(request))
             except web.HTTPException:  # `json_errors` handles it

@@ -147,7 +147,7 @@ class Backups:
         Raises `Overloaded` if another backup is being sent, `HTTPForbidden` for a web page of
         another site, and the errors of `Operations.back_up`.
         """
-        refuse_other_sites(request)
+        reject_other_sites(request)
         timeout = min(timeout_of(request, READ_TIMEOUT, ATTACH_LIMIT), READ_TIMEOUT)
         release = reserve_backup(self._node)
         try:
@@ -167,7 +167,7 @@ class Backups:
             release()
 
 
-def refuse_other_sites(request: web.Request) -> None:
+def reject_other_sites(request: web.Request) -> None:
     """Raise `HTTPForbidden` unless a program, the user, or a page of this site makes the request.
 
     A page of another site cannot read the backup, but each `<img>` with this URL could make the

@@ -17,7 +17,7 @@ no votes while the leader is alive        election.has_live_leader              
 campaign soon after a lost connection     election.handle_connection_lost           §5.2
 a majority of votes elects a leader       election.become_leader_if_elected         §5.2
 a new leader appends a no-op              replication.append_no_op                  §8
-randomised election timeouts              state.State.draw_election_deadline        §5.2
+randomised election timeouts              state.State.sample_election_deadline        §5.2
 a pre-vote changes no term and no vote    prevote.handle_request_pre_vote           thesis §9.6
 pre-votes come before an election         prevote.handle_election_timeout           thesis §9.6
 a leader without a quorum steps down      replication.send_heartbeats               thesis §6.2
@@ -34,7 +34,7 @@ check cluster and incarnation, then term  routing.check_route                   
 only empty nodes can join                 routing.is_empty                          design §4
 a node that lost data stops voting        replication.lacks_acknowledged            design §4
 a non-member gets no votes                routing.check_membership                  §6
-one membership change at a time           membership.refuse_change                  §6
+one membership change at a time           membership.reject_change                  §6
 new nodes are learners first              learners._add_learners                    thesis §4.2.1
 learners that caught up become voters     learners._promote_learners                thesis §4.2.1
 a member that lost its data joins again   learners._readmit_lost_members            design §4
@@ -55,8 +55,8 @@ a follower installs a leader's snapshot   snapshots.install                     
 a snapshot is sent in chunks              snapshots.send_chunks                     §7, Figure 13
 the cluster's clock never goes backwards  replication.cluster_time                  design §4
 a node starts a cluster of its own        solo.go_solo                              design §2
-empty nodes found a cluster together      bootstrap.found_cluster                   design §4
-a new cluster opens once all have joined  bootstrap.advance_founding                design §4
+empty nodes found a cluster together      bootstrap.bootstrap_cluster                   design §4
+a new cluster opens once all have joined  bootstrap.advance_bootstrap                design §4
 restart founding if a majority lost data  bootstrap.has_lost_majority               design §4
 ========================================  ========================================  ================
 """

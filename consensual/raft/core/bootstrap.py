@@ -56,7 +56,7 @@ from consensual.raft.core.versions import Program, smallest
 from consensual.raft.errors import NotMember
 
 
-def refuse_while_forming(state: State, request: Request) -> Refused | None:
+def reject_while_forming(state: State, request: Request) -> Refused | None:
     """Return the refusal of a command or a read that a cluster does not accept yet, or None."""
     if state.is_open or not isinstance(request, (Propose, ReadIndex)):
         return None
@@ -87,7 +87,7 @@ def ask_others(state: State) -> None:
         state.obstacles = found
         if not state.is_attached and len(state.discovery.replies) < len(_others(state)):
             # Not all nodes replied. That is enough to join a cluster, but not to found one.
-            _found_or_join(state)
+            _bootstrap_or_join(state)
     last = state.discovery
     state.discovery = Discovery(last.round + 1, refusal=last.refusal)
     if state.is_attached:  # only `_obstacles_of_cluster` uses the replies
@@ -108,7 +108,7 @@ def ask_others(state: State) -> None:
         )
         state.durability.send_when_durable(Discover(route, incarnation))
     if not others and not state.is_attached:  # the list names only this node
-        found_cluster(state)
+        bootstrap_cluster(state)
 
 
 def _others(state: State) -> list[NodeId]:
@@ -157,7 +157,7 @@ def handle_reply(state: State, request: Discover | ChangeMembership, reply: Repl
     if state.is_attached:
         return _leave_lost_cluster(state, request, reply)
     if len(discovery.replies) == len(_others(state)):
-        _found_or_join(state)
+        _bootstrap_or_join(state)
 
 
 def _leave_lost_cluster(state: State, request: Discover, reply: DiscoverReply) -> None:
@@ -200,7 +200,7 @@ def has_lost_majority(state: State) -> bool:
 # An empty node.
 
 
-def _found_or_join(state: State) -> None:
+def _bootstrap_or_join(state: State) -> None:
     """Join the cluster of the other nodes. If all of them are empty, found one (design §4)."""
     clusters = _clusters(state)
     if len(clusters) == 1:
@@ -208,20 +208,20 @@ def _found_or_join(state: State) -> None:
             if reply.is_member:
                 _request_attachment(state, reply)
     elif not _obstacles_of_round(state):  # every node but the founder has an obstacle
-        found_cluster(state)
+        bootstrap_cluster(state)
 
 
-def found_cluster(state: State) -> None:
+def bootstrap_cluster(state: State) -> None:
     """Create a cluster of this node, whose log names the nodes that must join it."""
     state.log_message(INFO, f'{state.id} founds a cluster of {", ".join(_listed(state))}')
     peers = tuple(sorted(state.settings.peers, key=lambda address: address.id))
     change = Reconfiguration(
-        Configuration((state.me,)), founding=Founding(peers), program=_first_program(state)
+        Configuration((state.me,)), founding=Founding(peers), program=_first_version(state)
     )
     solo.create_cluster(state, change)
 
 
-def _first_program(state: State) -> Program | None:
+def _first_version(state: State) -> Program | None:
     """Return the program that all listed nodes understand; see the module `program`.
 
     Return None if a node runs release 1, or if no node's program is contained in all the others.
@@ -275,7 +275,7 @@ def attach_missing(state: State, leader: Leader) -> None:
         learners.inquire_new_nodes(state, leader.attachment)
 
 
-def advance_founding(state: State, leader: Leader) -> bool:
+def advance_bootstrap(state: State, leader: Leader) -> bool:
     """Mark the cluster as founded, then as open; return whether a mark was appended (design §4).
 
     Before each mark, every voter must have the latest configuration on disk.
@@ -339,7 +339,7 @@ def _obstacles_of_round(state: State) -> list[str]:
     if texts:
         return texts
     if founder == state.id:
-        if _programs(state) and _first_program(state) is None:
+        if _programs(state) and _first_version(state) is None:
             return ['the nodes run different programs, none of which has all that the others need']
         return []
     return [f'{founder} has not founded the cluster yet']

@@ -44,7 +44,7 @@ def detach_as_removed(state: State) -> None:
     detach(state, is_replaced=replacement is not None)
 
 
-def handle_removed_refusal(
+def handle_removed_rejection(
     state: State, request: RequestVote | RequestPreVote, refusal: Refused
 ) -> None:
     """Detach this node if a voter knows a newer committed configuration without it (§6).

@@ -24,7 +24,7 @@ def start_election(state: State, *, is_transfer: bool = False) -> None:
     """
     state.enter_term(state.current_term + 1)
     state.vote_for(state.id, state.incarnation)
-    state.role = Candidate(state.draw_election_deadline())
+    state.role = Candidate(state.sample_election_deadline())
     state.log_message(INFO, f'{state.id} became a candidate in term {state.current_term}')
     for member in state.configuration.all_voters:
         if member != state.me:
@@ -105,7 +105,7 @@ def grant_vote(state: State, request: RequestVote) -> bool:
         state.vote_for(*candidate)
     if isinstance(state.role, Follower):
         # Give the candidate time to win before this node times out (§5.2).
-        state.role.election_deadline = state.draw_election_deadline()
+        state.role.election_deadline = state.sample_election_deadline()
     return True
 
 

@@ -118,12 +118,12 @@ def handle_inquire_reply(
     address = attachment.addresses[node_id]
     if isinstance(reply, InquireReply) and reply.is_empty:
         if missing := find_incompatible(reply.program, state.latest_configuration.change.program):
-            return _refuse_program(state, leader, attachment, node_id, missing)
+            return _reject_version(state, leader, attachment, node_id, missing)
         attachment.identified[node_id] = Member(
             node_id, address.url, reply.route.sender_incarnation
         )
     elif isinstance(reply, InquireReply):
-        _refuse_data(state, leader, attachment, address, reply)
+        _reject_data(state, leader, attachment, address, reply)
     elif isinstance(reply, Refused) and reply.reason == Reason.MISROUTED:
         fail_attachment(
             state,
@@ -134,7 +134,7 @@ def handle_inquire_reply(
         )
 
 
-def _refuse_data(
+def _reject_data(
     state: State,
     leader: Leader,
     attachment: PendingAttachment,
@@ -145,7 +145,7 @@ def _refuse_data(
     # The node is not empty, so do not try to readmit it with this incarnation again.
     for progress in leader.peers.values():
         if progress.member.id == address.id:
-            progress.refused_incarnation = reply.route.sender_incarnation
+            progress.rejected_incarnation = reply.route.sender_incarnation
     is_ours = reply.cluster_id == state.cluster_id
     if attachment.incarnation_to_replace and is_ours:
         # The node was started with an old copy of its data. When it detects that, it awaits
@@ -166,7 +166,7 @@ def _refuse_data(
     fail_attachment(state, leader, NodeNotEmpty, text)
 
 
-def _refuse_program(
+def _reject_version(
     state: State, leader: Leader, attachment: PendingAttachment, node_id: NodeId, missing: str
 ) -> None:
     """Do not add a node whose code lacks something that the cluster uses; see `program`.
@@ -336,7 +336,7 @@ def _reason_to_remove(state: State, progress: Progress) -> str:
     """Return why the learner has to be removed, as the end of a sentence; '' if it can stay."""
     # A cluster that is being founded needs all its nodes, so it waits for them without a limit.
     limit = state.settings.attach_timeout if state.is_open else inf
-    if any(member.incarnation == progress.answering_as for member in state.configuration.voters):
+    if any(member.incarnation == progress.replying_as for member in state.configuration.voters):
         return 'was started with its old data again, and is still a voter with them'
     if state.now - progress.last_reply_at >= limit:
         return (
@@ -360,24 +360,24 @@ def _readmit_lost_members(state: State, leader: Leader) -> None:
     now, b2 would erase its copy. But a cannot add b2 without c, and if c is lost for good, an
     operator may need that copy.
     """
-    # `answering_as` is the new incarnation with which the member's node replies now.
-    returned = [progress for progress in leader.peers.values() if progress.answering_as]
+    # `replying_as` is the new incarnation with which the member's node replies now.
+    returned = [progress for progress in leader.peers.values() if progress.replying_as]
     if not returned or leader.attachment is not None or leader.transfer is not None:
         return
     members = state.configuration.members
     known = {member.incarnation for member in members}
     for progress in returned:
-        member, incarnation = progress.member, progress.answering_as
+        member, incarnation = progress.member, progress.replying_as
         # Skip a member that an operator detached meanwhile, and an incarnation that was added
         # already or cannot join because it is not empty.
         if (
             member in members
-            and incarnation not in known | {progress.refused_incarnation}
+            and incarnation not in known | {progress.rejected_incarnation}
             and replication.has_live_quorum(
-                state, leader, state.voter_groups, progress.answering_since
+                state, leader, state.voter_groups, progress.replying_since
             )
         ):
-            progress.answering_as = ''  # set again when the node next answers a heartbeat
+            progress.replying_as = ''  # set again when the node next answers a heartbeat
             request = f'readmission of {member.id} as {incarnation}'
             leader.attachment = PendingAttachment(
                 request,
@@ -397,4 +397,4 @@ def join_cluster(state: State, request: AppendEntries) -> None:
     state.cluster_id = request.route.cluster_id
     state.is_attached = True
     state.durability.hard_state_changed()
-    state.role = Follower(state.draw_election_deadline(), state.now)
+    state.role = Follower(state.sample_election_deadline(), state.now)

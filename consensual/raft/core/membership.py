@@ -57,7 +57,7 @@ def handle_change_membership(state: State, call: RequestId, request: ChangeMembe
             if member.id in attached_ids:
                 leader.peers[member.incarnation].catch_up_deadline = catch_up_deadline
         return _accept(state, leader, call, request)
-    refusal = refuse_change(state, leader, request)
+    refusal = reject_change(state, leader, request)
     if refusal is not None:
         return state.durability.reply_now(call, refusal)
     if request.program is not None:
@@ -99,11 +99,11 @@ def is_begun(state: State, leader: Leader, request: str) -> bool:
     return any(entry.change.request == request for entry in state.configurations)
 
 
-def refuse_change(state: State, leader: Leader, request: ChangeMembership) -> Refused | None:
+def reject_change(state: State, leader: Leader, request: ChangeMembership) -> Refused | None:
     """Return why the leader cannot begin the change, or None if it can."""
     if request.request in leader.failed_changes:
         return Refused(*leader.failed_changes[request.request])
-    if not is_member(state, request.route) and (refusal := _refuse_non_member(state, request)):
+    if not is_member(state, request.route) and (refusal := _reject_non_member(state, request)):
         return refusal
     is_handing_over = leader.transfer is not None or leader.handover_deadline is not None
     if is_handing_over or not has_committed_in_own_term(state, leader):
@@ -121,11 +121,11 @@ def refuse_change(state: State, leader: Leader, request: ChangeMembership) -> Re
     if request.program is not None:
         return None  # `upgrades` decides once the members have reported their programs
     if request.attach:
-        return _refuse_attachment(state, request)
-    return _refuse_detachment(state, leader, request)
+        return _reject_attachment(state, request)
+    return _reject_detachment(state, leader, request)
 
 
-def _refuse_non_member(state: State, request: ChangeMembership) -> Refused | None:
+def _reject_non_member(state: State, request: ChangeMembership) -> Refused | None:
     """Return why a node that is not a member cannot request the change, or None if it can.
 
     It can only request to be attached itself, and not if an operator has detached it.
@@ -162,7 +162,7 @@ def is_changing(state: State, leader: Leader, request: ChangeMembership) -> bool
     )
 
 
-def _refuse_attachment(state: State, request: ChangeMembership) -> Refused | None:
+def _reject_attachment(state: State, request: ChangeMembership) -> Refused | None:
     if not state.is_open:
         obstacles = '; '.join(bootstrap.find_obstacles(state))
         return _refused(
@@ -185,7 +185,7 @@ def _refuse_attachment(state: State, request: ChangeMembership) -> Refused | Non
     return None
 
 
-def _refuse_detachment(state: State, leader: Leader, request: ChangeMembership) -> Refused | None:
+def _reject_detachment(state: State, leader: Leader, request: ChangeMembership) -> Refused | None:
     missing = state.latest_configuration.change.peers_to_join
     for node_id in request.detach:
         # A node that a new cluster still waits for can be detached, too; see `bootstrap`.
@@ -240,7 +240,7 @@ def advance_change(state: State, leader: Leader) -> None:
         return transfer.hand_over_after_removal(state, leader)
     if leader.detachment is not None and _advance_detachment(state, leader, leader.detachment):
         return None
-    if not bootstrap.advance_founding(state, leader):
+    if not bootstrap.advance_bootstrap(state, leader):
         learners.advance_learners(state, leader)
     return None
 

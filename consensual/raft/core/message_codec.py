@@ -61,7 +61,7 @@ def decode_request(kind: Any, message: Any) -> Request | Refused:
     except (KeyError, TypeError):
         raise InvalidMessage(f'unknown message kind {kind!r}') from None
     if not _is_known(request_type, version := _version(message)):
-        return _refuse_version(request_type, version)
+        return _reject_version(request_type, version)
     return _checked(_convert(message, request_type))
 
 
@@ -74,7 +74,7 @@ def decode_request_from_msgpack(kind: int, data: bytes) -> Request | Refused:
         # other fields. And a transport that packs the dict of `Sender.send` has bytes as text.
         return decode_request(kind, _decode(msgspec.msgpack.decode, data))
     if not _is_known(type(request), request.version):
-        return _refuse_version(type(request), request.version)
+        return _reject_version(type(request), request.version)
     return _checked(request)
 
 
@@ -88,7 +88,7 @@ def _latest_version(request_type: type[Request]) -> int:
     return RELEASE if request_type in (AppendEntries, InstallSnapshot) else PROTOCOL_VERSION
 
 
-def _refuse_version(request_type: type[Request], version: Any) -> Refused:
+def _reject_version(request_type: type[Request], version: Any) -> Refused:
     return Refused(
         Reason.VERSION,
         f'unsupported protocol version {version!r}; this node understands '

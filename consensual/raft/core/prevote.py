@@ -26,7 +26,7 @@ def handle_election_timeout(state: State) -> None:
             state.role.election_deadline = wait_ends_at
             return None
     state.pre_vote_round += 1
-    deadline = state.draw_election_deadline()
+    deadline = state.sample_election_deadline()
     if state.can_campaign:
         state.role = PreCandidate(deadline, state.pre_vote_round)
         state.role.granted.add(state.me)

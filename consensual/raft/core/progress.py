@@ -150,9 +150,9 @@ class Progress:
     catch_up_deadline: when a learner that has not caught up is removed; infinite for never.
     removed_at: the index of the configuration that removed the peer. The leader keeps sending to
         the peer until the peer knows that this configuration is committed.
-    answering_as: the new incarnation with which the node replies, if it lost its data; else ''.
-    answering_since: when the leader noticed `answering_as`. A stall of the leader resets this time.
-    refused_incarnation: a new incarnation of the node that cannot join, because it has data.
+    replying_as: the new incarnation with which the node replies, if it lost its data; else ''.
+    replying_since: when the leader noticed `replying_as`. A stall of the leader resets this time.
+    rejected_incarnation: a new incarnation of the node that cannot join, because it has data.
     has_warned: a warning about this peer was logged, so further warnings are suppressed.
     """
 
@@ -178,14 +178,14 @@ class Progress:
     is_caught_up: bool = False
     catch_up_deadline: float = inf
     removed_at: int | None = None
-    answering_as: str = ''
-    answering_since: float = field(init=False)
-    refused_incarnation: str = ''
+    replying_as: str = ''
+    replying_since: float = field(init=False)
+    rejected_incarnation: str = ''
     has_warned: bool = False
 
     def __post_init__(self, last_index: int, now: float) -> None:
         self.next_index = last_index + 1
-        self.last_reply_at = self.answering_since = now
+        self.last_reply_at = self.replying_since = now
 
     def __repr__(self) -> str:
         return (

@@ -224,7 +224,7 @@ class Raft:
     def _handle_request(self, call: RequestId, request: Request) -> None:
         state = self.state
         refusal = routing.check_route(state, request)
-        refusal = refusal or bootstrap.refuse_while_forming(state, request)
+        refusal = refusal or bootstrap.reject_while_forming(state, request)
         if refusal:
             return state.durability.reply_now(call, refusal)
         # A detached node (one without a cluster) gets AppendEntries here only if it is empty; see
@@ -271,7 +271,7 @@ def handle_vote_reply(
         case RequestPreVote(), VoteReply():
             prevote.handle_request_pre_vote_reply(state, request, reply)
         case _, Refused(reason=Reason.REMOVED):
-            departure.handle_removed_refusal(state, request, reply)
+            departure.handle_removed_rejection(state, request, reply)
 
 
 def handled_by_driver(*_: object) -> None:

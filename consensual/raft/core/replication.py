@@ -109,7 +109,7 @@ def send_heartbeats(state: State, leader: Leader) -> None:
     is_late = has_stalled(state, leader)
     if is_late and not leader.has_postponed_step_down:
         for progress in leader.peers.values():
-            progress.last_reply_at = progress.answering_since = state.now
+            progress.last_reply_at = progress.replying_since = state.now
             progress.has_replied = False
     leader.has_postponed_step_down = is_late
     if not has_live_quorum(state, leader, state.voter_groups):
@@ -283,7 +283,7 @@ def handle_append_entries_reply(
     elif is_first:
         progress.continue_after_loss()
         if isinstance(reply, Refused):
-            handle_refusal(state, leader, progress, reply)
+            handle_rejection(state, leader, progress, reply)
     return None
 
 
@@ -330,7 +330,7 @@ def _back_up_next_index(
     return None
 
 
-def handle_refusal(state: State, leader: Leader, progress: Progress, refusal: Refused) -> None:
+def handle_rejection(state: State, leader: Leader, progress: Progress, refusal: Refused) -> None:
     """React to a peer that refuses messages because of its identity, not because of its log."""
     if progress.removed_at is not None and refusal.reason in (
         Reason.DETACHED,
@@ -339,8 +339,8 @@ def handle_refusal(state: State, leader: Leader, progress: Progress, refusal: Re
     ):
         del leader.peers[progress.member.incarnation]  # the removed peer has left already
     elif refusal.reason == Reason.INCARNATION:
-        if progress.answering_as != refusal.detail:
-            progress.answering_as, progress.answering_since = (
+        if progress.replying_as != refusal.detail:
+            progress.replying_as, progress.replying_since = (
                 refusal.detail,
                 state.now,
             )

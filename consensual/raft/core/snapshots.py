@@ -43,7 +43,7 @@ def is_due(state: State, applied_index: int, batched: int = 0) -> bool:
     log, last_snapshot, covered = state.log, state.snapshot, state.snapshot_index
     if applied_index > state.commit_index:
         return False  # the node was reset, and the driver has yet to reset the state machine
-    if _is_before_programs(state, applied_index):
+    if _is_before_versions(state, applied_index):
         return False
     if not _has_enough_entries(state, applied_index, batched):
         size = log.size(covered + 1, applied_index)
@@ -71,7 +71,7 @@ def _has_enough_entries(state: State, applied_index: int, batched: int) -> bool:
     return position // every > (position - new + every // 2) // every
 
 
-def _is_before_programs(state: State, index: int) -> bool:
+def _is_before_versions(state: State, index: int) -> bool:
     """Return whether a program is in use now, and none was at that index; see `program`.
 
     A snapshot from there could not be read by all members. Example: entry 50 brings the first
@@ -98,7 +98,7 @@ def compact(state: State, event: SnapshotTaken) -> None:
     """
     if event.incarnation != state.incarnation or event.index <= state.snapshot_index:
         return
-    if _is_before_programs(state, event.index):
+    if _is_before_versions(state, event.index):
         return
     snapshot = make_snapshot(state, event.index, event.data, event.checksum)
     state.compact(snapshot, _new_base(state, snapshot))
@@ -232,7 +232,7 @@ def handle_install_snapshot_reply(
         outgoing.is_paused = True
         outgoing.end_message(request.number)
         if isinstance(reply, Refused):
-            replication.handle_refusal(state, leader, progress, reply)
+            replication.handle_rejection(state, leader, progress, reply)
         return
     if reply.term > state.current_term:
         return terms.observe_term(state, reply.term)

@@ -46,7 +46,7 @@ def go_solo(state: State) -> None:
         name for name in state.latest_configuration.change.detached if name != state.id
     )
     latest = state.latest_configuration
-    program = latest.change.program if latest.index else _own_program(state)
+    program = latest.change.program if latest.index else _own_version(state)
     change = Reconfiguration(Configuration((state.me,)), detached=detached, program=program)
     create_cluster(state, change)
 
@@ -79,7 +79,7 @@ def restore(state: State, backup: RestoreRequested) -> None:
     # Continue from the time of the backup. The clock of this node may be later, if the node was
     # empty for a long time. Then leases would end too early.
     state.clock_offset = backup.time - state.now
-    program = backup.program or _own_program(state)
+    program = backup.program or _own_version(state)
     create_cluster(state, Reconfiguration(Configuration((state.me,)), program=program))
 
 
@@ -99,7 +99,7 @@ def create_cluster(state: State, change: Reconfiguration) -> None:
     election.become_leader(state)
 
 
-def _own_program(state: State) -> Program | None:
+def _own_version(state: State) -> Program | None:
     """Return this node's program, as the first configuration of a new cluster records it."""
     own = state.settings.program
     return None if own is None else extend(None, own)

@@ -289,7 +289,7 @@ class State:
             self.me in entry.configuration.members for entry in self.configurations
         )
         self.role: Role = (
-            Follower(self.draw_election_deadline(), now) if self.is_attached else Detached()
+            Follower(self.sample_election_deadline(), now) if self.is_attached else Detached()
         )
 
     def __repr__(self) -> str:
@@ -505,7 +505,7 @@ class State:
                 return leader
         return None
 
-    def draw_election_deadline(self) -> float:
+    def sample_election_deadline(self) -> float:
         """Return a random time between T and 2T from now (§5.2)."""
         return self.now + self.settings.election_timeout * (1 + self.random.random())
 

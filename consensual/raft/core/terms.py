@@ -25,7 +25,7 @@ def become_follower(
     """
     former, state.role = (
         state.role,
-        Follower(state.draw_election_deadline(), state.now, leader, last_heard_at),
+        Follower(state.sample_election_deadline(), state.now, leader, last_heard_at),
     )
     fail_pending_reads(state, former)
 
@@ -74,7 +74,7 @@ def recognise_leader(state: State, route: Route) -> None:
         case Follower() as follower:
             follower.leader, follower.last_heard_at = sender, state.now
             follower.has_postponed_election = False
-            follower.election_deadline = state.draw_election_deadline()
+            follower.election_deadline = state.sample_election_deadline()
         case Detached():
             raise InvariantViolated(f'{state.id} is detached and cannot follow')
         case _:

@@ -48,7 +48,7 @@ def handle_reports(state: State, event: ProgramsReported) -> None:
     reports = event.reports.values()
     (request, requested), leader.upgrade = leader.upgrade or (REQUEST, None), None
     proposal = requested or state.settings.program or Program()
-    program = choose_program(latest.change.program, reports, requested, proposal.environment)
+    program = choose_version(latest.change.program, reports, requested, proposal.environment)
     if requested is not None and program != requested:
         # Example: a member was started with an earlier program since the operator looked.
         text = 'the programs of the members have changed meanwhile: look at them, then try again'
@@ -60,7 +60,7 @@ def handle_reports(state: State, event: ProgramsReported) -> None:
         joint.append_change(state, leader, change)
 
 
-def choose_program(
+def choose_version(
     used: Program | None,
     reports: Collection[MemberProgram],
     requested: Program | None,

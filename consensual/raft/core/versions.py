@@ -87,11 +87,11 @@ def _with_commands(program: Program, used: Program | None) -> Program:
 def extend(used: Program | None, program: Program) -> Program:
     """Return the record to write to the log when `program` comes into use after `used`.
 
-    The result equals `used` if `program` adds nothing to it; see `shapes.begin_use`.
+    The result equals `used` if `program` adds nothing to it; see `shapes.activate_schema`.
     """
     if used is None:
         used = Program(environment=program.environment if program.release >= ENVIRONMENTS else '')
-    shape = compatibility.begin_use(
+    shape = compatibility.activate_schema(
         compatibility.add_commands(program.shape, used.shape), used.shape
     )
     return Program(program.release, shape, program.changes, used.environment)

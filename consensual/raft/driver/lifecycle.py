@@ -18,7 +18,7 @@ from asyncio import AbstractEventLoop, Task, get_running_loop, wait
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-from consensual._host.owning_loop import HomeLoop, wrong_loop_error
+from consensual._host.owning_loop import OwningLoop, wrong_loop_error
 from consensual.raft.core.state import State
 from consensual.raft.driver.background.backlog import BacklogReporter
 from consensual.raft.driver.background.divergence import Divergence
@@ -40,7 +40,7 @@ class Run:
     """The parts of a node that are created by each start and discarded by the next stop."""
 
     def __init__(self, runtime: RaftRuntime) -> None:
-        self.home_loop = HomeLoop()
+        self.owning_loop = OwningLoop()
         self.runtime = runtime
         self.member_reports = reports = MemberReports(runtime)
         self.command_requests = commands = CommandRequests(runtime, CommandCheck(runtime, reports))
@@ -119,7 +119,7 @@ class Lifecycle:
                 # The same exception is raised many times: without this its traceback would grow.
                 raise self._stopped_by.with_traceback(None)
             if self.run is not None:
-                if self.run.home_loop.is_current:
+                if self.run.owning_loop.is_current:
                     return self.run
                 raise self._wrong_loop_error()
             loop = get_running_loop()
@@ -263,7 +263,7 @@ class Lifecycle:
         return NodeStopped(f'{self._name} was stopped: call start() first')
 
     def _wrong_loop_error(self) -> WrongLoop:
-        return wrong_loop_error(self._name, None if self.run is None else self.run.home_loop)
+        return wrong_loop_error(self._name, None if self.run is None else self.run.owning_loop)
 
 
 def _retrieve_exception(task: 'Task[None]') -> None:

@@ -20,7 +20,7 @@ from consensual.raft.core.progress import Progress
 from consensual.raft.core.roles import Follower, Leader
 from consensual.raft.core.state import State
 from consensual.raft.driver.apply.applier import Applier
-from consensual.raft.driver.apply.entries import RunPart
+from consensual.raft.driver.apply.entries import Component
 from consensual.raft.driver.status import count_up_to
 from consensual.raft.interfaces import Observer
 
@@ -126,7 +126,7 @@ def _measure_peer(peer: Progress, state: State, now: float) -> PeerMetrics:
     )
 
 
-class MetricsReporter(RunPart):
+class MetricsReporter(Component):
     """Reports to the observers of a node.
 
     observers: the registered observers. While there are none, `record_effects` need not be called.

@@ -29,7 +29,7 @@ from consensual.raft.errors import (
     SnapshotUnsupported,
     UnknownMember,
 )
-from consensual.raft.handlers import forbid_in_processor
+from consensual.raft.handlers import forbid_in_handler
 from consensual.raft.validation import (
     CHANGE_TIMEOUT,
     VERIFICATION_TIMEOUT,
@@ -276,7 +276,7 @@ class Operations:
         call: the name of the operation, for the error text.
         """
         run = await self._lifecycle.running()
-        forbid_in_processor(call)
+        forbid_in_handler(call)
         return run
 
     async def _change(

@@ -3,7 +3,7 @@
 The events that arrive in one iteration of the event loop are processed together, in one turn. So
 100 commands can cause one write, one fsync and one message per peer. A turn (`_turn`):
 
-1. The other parts of the driver (see `RunPart`) send requests for waiting calls, or add events.
+1. The other parts of the driver (see `Component`) send requests for waiting calls, or add events.
 2. The core processes all events.
 3. Messages are sent, then a write is started. Replies that depend on it wait until it is durable.
 4. Committed entries are applied to the state machine.
@@ -38,7 +38,7 @@ from consensual.raft.core.messages import GetReport, Refused, Reply, ReportReply
 from consensual.raft.core.raft import Raft
 from consensual.raft.core.state import Settings, State
 from consensual.raft.driver.apply.applier import Applier
-from consensual.raft.driver.apply.entries import RunPart
+from consensual.raft.driver.apply.entries import Component
 from consensual.raft.driver.metrics import MetricsReporter
 from consensual.raft.driver.peers import OnReply, PeerClient
 from consensual.raft.driver.recording import InitialState, RecordedRaft, Recorder
@@ -76,7 +76,7 @@ class RaftRuntime:
     """
 
     state: State
-    parts: Sequence[RunPart]
+    parts: Sequence[Component]
     make_report: Callable[[], str]
 
     def __init__(  # noqa: PLR0913 - the node's parts meet here

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from consensual.raft.schema.downgrade import Narrower, Unused, encode_sorted
+from consensual.raft.schema.downgrade import Downgrader, Unused, encode_sorted
 from consensual.raft.schema.types import (
     ANY,
     OPTIONAL,
@@ -22,7 +22,7 @@ from consensual.raft.schema.types import (
     Enum,
     Field,
     Record,
-    Shape,
+    Schema,
     decode,
     members,
     pairs_of,
@@ -33,7 +33,7 @@ def describe_names(names: Iterable[str], shape: str = '') -> str:
     """Return `shape` with a command added for each name. These commands have unknown types."""
     described = decode(shape)
     commands = described.commands | {name: Command() for name in names}
-    return Shape(dict(sorted(commands.items())), described.state, described.types).encode()
+    return Schema(dict(sorted(commands.items())), described.state, described.types).encode()
 
 
 def find_missing(shape: str, used: str) -> str:
@@ -60,7 +60,7 @@ def keep_commands(shape: str, names: Collection[str]) -> str:
     commands = {name: each for name, each in whole.commands.items() if name in names}
     if len(commands) == len(whole.commands):
         return shape
-    return Shape(commands, whole.state, whole.types).encode()
+    return Schema(commands, whole.state, whole.types).encode()
 
 
 @lru_cache(maxsize=64)
@@ -89,11 +89,11 @@ def add_commands(shape: str, used: str) -> str:
         for name, command in other.commands.items()
         if name not in own.commands
     }
-    return Shape(dict(sorted((own.commands | added).items())), own.state, tuple(types)).encode()
+    return Schema(dict(sorted((own.commands | added).items())), own.state, tuple(types)).encode()
 
 
 @lru_cache(maxsize=64)
-def begin_use(shape: str, used: str) -> str:
+def activate_schema(shape: str, used: str) -> str:
     """Return the shape to write to the log when `shape` comes into use after `used`.
 
     `shape` must contain `used`. If it adds nothing, the result is `used` itself.
@@ -119,7 +119,7 @@ def begin_use(shape: str, used: str) -> str:
         else type_
         for number, type_ in enumerate(new.types)
     )
-    begun = Shape(new.commands, new.state, types).encode()
+    begun = Schema(new.commands, new.state, types).encode()
     return begun if find_missing(used, begun) else used
 
 
@@ -149,7 +149,7 @@ class Comparison:
         Each is a pair: the position of the record in `new.types`, and the name of the field.
     """
 
-    def __init__(self, new: Shape, old: Shape) -> None:
+    def __init__(self, new: Schema, old: Schema) -> None:
         self._new, self._old = new, old
         self.constant_fields: set[tuple[int, str]] = set()
         self._seen: set[tuple[int, int]] = set()
@@ -241,7 +241,7 @@ class Comparison:
         if new.default == old.default or not new.has_constant_default:
             return new.default == old.default
         try:  # the default may contain a record with new fields, so compare it without them
-            default = Narrower(self._new, self._old, is_strict=True).narrow(
+            default = Downgrader(self._new, self._old, is_strict=True).narrow(
                 msgspec.json.decode(new.default), new.type, old.type
             )
         except Unused:

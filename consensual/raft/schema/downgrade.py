@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from consensual.raft.schema.types import Enum, Field, Record, Shape, members, pairs_of
+from consensual.raft.schema.types import Enum, Field, Record, Schema, members, pairs_of
 
 
 class Unused(Exception):
@@ -38,7 +38,7 @@ class _Changes(NamedTuple):
     changed: list[tuple[Any, Field, Field]]
 
 
-class Narrower:
+class Downgrader:
     """Converts decoded JSON values from a new shape to an old one. The new one contains the old.
 
     is_strict: True for the parameters of a command, which must mean the same afterwards. A new
@@ -47,7 +47,7 @@ class Narrower:
         unions are kept, because nothing in the old shape could replace them.
     """
 
-    def __init__(self, new: Shape, old: Shape, *, is_strict: bool) -> None:
+    def __init__(self, new: Schema, old: Schema, *, is_strict: bool) -> None:
         self._new, self._old, self._is_strict = new, old, is_strict
         self._same: dict[tuple[Any, Any], bool] = {}
         self._changes: dict[tuple[int, int], _Changes] = {}
@@ -109,7 +109,7 @@ class Narrower:
         if isinstance(old, int):
             definition = self._old.types[old]
             if isinstance(definition, Record):
-                return self._narrow_record(value, new, old)
+                return self._downgrade_record(value, new, old)
             return value if definition.has(value) else self._keep(value)
         parts = pairs_of(new, old)
         match old[0]:
@@ -130,7 +130,7 @@ class Narrower:
             raise Unused(value=value)
         return value
 
-    def _narrow_record(self, value: Any, new: int, old: int) -> Any:
+    def _downgrade_record(self, value: Any, new: int, old: int) -> Any:
         if (changes := self._changes.get((new, old))) is None:
             changes = self._changes[new, old] = self._find_changes(new, old)
         if not changes.added and not changes.changed:
@@ -187,10 +187,10 @@ _READERS: dict[type, list[str]] = {
     list: ['list', 'set', 'frozenset', 'items', 'tuple'],
     dict: ['dict'],
 }
-"""For each JSON type, the types (by `Shape.key_of`) that can decode it. A union uses the first."""
+"""For each JSON type, the types (by `Schema.key_of`) that can decode it. A union uses the first."""
 
 
-def _member_of(shape: Shape, union: Any, value: Any) -> Any:
+def _member_of(shape: Schema, union: Any, value: Any) -> Any:
     """Return the member of a union as which the value is decoded."""
     found = {shape.key_of(each): each for each in members(union)}
     for key in _READERS[type(value)]:

@@ -4,7 +4,7 @@ See `compatibility` for how shapes are compared. The names of classes are not in
 can be renamed, moved and split. A type is written as one of these JSON values:
 
     "int"                        a scalar
-    3                            the record or enum with that number in `Shape.types`
+    3                            the record or enum with that number in `Schema.types`
     ["list", "int"]              a container, with the types of its items
     ["dict", "str", 3]
     ["union", "int", "null"]
@@ -88,7 +88,7 @@ class Command(Struct, frozen=True, array_like=True):
     result: Any = None
 
 
-class Shape(Struct, frozen=True, omit_defaults=True):
+class Schema(Struct, frozen=True, omit_defaults=True):
     """The content of a shape.
 
     commands: by name.
@@ -119,11 +119,11 @@ class Shape(Struct, frozen=True, omit_defaults=True):
 
 
 @lru_cache(maxsize=64)
-def decode(text: str) -> Shape:
+def decode(text: str) -> Schema:
     """Decode the JSON text of a shape. The text '' stands for an empty shape."""
     if not text:
-        return Shape({})
-    shape = msgspec.json.decode(text, type=Shape)
+        return Schema({})
+    shape = msgspec.json.decode(text, type=Schema)
     commands = {
         name: Command(_freeze(command.parameters), _freeze(command.result))
         for name, command in shape.commands.items()
@@ -138,7 +138,7 @@ def decode(text: str) -> Shape:
         else type_
         for type_ in shape.types
     )
-    return Shape(commands, shape.state, types)
+    return Schema(commands, shape.state, types)
 
 
 def _freeze(type_: Any) -> Any:

@@ -176,7 +176,7 @@ class SQLiteStorage:
         if len(data) > PIECE_BYTES:  # smaller data are stored by the write of the snapshot
             is_complete = False
             while not is_complete:
-                is_complete = await writer.submit(writer.database.stage_piece, data)
+                is_complete = await writer.submit(writer.database.stage_chunk, data)
 
     def measure_disk(self) -> tuple[int, int] | None:
         """Return the files' size and the free space on their disk, in bytes; None if unknown."""

@@ -135,7 +135,7 @@ class Database:
         """
         self._run(lambda: self._write(write))
 
-    def stage_piece(self, data: bytes) -> bool:
+    def stage_chunk(self, data: bytes) -> bool:
         """Make the next piece of a future snapshot's data durable; return whether it was the last.
 
         Also deletes up to two pieces of older snapshots that are not needed any more. Deleting all
@@ -335,7 +335,7 @@ class Database:
         """Return the statements that replace the stored snapshot by this one.
 
         If the data of the new snapshot were staged, only its row is left to write. The data of the
-        old snapshot then stay in the file until the next one is staged: see `stage_piece`.
+        old snapshot then stay in the file until the next one is staged: see `stage_chunk`.
         """
         staged = self._staged
         if staged is not None and staged.data is snapshot.data and staged.is_complete:

@@ -56,7 +56,7 @@ VARIABLES = 'HOSTNAME', 'HOME', 'USER', 'LOGNAME', 'PWD', 'PORT'
 
 _usual_zone = os.environ.get('TZ')
 _usual_variables = {name: os.environ[name] for name in VARIABLES if name in os.environ}
-_usual_folder = os.getcwd()  # noqa: PTH109 - for `os.chdir`
+_default_directory = os.getcwd()  # noqa: PTH109 - for `os.chdir`
 _seconds_later = 0
 _has_other_name = False
 _slept = 0.0
@@ -95,7 +95,7 @@ def differ(differences: frozenset[str]) -> None:
         _set_variable(
             name, 'another' if 'environment' in differences else _usual_variables.get(name)
         )
-    os.chdir(os.sep if 'folder' in differences else _usual_folder)
+    os.chdir(os.sep if 'folder' in differences else _default_directory)
     sys.stdout = sys.stderr
 
 

@@ -23,7 +23,7 @@ import msgspec
 
 from consensual.objects.machine import MethodMachine
 from consensual.raft import Context, Entry, SupportsSnapshot
-from consensual.raft.handlers import ProcessorCall, current_processor, handler_of
+from consensual.raft.handlers import HandlerCall, current_handler, handler_of
 from consensual.raft.records import NoOp
 from consensual.testing.determinism import another_host, definitions
 from consensual.testing.determinism.hidden_state import HiddenState
@@ -251,10 +251,10 @@ async def apply(machine: Any, call: Call) -> tuple[Any, bool]:
     if call.name not in functions:
         return None, False  # skip an unknown action, such as one of `SimulatedCluster.lock`
     processor = handler_of(functions[call.name])
-    running = ProcessorCall()  # for `consensual.context`
+    running = HandlerCall()  # for `consensual.context`
     running.is_active, running.index = True, call.context.index
     running.entry = Entry(call.context.term, call.context.time, NoOp())
-    token = current_processor.set(running)
+    token = current_handler.set(running)
     try:
         keywords = {'context': call.context} if processor.takes_context else {}
         result = processor.function(processor.decode(call.arguments), **keywords)
@@ -265,7 +265,7 @@ async def apply(machine: Any, call: Call) -> tuple[Any, bool]:
     except (Exception, CancelledError, SystemExit) as error:  # noqa: BLE001 - the outcome
         return type(error).__name__, True
     finally:
-        current_processor.reset(token)
+        current_handler.reset(token)
 
 
 def _parts_of(machine: Any) -> list[object]:

@@ -125,7 +125,7 @@ class InvariantChecker:
             cause = error.__cause__
             self.check_acknowledgement(node_checker, key, cause and fingerprint(cause))
         elif isinstance(outcome_of(error), NotDone):
-            self.check_refusal(key, error)
+            self.check_rejection(key, error)
 
     def check_acknowledgement(
         self, node_checker: 'NodeChecker', key: CommandKey, result: object | None
@@ -167,7 +167,7 @@ class InvariantChecker:
         """Check that a command was not applied too often. Call it once for each new index."""
         self._check_count(key, 'by an earlier call')
 
-    def check_refusal(self, key: CommandKey, error: BaseException) -> None:
+    def check_rejection(self, key: CommandKey, error: BaseException) -> None:
         """Record that a command was reported as not done, and check that it was not applied."""
         self.world_history.refused[key] += 1
         self._check_count(key, f'{type(error).__name__}: {error}')

@@ -45,7 +45,7 @@ def settle(simulation: Simulation) -> None:
             'every_call_ends', f'not done after {CALL_TIMEOUT:g} s: {_open_calls(simulation)}'
         )
     simulation.run(1.0)  # nodes learn meanwhile, for example, that they were removed
-    _check_founding(simulation, checker)
+    _check_bootstrap(simulation, checker)
     cluster_ids = sorted(checker.world_history.clusters.keys() - {''})  # '' stands for no cluster
     living = [each for each in cluster_ids if _can_progress(simulation, each)]
     for cluster_id in living:
@@ -75,7 +75,7 @@ def _describe_loss(simulation: Simulation) -> str:
     )
 
 
-def _check_founding(simulation: Simulation, checker: InvariantChecker) -> None:
+def _check_bootstrap(simulation: Simulation, checker: InvariantChecker) -> None:
     """Wait until nodes that were started with a list of peers have a cluster that accepts commands.
 
     A timeout is a violation only if all listed nodes run, are empty and have the same list.

@@ -13,7 +13,7 @@ from typing import Any
 import msgspec
 
 from consensual.raft import Context, Entry, SupportsSnapshot
-from consensual.raft.handlers import ProcessorCall, current_processor, handler_of
+from consensual.raft.handlers import HandlerCall, current_handler, handler_of
 from consensual.raft.records import NoOp
 from consensual.testing.invariants.fingerprint import fingerprint
 from consensual.testing.invariants.records import Applied, CommandKey
@@ -68,17 +68,17 @@ def _apply(machine: Any, key: CommandKey, context: Context) -> object:
     if action not in machine.processors:
         return None
     processor = handler_of(machine.processors[action])
-    call = ProcessorCall()  # so that the command can call `consensual.context`
+    call = HandlerCall()  # so that the command can call `consensual.context`
     call.is_active, call.index = True, context.index
     call.entry = Entry(context.term, context.time, NoOp())
-    token = current_processor.set(call)
+    token = current_handler.set(call)
     try:
         keywords = {'context': context} if processor.takes_context else {}
         result = processor.function(processor.decode(parameters), **keywords)
     except (Exception, CancelledError, SystemExit) as error:  # noqa: BLE001 - counts as the result
         return fingerprint(error)
     finally:
-        current_processor.reset(token)
+        current_handler.reset(token)
     if hasattr(result, 'close') and hasattr(type(result), '__await__'):
         result.close()
     return fingerprint(result)

@@ -200,9 +200,9 @@ class Network:
             self.carried += 1
             self.carried_bytes += len(exchange.text)
             # The target's own event loop begins the answer, so a paused process answers later.
-            target.process.call_soon(self._begin_answer, target, exchange)
+            target.process.call_soon(self._start_response, target, exchange)
 
-    def _begin_answer(self, target: Endpoint, exchange: 'Exchange') -> None:
+    def _start_response(self, target: Endpoint, exchange: 'Exchange') -> None:
         target.process.create_task(self._answer(target, exchange))
 
     async def _answer(self, target: Endpoint, exchange: 'Exchange') -> None:

@@ -155,7 +155,7 @@ LOST = (
         'readmits_by_earlier_replies',
         Edit(
             LEARNERS,
-            '                state, leader, state.voter_groups, progress.answering_since\n',
+            '                state, leader, state.voter_groups, progress.replying_since\n',
             '                state, leader, state.voter_groups\n',
         ),
         'a majority has replied since the member was lost (docs/design.md §4)',
@@ -166,7 +166,7 @@ LOST = (
         'asks_a_node_with_a_history_again_and_again',
         Edit(
             LEARNERS,
-            '            and incarnation not in known | {progress.refused_incarnation}',
+            '            and incarnation not in known | {progress.rejected_incarnation}',
             '            and incarnation not in known',
         ),
         'the log tells the operator only once to reset the node (docs/design.md §4)',

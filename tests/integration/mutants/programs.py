@@ -124,8 +124,8 @@ IN_USE = (
         'solo_forgets_the_program',
         Edit(
             SOLO,
-            '    program = latest.change.program if latest.index else _own_program(state)',
-            '    program = _own_program(state)',
+            '    program = latest.change.program if latest.index else _own_version(state)',
+            '    program = _own_version(state)',
         ),
         'each configuration repeats the program of the one before (docs/design.md §4)',
         0,
@@ -135,8 +135,8 @@ IN_USE = (
         'restored_cluster_forgets_the_program',
         Edit(
             SOLO,
-            '    program = backup.program or _own_program(state)',
-            '    program = _own_program(state)',
+            '    program = backup.program or _own_version(state)',
+            '    program = _own_version(state)',
         ),
         'a restored cluster begins with the program of its backup (docs/design.md §4)',
         0,

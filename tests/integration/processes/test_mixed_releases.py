@@ -132,7 +132,7 @@ async def read_keys(client: RestClient, url: URL) -> list[str]:
     return keys
 
 
-async def check_refusal(cluster: Cluster, process: Process, previous: Code) -> None:
+async def check_rejection(cluster: Cluster, process: Process, previous: Code) -> None:
     """Start a node with the previous release, although the present one is in use."""
     await process.terminate()
     process.environment = previous
@@ -176,7 +176,7 @@ async def test_cluster_is_upgraded_node_by_node(
         for number in order:
             await replace(cluster, processes[number], PRESENT)
         await cluster.client.ask('POST', '/upgrade', timeout=30)
-        await check_refusal(cluster, processes[order[0]], previous)
+        await check_rejection(cluster, processes[order[0]], previous)
         await replace(cluster, processes[order[0]], PRESENT)
 
 
@@ -200,5 +200,5 @@ async def test_later_release_can_join_this_one(tmp_path: Path) -> None:
         assert await cluster.client.ask('POST', '/count')
         for process in processes:
             await cluster.client.ask_one(process.url, 'POST', '/snapshot', timeout=30)
-        await check_refusal(cluster, processes[0], PRESENT)
+        await check_rejection(cluster, processes[0], PRESENT)
         await replace(cluster, processes[0], later)

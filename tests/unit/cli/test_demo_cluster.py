@@ -13,7 +13,7 @@ from consensual.cli.demo.web.controls import (
     CALL_LIMIT,
     NODE_LIMIT,
     Controls,
-    OrderRefused,
+    OrderRejected,
     decode_order,
 )
 from consensual.cli.demo.web.picture import picture
@@ -90,7 +90,7 @@ async def test_detached_node_is_reset_and_can_be_attached_again() -> None:
         await until(lambda: 'detaching S3: it is not a member any more' in events_of(controls))
         await until(lambda: picture(controls)['nodes'][2]['role'] == 'detached')
         assert picture(controls)['nodes'][2]['membership'] == ''
-        with pytest.raises(OrderRefused, match='S3 is not a member'):
+        with pytest.raises(OrderRejected, match='S3 is not a member'):
             await order(controls, 'detach', node='S3')
         await order(controls, 'attach', node='S3')
         await until(lambda: 'attaching S3: it is a voter' in events_of(controls))
@@ -101,13 +101,13 @@ async def test_number_of_nodes_and_of_calls_is_limited() -> None:
     async with started_demo(NODE_LIMIT - 1) as controls:
         await order(controls, 'attach')
         await until(lambda: f'attaching S{NODE_LIMIT}: it is a voter' in events_of(controls))
-        with pytest.raises(OrderRefused, match=f'there are {NODE_LIMIT} nodes already, which is'):
+        with pytest.raises(OrderRejected, match=f'there are {NODE_LIMIT} nodes already, which is'):
             await order(controls, 'attach')
         await order(controls, 'cut', node='S1')
         # An isolated node cannot complete a call, so all of these are in progress.
         for _ in range(CALL_LIMIT):
             await order(controls, 'enqueue', node='S1')
-        with pytest.raises(OrderRefused, match=f'{CALL_LIMIT} calls are in progress: wait until'):
+        with pytest.raises(OrderRejected, match=f'{CALL_LIMIT} calls are in progress: wait until'):
             await order(controls, 'enqueue', node='S1')
 
 

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 from grpc import aio
 
 from consensual._net.access import Access
-from consensual._net.backpressure import UnreadAnswers
+from consensual._net.backpressure import Backpressure
 from consensual.etcd import EtcdApi
 from consensual.etcd.grpc import GrpcServer
 from consensual.raft import Node
@@ -36,7 +36,7 @@ async def served(
     access: Access | None = None,
     *,
     context: ssl.SSLContext | None = None,
-    unread: UnreadAnswers | None = None,
+    unread: Backpressure | None = None,
 ) -> AsyncIterator[Served]:
     """Serve the API of a node on a free port."""
     port = free_url().port or 0

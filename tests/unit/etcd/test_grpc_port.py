@@ -16,7 +16,7 @@ import trustme
 from grpc import aio
 
 from consensual._net.access import Access
-from consensual._net.backpressure import UnreadAnswers
+from consensual._net.backpressure import Backpressure
 from consensual.etcd.grpc.relay import GOAWAY, Frames
 from consensual.machines.parameters import REQUEST_LIMIT
 from consensual.tls import TLS
@@ -240,7 +240,7 @@ async def test_client_that_does_not_read_its_watch_is_disconnected(
 async def test_unread_answers_are_limited_and_their_client_is_disconnected() -> None:
     """As long as it may still read, other large reads are refused."""
     ticks = count()
-    unread = UnreadAnswers(2_000_000, clock=lambda: next(ticks) * 0.2)
+    unread = Backpressure(2_000_000, clock=lambda: next(ticks) * 0.2)
     async with served_store(unread=unread) as port, port.connect(SMALL_WINDOW) as channel:
         await port.client.ask('kv/put', {'key': A, 'value': b64encode(b'x' * 700_000).decode()})
         calls = [await GrpcClient(channel).open('kv/range', {'key': A}) for _ in range(2)]

@@ -9,7 +9,7 @@ import pytest
 from yarl import URL
 
 from consensual.http import Client
-from consensual.http.client.protocol import ANSWER_LIMIT, Answers, Result, encode
+from consensual.http.client.protocol import RESPONSE_LIMIT, Answers, Result, encode
 from consensual.testing.free_ports import free_url
 from tests.support.waiting import until
 from tests.unit.http.client_clusters import ServedCluster
@@ -28,7 +28,7 @@ INVALID = [
     frames_of(0, data=msgspec.msgpack.encode(['', 'x', [[7, 1, 'null']]])),
     # The request number is a text.
     frames_of(0, data=msgspec.msgpack.encode(['', 'x', [[0, 'one', 'null']]])),
-    frames_of(PART, data=HEAD.pack(ANSWER_LIMIT + 1, 0, 0)),
+    frames_of(PART, data=HEAD.pack(RESPONSE_LIMIT + 1, 0, 0)),
     b'HTTP/1.1 400 Bad Request\r\n\r\n',
 ]
 """What a node sends in place of its answers. A client must refuse it."""

@@ -21,7 +21,7 @@ pytestmark = pytest.mark.asyncio
 
 
 async def connected_to(url: URL) -> ClientConnection:
-    connection = ClientConnection(url, on_answer=lambda _: None, on_update=lambda: None)
+    connection = ClientConnection(url, on_response=lambda _: None, on_update=lambda: None)
     await connection.open(None, headers={})
     return connection
 

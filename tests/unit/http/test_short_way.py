@@ -1,4 +1,4 @@
-"""A request has the same outcome whether aiohttp reads it, or `short_way` does.
+"""A request has the same outcome whether aiohttp reads it, or `fast_path` does.
 
 Most tests run in both ways. Each connection first sends a usual request, after which the short way
 waits for the next one.
@@ -17,7 +17,7 @@ import trustme
 from aiohttp import web
 
 from consensual._net import backpressure, fast_path, listener, messages
-from consensual._net.fast_path import ShortWayProtocol
+from consensual._net.fast_path import FastPathProtocol
 from consensual.etcd.responses import base64
 from consensual.http import Receiver, Sender, receiver
 from consensual.machines import KeyValueStore
@@ -164,13 +164,13 @@ Serve = Callable[..., Any]
 def serve(monkeypatch: pytest.MonkeyPatch, is_short: bool) -> Serve:  # noqa: ARG001
     """Return a context manager that runs a `Server`. No task or error may be left at its end."""
     monkeypatch.setattr(fast_path, 'WAIT_TIME', 1000)
-    pass_on, parse = ShortWayProtocol.data_received, web.RequestHandler.data_received
+    pass_on, parse = FastPathProtocol.data_received, web.RequestHandler.data_received
 
     @asynccontextmanager
     async def running(**options: Any) -> AsyncIterator[Server]:
         server = Server(**options)
 
-        def count_received(protocol: ShortWayProtocol, data: bytes) -> None:
+        def count_received(protocol: FastPathProtocol, data: bytes) -> None:
             server.received += len(data)
             server.has_received.set()
             pass_on(protocol, data)
@@ -179,7 +179,7 @@ def serve(monkeypatch: pytest.MonkeyPatch, is_short: bool) -> Serve:  # noqa: AR
             server.parsed += len(data)
             parse(protocol, data)
 
-        monkeypatch.setattr(ShortWayProtocol, 'data_received', count_received)
+        monkeypatch.setattr(FastPathProtocol, 'data_received', count_received)
         monkeypatch.setattr(web.RequestHandler, 'data_received', count_parsed)
         tasks, errors = asyncio.all_tasks(), []
         asyncio.get_running_loop().set_exception_handler(lambda _, error: errors.append(error))
@@ -450,7 +450,7 @@ async def test_large_answer_is_counted_until_it_is_read(
     serve: Serve, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     sizes = []
-    monkeypatch.setattr(backpressure.UnreadAnswers, 'add', lambda _, __, size: sizes.append(size))
+    monkeypatch.setattr(backpressure.Backpressure, 'add', lambda _, __, size: sizes.append(size))
     read = post('/v3/kv/range', pair('a'))
     async with serve() as server, server.connect(read, put('a', size=500_000)) as connection:
         await server.ask(connection, read)
@@ -466,9 +466,9 @@ async def test_answers_do_not_pile_up_for_a_client_that_does_not_read(
 ) -> None:
     """The client sends each request after the previous one was handled, so it does not pipeline."""
     transports, is_handled, is_paused = [], asyncio.Event(), asyncio.Event()
-    pause, send = ShortWayProtocol.pause_writing, backpressure.UnreadAnswers.send
+    pause, send = FastPathProtocol.pause_writing, backpressure.Backpressure.send
 
-    def pause_writing(protocol: ShortWayProtocol) -> None:
+    def pause_writing(protocol: FastPathProtocol) -> None:
         is_paused.set()
         pause(protocol)
 
@@ -477,8 +477,8 @@ async def test_answers_do_not_pile_up_for_a_client_that_does_not_read(
         is_handled.set()
         return send(unread, request, response)
 
-    monkeypatch.setattr(ShortWayProtocol, 'pause_writing', pause_writing)
-    monkeypatch.setattr(backpressure.UnreadAnswers, 'send', note_answer)
+    monkeypatch.setattr(FastPathProtocol, 'pause_writing', pause_writing)
+    monkeypatch.setattr(backpressure.Backpressure, 'send', note_answer)
     read = post('/v3/kv/range', pair('a'))
     async with (
         serve(has_tls=has_tls) as server,

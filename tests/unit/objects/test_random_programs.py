@@ -19,7 +19,7 @@ import pytest
 from consensual.objects import command
 from consensual.objects.machine import SET_INITIAL_STATE, ObjectMachine
 from consensual.raft.core.versions import Program
-from consensual.raft.schema.compatibility import begin_use, find_missing
+from consensual.raft.schema.compatibility import activate_schema, find_missing
 from tests.support.marks import seeds
 from tests.unit.objects.test_used_shape import apply, log
 
@@ -161,7 +161,7 @@ async def test_programs_understand_each_other(seed: int) -> None:
     pair = Types(Random(seed)).pair(3, is_frozen=False)
     state = program(pair.new, total=0)
     early, late, old = map(ObjectMachine, (state, program(pair.new, total=0), program(pair.old)))
-    used = begin_use(old.shape, '')
+    used = activate_schema(old.shape, '')
     assert find_missing(early.shape, used) == ''
     for machine in early, late, old:
         machine.use(Program(shape=used))
@@ -184,7 +184,7 @@ async def test_programs_understand_each_other(seed: int) -> None:
 
     # Then all is in use, and equal everywhere.
     for machine in early, late:
-        if waiting := machine.use(Program(shape=begin_use(early.shape, used))):
+        if waiting := machine.use(Program(shape=activate_schema(early.shape, used))):
             await waiting
     assert early.snapshot() == late.snapshot()
     assert state.total == 0

@@ -15,8 +15,8 @@ from msgspec import UNSET, Meta, UnsetType, defstruct
 from consensual.objects import command
 from consensual.objects.machine import ObjectMachine
 from consensual.raft.schema.compatibility import (
+    activate_schema,
     add_commands,
-    begin_use,
     describe_names,
     find_missing,
 )
@@ -212,7 +212,7 @@ def test_names_of_classes_and_the_order_of_definitions_do_not_matter() -> None:
     assert shape_of(Tree) == shape_of(Branch)
     assert find_missing(shape_of(Tree), shape_of(Trunk)) == ''
     assert find_missing(shape_of(Trunk), shape_of(Tree)) == ''
-    assert begin_use(shape_of(Trunk), used := begin_use(shape_of(Tree), '')) == used
+    assert activate_schema(shape_of(Trunk), used := activate_schema(shape_of(Tree), '')) == used
 
 
 def test_record_is_described_once() -> None:
@@ -257,14 +257,14 @@ def test_attributes_need_constant_defaults_when_they_are_new() -> None:
 def test_only_fields_that_are_new_in_old_records_keep_their_defaults() -> None:
     """The sender of a command fills in the others. So they may differ between nodes, or change."""
     first, changed = record(a=(float, 1.0)), record(a=(float, 2.0))
-    used = begin_use(shape_of(first), '')
+    used = activate_schema(shape_of(first), '')
     assert find_missing(shape_of(changed), used) == ''
-    assert begin_use(shape_of(changed), used) == used
+    assert activate_schema(shape_of(changed), used) == used
 
-    later = begin_use(shape_of(record(a=(float, 3.0), b=(int, 1))), used)
+    later = activate_schema(shape_of(record(a=(float, 3.0), b=(int, 1))), used)
     assert find_missing(shape_of(record(a=(float, 4.0), b=(int, 1))), later) == ''
     assert find_missing(shape_of(record(a=(float, 3.0), b=(int, 2))), later) == OTHER_DEFAULT
-    last = begin_use(shape_of(record(a=(float, 4.0), b=(int, 1), c=(int, 1))), later)
+    last = activate_schema(shape_of(record(a=(float, 4.0), b=(int, 1), c=(int, 1))), later)
     assert find_missing(shape_of(record(a=(float, 3.0), b=(int, 2), c=(int, 1))), last)
 
 

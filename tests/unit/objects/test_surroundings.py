@@ -17,7 +17,7 @@ from consensual.objects.preparation import Preparation
 from consensual.raft import Node, communication
 from consensual.raft.core.versions import Program
 from consensual.raft.errors import ProcessorFailed
-from consensual.raft.schema.compatibility import begin_use
+from consensual.raft.schema.compatibility import activate_schema
 from tests.support.marks import in_virtual_time
 from tests.unit.objects.clusters import PEERS, one_node
 from tests.unit.objects.stored import stored_before
@@ -94,7 +94,9 @@ async def test_upgrade_to_protocol_3_keeps_the_decimal_context(
 ) -> None:
     """Protocol 1 uses that of the process, and protocol 2 the default."""
     url, machine = URL('http://a:1'), ObjectMachine(Shop())
-    storage = stored_before([url], url, used and replace(used, shape=begin_use(machine.shape, '')))
+    storage = stored_before(
+        [url], url, used and replace(used, shape=activate_schema(machine.shape, ''))
+    )
     node = Node.from_url(
         url, sender=communication.Sender([], {}), state_machine=machine, storage=storage
     )

@@ -18,7 +18,7 @@ from consensual.objects.preparation import Preparation
 from consensual.raft import Endpoint, Node, communication
 from consensual.raft.core.versions import Program
 from consensual.raft.errors import ClusterForming, ConsensualError, UnknownAction
-from consensual.raft.schema.compatibility import begin_use
+from consensual.raft.schema.compatibility import activate_schema
 from tests.support.marks import in_virtual_time
 from tests.unit.objects.clusters import PEERS, three_nodes
 from tests.unit.objects.stock import Counter
@@ -106,7 +106,7 @@ async def two_nodes(*states: Any) -> AsyncIterator[list[tuple[Node, ObjectMachin
 async def test_nothing_is_announced_while_a_program_is_in_use() -> None:
     """The log says what all members have, so a node does not wait for the others."""
     async with two_nodes(New(), Counter()) as ((a, new), _):
-        new.use(Program(shape=begin_use(new.shape, '')))
+        new.use(Program(shape=activate_schema(new.shape, '')))
         preparation = Preparation(a, new, timeout=5)
         await asyncio.wait_for(preparation.begin(), 1)
         assert preparation.is_complete
@@ -118,7 +118,7 @@ async def test_command_needs_no_preparation_once_a_program_and_a_state_are_there
     """Another node may be ready first, and its clients do not know that this one is not."""
     async with two_nodes(New(), New()) as ((a, first), (b, second)):
         for machine in first, second:
-            machine.use(Program(shape=begin_use(machine.shape, '')))
+            machine.use(Program(shape=activate_schema(machine.shape, '')))
         await Preparation(a, first, timeout=5).begin()
         Preparation(b, second, timeout=5)
         await b.ensure_linearizable()

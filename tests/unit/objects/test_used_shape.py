@@ -15,7 +15,7 @@ from consensual.objects.machine import SET_INITIAL_STATE, ObjectMachine
 from consensual.raft.core.versions import Program
 from consensual.raft.errors import InvalidParameters, NotInUse
 from consensual.raft.handlers import text_for_log
-from consensual.raft.schema.compatibility import begin_use, describe_names
+from consensual.raft.schema.compatibility import activate_schema, describe_names
 
 
 def log(machine: Any, action: str, parameters: Any, used: Optional[str]) -> str:
@@ -96,8 +96,8 @@ def begin(*states: Any, used: str) -> list[ObjectMachine]:
     return machines
 
 
-OLD = begin_use(ObjectMachine(Shop()).shape, '')
-NEW = begin_use(ObjectMachine(NewShop()).shape, OLD)
+OLD = activate_schema(ObjectMachine(Shop()).shape, '')
+NEW = activate_schema(ObjectMachine(NewShop()).shape, OLD)
 
 
 @pytest.mark.asyncio
@@ -155,7 +155,7 @@ def test_sender_fills_in_what_a_client_left_out() -> None:
             self.last = order
             return price
 
-    used = begin_use(ObjectMachine(Orders()).shape, '')
+    used = activate_schema(ObjectMachine(Orders()).shape, '')
     machines = begin(Orders(), Orders(), used=used)
     text = log(machines[0], 'add', {'order': {}}, used)
     assert json.loads(text).keys() == {'order', 'price'}
@@ -209,7 +209,7 @@ class Calendar:
 
 def test_all_nodes_get_what_one_has_made(monkeypatch: pytest.MonkeyPatch) -> None:
     """`__post_init__` runs again on each node, perhaps much later, when the node is restarted."""
-    used = begin_use(ObjectMachine(Calendar()).shape, '')
+    used = activate_schema(ObjectMachine(Calendar()).shape, '')
     first, second = begin(Calendar(), Calendar(), used=used)
     text = log(first, 'book', {'name': 'ann', 'booking': {'day': 3, 'number': 1}}, used)
     result = apply(first, 'book', text)
@@ -233,7 +233,7 @@ def test_without_a_program_everything_is_written_as_before() -> None:
     assert machine.snapshot()['parts']['']['added'] == 1
     machine.use(Program(shape=NEW))
     machine.reset()
-    assert not machine.has_program
+    assert not machine.has_active_version
 
 
 @pytest.mark.parametrize('omits', [False, True])
@@ -251,7 +251,7 @@ def test_all_fields_are_stored(omits: bool) -> None:
         def add(self, point: point_type) -> None:  # type: ignore[valid-type]
             self.points.append(point)
 
-    used = begin_use(ObjectMachine(Points()).shape, '')
+    used = activate_schema(ObjectMachine(Points()).shape, '')
     [machine] = begin(Points(), used=used)
     text = log(machine, 'add', {'point': {'y': 3}}, used)
     assert json.loads(text) == {'point': {'x': 1, 'y': 3}}

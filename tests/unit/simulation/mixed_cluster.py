@@ -74,7 +74,7 @@ class MixedCluster:
     def _check_members(self) -> None:
         """Check that no node is shut out that never had what is in use."""
         for _, life in self.running:
-            self.is_known = self.is_known or life.machine.has_program
+            self.is_known = self.is_known or life.machine.has_active_version
         if (leader := self.leader) is None:
             return
         change = self.nodes[leader].latest
@@ -225,7 +225,7 @@ def _state_of(machine: ObjectMachine) -> Any:
     state = machine.snapshot()
     if not state['has_initial_state']:
         return None
-    if not machine.has_program:
+    if not machine.has_active_version:
         [part] = state['parts'].values()
         return [[order['number'], order['kind']] for order in part['orders']]
     return state

@@ -35,7 +35,9 @@ def found(cluster: MixedCluster, version: Version) -> None:
     """Let a, b and c found a cluster, and wait until a program is in use."""
     for name in 'abc':
         cluster.start(name, version, peers='abc')
-    cluster.wait('a program', lambda: all(it.machine.has_program for _, it in cluster.running))
+    cluster.wait(
+        'a program', lambda: all(it.machine.has_active_version for _, it in cluster.running)
+    )
 
 
 def test_changed_meaning_is_the_same_after_a_restart(cluster: MixedCluster) -> None:

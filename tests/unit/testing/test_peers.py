@@ -41,7 +41,7 @@ def test_restart_uses_a_corrected_list() -> None:
 
 
 def test_settle_reports_peers_that_do_not_form_a_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr('consensual.raft.core.bootstrap.found_cluster', lambda _: None)
+    monkeypatch.setattr('consensual.raft.core.bootstrap.bootstrap_cluster', lambda _: None)
     monkeypatch.setattr('consensual.testing.invariants.liveness.REST_TIMEOUT', 5.0)
     simulation = Simulation(EchoingLedger, is_traced=False)
     simulation.start_peers(3)

@@ -270,8 +270,8 @@ def test_replay_with_changed_code_diverges(
 ) -> None:
     """In the changed code, elections time out a little later."""
     trace, _ = recorded
-    draw = State.draw_election_deadline
-    monkeypatch.setattr(State, 'draw_election_deadline', lambda self: draw(self) + 1e-9)
+    draw = State.sample_election_deadline
+    monkeypatch.setattr(State, 'sample_election_deadline', lambda self: draw(self) + 1e-9)
     with pytest.raises(Divergence) as caught:
         list(replay(trace))
     divergence = caught.value

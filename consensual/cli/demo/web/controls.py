@@ -111,7 +111,7 @@ CALL_TIMEOUT, CHANGE_TIMEOUT = 5.0, 20.0
 """Timeouts in seconds: of a command, and of a membership change."""
 
 
-class OrderRefused(Exception):
+class OrderRejected(Exception):
     """An order cannot be carried out at present. The message says why."""
 
 
@@ -154,7 +154,7 @@ class Controls:
     async def carry_out(self, order: Order) -> None:
         """Carry out an order. Commands and membership changes continue in the background.
 
-        Events report the outcome. Raises `OrderRefused`, and `NodeStopped` if a node is down.
+        Events report the outcome. Raises `OrderRejected`, and `NodeStopped` if a node is down.
         """
         match order:
             case Enqueue(text, name):
@@ -185,7 +185,7 @@ class Controls:
     def _cut(self, replica: Replica) -> None:
         isolated = self.cluster.network.isolated
         if replica.name in isolated:
-            raise OrderRefused(f'{replica.name} is already cut off')
+            raise OrderRejected(f'{replica.name} is already cut off')
         # Nodes that are cut off can still reach each other.
         suffix = f' except {", ".join(sorted(isolated))}' if isolated else ''
         isolated.add(replica.name)
@@ -195,9 +195,9 @@ class Controls:
         """Reconnect the named node; without a name, all nodes that are cut off."""
         isolated = self.cluster.network.isolated
         if name and self._replica(name).name not in isolated:
-            raise OrderRefused(f'{name} is not cut off')
+            raise OrderRejected(f'{name} is not cut off')
         if not isolated:
-            raise OrderRefused('no node is cut off')
+            raise OrderRejected('no node is cut off')
         healed = {name} if name else set(isolated)
         isolated -= healed
         self.events.add(f'not cut off any more: {", ".join(sorted(healed))}')
@@ -210,7 +210,7 @@ class Controls:
 
     async def _restart(self, replica: Replica) -> None:
         if replica.status is not None:
-            raise OrderRefused(f'{replica.name} is already running')
+            raise OrderRejected(f'{replica.name} is already running')
         await self._start_node(replica)
         self.events.add(f'{replica.name} was restarted with its disk')
 
@@ -220,9 +220,9 @@ class Controls:
         if name:
             replica = self._replica(name)
             if replica.node.status.role != 'detached':
-                raise OrderRefused(f'{name} is still a member: detach it first')
+                raise OrderRejected(f'{name} is still a member: detach it first')
         elif len(self.cluster.replicas) >= NODE_LIMIT:
-            raise OrderRefused(f'there are {NODE_LIMIT} nodes already, which is the limit')
+            raise OrderRejected(f'there are {NODE_LIMIT} nodes already, which is the limit')
         else:
             replica = self.cluster.add_replica()
             await self._start_node(replica)
@@ -234,7 +234,7 @@ class Controls:
     def _detach(self, replica: Replica) -> None:
         leader = self._leader()
         if replica not in self.cluster.members():
-            raise OrderRefused(f'{replica.name} is not a member')
+            raise OrderRejected(f'{replica.name} is not a member')
         self._start_call(
             f'detaching {replica.name}',
             'it is not a member any more',
@@ -244,13 +244,13 @@ class Controls:
     def _replica(self, name: str) -> Replica:
         replicas = self.cluster.replicas
         if name not in replicas:
-            raise OrderRefused(f'unknown node {name!r}; nodes: {", ".join(replicas)}')
+            raise OrderRejected(f'unknown node {name!r}; nodes: {", ".join(replicas)}')
         return replicas[name]
 
     def _leader(self) -> Replica:
         leader = self.cluster.leader()
         if leader is None:
-            raise OrderRefused('there is no leader at the moment')
+            raise OrderRejected('there is no leader at the moment')
         return leader
 
     def _start_call(self, description: str, success: str, call: Coroutine[Any, Any, Any]) -> None:
@@ -258,11 +258,11 @@ class Controls:
 
         description, success: the event is `description: success`, or `description: error text`.
 
-        Raises `OrderRefused` if too many calls are in progress.
+        Raises `OrderRejected` if too many calls are in progress.
         """
         if len(self._calls) >= CALL_LIMIT:
             call.close()  # otherwise Python warns that it was never awaited
-            raise OrderRefused(f'{CALL_LIMIT} calls are in progress: wait until one has ended')
+            raise OrderRejected(f'{CALL_LIMIT} calls are in progress: wait until one has ended')
         task = asyncio.create_task(self._report_outcome(description, success, call))
         self._calls.add(task)
         task.add_done_callback(self._calls.discard)

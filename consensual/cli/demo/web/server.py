@@ -19,7 +19,7 @@ from yarl import URL
 
 from consensual._net.access import host_of, is_loopback
 from consensual._net.messages import error_response, json_errors, json_response
-from consensual.cli.demo.web.controls import Controls, OrderRefused, decode_order
+from consensual.cli.demo.web.controls import Controls, OrderRejected, decode_order
 from consensual.cli.demo.web.picture import picture
 from consensual.http.dashboard.routes import SECURITY_HEADERS, PageFile, load_page
 from consensual.raft import ConsensualError
@@ -123,7 +123,7 @@ async def _take_order(controls: Controls, request: web.Request) -> web.Response:
         return error_response(400, f'invalid order: {error}')
     try:
         await controls.carry_out(order)
-    except (OrderRefused, ConsensualError) as error:
+    except (OrderRejected, ConsensualError) as error:
         return error_response(200, str(error))  # browsers would log a status of 4xx as an error
     return json_response(None)  # the events in the stream report the outcome
 

@@ -17,15 +17,15 @@ from consensual.raft.core.command_batches import unpack
 from consensual.raft.core.effects import Snapshot
 from consensual.raft.core.log import Command, Entry, OpenSession, Reconfiguration, payload_count
 from consensual.raft.core.sessions import CAPACITY, Session, Sessions
-from consensual.raft.driver.apply.capture import Copy, StateCopies
+from consensual.raft.driver.apply.capture import Copy, StateCaptures
 from consensual.raft.driver.apply.checksums import OutcomeChecksums
-from consensual.raft.driver.apply.entries import EntryCommands, RunPart
+from consensual.raft.driver.apply.entries import Component, EntryCommands
 from consensual.raft.driver.apply.machine import GuardedMachine, PendingRestore
 from consensual.raft.errors import ConsensualError, InvariantViolated, NodeStopped, UnknownAction
 from consensual.raft.handlers import (
+    HandlerCall,
     Outcome,
-    ProcessorCall,
-    current_processor,
+    current_handler,
     failure_of,
     handler_of,
     is_interruption,
@@ -36,26 +36,27 @@ from consensual.raft.interfaces import Processor, Result, StateMachine
 
 
 class CallsBetweenCommands:
-    """The deferred functions, each with the future for its result and its flag `is_copy`."""
+    """The deferred functions, each with the future for its result and its flag `is_capture`."""
 
     def __init__(self) -> None:
         self._waiting: list[tuple[Callable[[], Any], Future[Any], bool]] = []
 
-    def add(self, call: Callable[[], Result], *, is_copy: bool) -> 'Future[Result]':
+    def add(self, call: Callable[[], Result], *, is_capture: bool) -> 'Future[Result]':
         """Add a function; return a future for its result or exception.
 
-        is_copy: the function copies the state, so it also waits for the end of a batch of commands.
+        is_capture: the function copies the state, so it also waits for the end of a batch of
+            commands.
         """
         future: Future[Result] = get_running_loop().create_future()
-        self._waiting.append((call, future, is_copy))
+        self._waiting.append((call, future, is_capture))
         return future
 
     def run(self, *, is_in_batch: bool) -> None:
-        """Call the functions whose callers still wait. In a batch, defer those with `is_copy`."""
+        """Call the functions whose callers still wait. In a batch, defer those with `is_capture`."""
         waiting, self._waiting = self._waiting, []
-        for call, future, is_copy in waiting:
-            if is_copy and is_in_batch:
-                self._waiting.append((call, future, is_copy))
+        for call, future, is_capture in waiting:
+            if is_capture and is_in_batch:
+                self._waiting.append((call, future, is_capture))
             elif not future.done():
                 try:
                     future.set_result(call())
@@ -123,11 +124,11 @@ class Applier:
         self.applied_index = self.restored_index = self.resets = 0
         self.fatal_error: ConsensualError | None = None
         self.is_suspect = False
-        self.parts: Sequence[RunPart] = ()
+        self.parts: Sequence[Component] = ()
         self.session_limit = CAPACITY
         self.handlers = {name: handler_of(processor) for name, processor in processors.items()}
         self.machine = GuardedMachine(state_machine)
-        self.copies = StateCopies(self.machine, self.run)
+        self.copies = StateCaptures(self.machine, self.run)
         self.checksums = OutcomeChecksums()
         self._logger = logger
         self._on_failure = on_failure
@@ -142,7 +143,7 @@ class Applier:
         self._is_reset_due = False  # the state is erased when the running processor has returned
         self._restoring: PendingRestore | None = None
         # Active while a processor runs. Then the node refuses calls from it that would deadlock.
-        self._processor_call = ProcessorCall()
+        self._handler_call = HandlerCall()
         protect(logger)  # for all parts of the node
 
     @property
@@ -231,7 +232,7 @@ class Applier:
             self._fail(f'reset() of the state machine raised {describe_error(error)}')
 
     def copy(self, job: Job, *, has_sessions: bool, only_small: bool = False) -> 'Future[Copy]':
-        """Copy the state. Call this between two commands. See `StateCopies.begin`."""
+        """Copy the state. Call this between two commands. See `StateCaptures.begin`."""
         return self.copies.begin(
             job, self._sessions if has_sessions else None, only_small=only_small
         )
@@ -300,18 +301,18 @@ class Applier:
         return None if self._restoring is None else self._restoring.progress
 
     def call_between_commands(
-        self, call: Callable[[], Result], *, is_copy: bool = False
+        self, call: Callable[[], Result], *, is_capture: bool = False
     ) -> 'Future[Result]':
         """Call a function while no command or snapshot is half applied; immediately if possible.
 
         It also waits while `is_suspect`.
 
-        is_copy: the function copies the state at `applied_index`, so it waits for a whole batch.
+        is_capture: the function copies the state at `applied_index`, so it waits for a whole batch.
 
         The returned future receives the function's result or exception, or `NodeStopped` if the
         node stops before the call.
         """
-        future = self._between.add(call, is_copy=is_copy)
+        future = self._between.add(call, is_capture=is_capture)
         if not self._is_awaiting and not self.is_restoring:
             self._run_between()
             if self._loop is None:  # a batch that has begun goes on only after the next start
@@ -345,11 +346,11 @@ class Applier:
         if self._drain_task is not None or not self._can_apply:
             return
         loop = cast(AbstractEventLoop, self._loop)
-        token = current_processor.set(self._processor_call)
+        token = current_handler.set(self._handler_call)
         try:
             awaited = self._apply_slice(loop)
         finally:
-            current_processor.reset(token)
+            current_handler.reset(token)
         if awaited is not None:
             task = loop.create_task(self._drain(loop, *awaited))
             self._drain_task = None if task.done() else task  # done with an eager task factory
@@ -441,9 +442,9 @@ class Applier:
         self, index: int, content: EntryCommands | Reconfiguration, awaitable: Awaitable[Any]
     ) -> Outcome:
         """Await a processor and return the outcome of its command; see `is_interruption`."""
-        processor_call = ProcessorCall()
-        current_processor.set(processor_call)
-        processor_call.is_active = self._is_awaiting = True
+        handler_call = HandlerCall()
+        current_handler.set(handler_call)
+        handler_call.is_active = self._is_awaiting = True
         try:
             return Outcome(await awaitable)
         except BaseException as error:
@@ -456,8 +457,8 @@ class Applier:
             self._fail(f'{text}: {describe_error(error)}')
             return Outcome(None)
         finally:
-            processor_call.is_active = self._is_awaiting = False
-            current_processor.set(self._processor_call)  # this task may apply further commands
+            handler_call.is_active = self._is_awaiting = False
+            current_handler.set(self._handler_call)  # this task may apply further commands
 
     def _fail_half_applied(self, index: int) -> None:
         self._fail(f'the command was cancelled while entry {index} was being applied')
@@ -496,9 +497,9 @@ class Applier:
         if (commands := self._commands) is None:
             self.applied_index = index
             return None
-        self._processor_call.changes = self.machine.changes
+        self._handler_call.changes = self.machine.changes
         try:
-            awaitable = commands.run(self.handlers, self._processor_call, loop.time, end)
+            awaitable = commands.run(self.handlers, self._handler_call, loop.time, end)
         finally:  # if a command stops the node, the callers of earlier ones still get their results
             self._report(index, commands)
         if awaitable is not None:

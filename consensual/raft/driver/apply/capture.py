@@ -29,7 +29,7 @@ from consensual.raft.driver.apply.snapshot_codec import session_lines, without_s
 from consensual.raft.errors import SnapshotFailed
 from consensual.raft.handlers import Outcome
 
-__all__ = ['Copy', 'StateCopies']
+__all__ = ['Copy', 'StateCaptures']
 
 MAX_FORKED = 2
 """Maximum number of forked processes at a time: each needs a CPU core and memory."""
@@ -38,7 +38,7 @@ LONG_PAUSE = 1.0
 """Seconds of a pause from which the node warns, once."""
 
 
-class StateCopies:
+class StateCaptures:
     """The copies that are being made of one state machine.
 
     on_resume: called when commands can be applied again.

@@ -12,10 +12,10 @@ from consensual.raft.driver.apply.checksums import COMMON_TYPES, CONSTANTS, Outc
 from consensual.raft.errors import ConsensualError, InvariantViolated
 from consensual.raft.handlers import (
     CommandHandler,
+    HandlerCall,
     Outcome,
-    ProcessorCall,
     failure_of,
-    missing_processor,
+    missing_handler,
     unknown_parameters,
 )
 from consensual.raft.interfaces import Context
@@ -78,7 +78,7 @@ class EntryCommands:
     def run(  # noqa: C901, PLR0912 - one loop without calls, as it runs for each command
         self,
         processors: Mapping[str, CommandHandler],
-        call: ProcessorCall,
+        call: HandlerCall,
         clock: Callable[[], float],
         end: float,
     ) -> Awaitable[Any] | None:
@@ -99,7 +99,7 @@ class EntryCommands:
                 continue  # a copy that was sent again: it has an outcome, and is not applied twice
             processor = processors.get(action)
             if processor is None:
-                raise missing_processor(self._index, action)
+                raise missing_handler(self._index, action)
             try:
                 decoded = processor.decode(texts[position])
             except ValueError as error:
@@ -153,10 +153,10 @@ class EntryCommands:
         )
 
 
-# `RunPart`: the base class of the parts of a running node; `RaftRuntime` and `Applier` call it.
+# `Component`: the base class of the parts of a running node; `RaftRuntime` and `Applier` call it.
 
 
-class RunPart:
+class Component:
     """Hooks, called on all parts in the order in `lifecycle.Run`. Override those that you need."""
 
     def before_step(self) -> None:

@@ -29,7 +29,7 @@ from consensual.raft.driver.apply.checksums import (
     decode_interval,
     encode_interval,
 )
-from consensual.raft.driver.apply.entries import RunPart
+from consensual.raft.driver.apply.entries import Component
 from consensual.raft.driver.background.snapshots import Snapshotter
 from consensual.raft.driver.background.verification import Verifier
 from consensual.raft.driver.reports import (
@@ -69,7 +69,7 @@ class RightState(Struct, frozen=True, array_like=True):
     wrong: list[str]
 
 
-class Divergence(RunPart):
+class Divergence(Component):
     """Writes and compares the checksums, in a task that ends when nothing is left to compare."""
 
     def __init__(

@@ -10,7 +10,7 @@ from typing import Any
 
 from consensual._host.scheduling import Timer
 from consensual.raft.core.replication import cluster_time
-from consensual.raft.driver.apply.entries import RunPart
+from consensual.raft.driver.apply.entries import Component
 from consensual.raft.driver.requests.commands import CommandRequests, PendingCommand
 from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.errors import ConsensualError, Overloaded
@@ -28,7 +28,7 @@ TIMEOUT = 5.0
 """Seconds after which a command that was not applied is sent again."""
 
 
-class ExpiryRequests(RunPart):
+class ExpiryRequests(Component):
     """Sends the `expire` commands, one at a time, from a node's start to its stop."""
 
     def __init__(self, runtime: RaftRuntime, commands: CommandRequests) -> None:

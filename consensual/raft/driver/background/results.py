@@ -24,7 +24,7 @@ from consensual.raft.core.messages import Propose
 from consensual.raft.core.sessions import Rejection, Session, acknowledge
 from consensual.raft.core.versions import changes_of
 from consensual.raft.driver.apply.checksums import CONSTANTS
-from consensual.raft.driver.apply.entries import AppliedCommands, RunPart
+from consensual.raft.driver.apply.entries import AppliedCommands, Component
 from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.handlers import Outcome
 
@@ -76,7 +76,7 @@ class KeptSize:
         return self.size - before
 
 
-class RetainedResults(RunPart):
+class RetainedResults(Component):
     """Estimates the size of the results in the session table, and acknowledges the excess.
 
     A node that is started again in the same process does not count the results from its earlier

@@ -19,7 +19,7 @@ from consensual.raft.core.configuration import Incarnation
 from consensual.raft.core.effects import Stored
 from consensual.raft.core.events import SnapshotTaken
 from consensual.raft.driver.apply.capture import Copy
-from consensual.raft.driver.apply.entries import RunPart
+from consensual.raft.driver.apply.entries import Component
 from consensual.raft.driver.apply.snapshot_codec import join_lines
 from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.errors import ConsensualError, NotMember, SnapshotFailed
@@ -29,7 +29,7 @@ Begun = tuple[int, Incarnation, Future[Copy]] | None
 """A snapshot's last index, the node's incarnation, and the future data; None if none is needed."""
 
 
-class Snapshotter(RunPart):
+class Snapshotter(Component):
     """Takes the snapshots of a node, one at a time, from its start to its stop."""
 
     def __init__(self, runtime: RaftRuntime) -> None:
@@ -100,7 +100,7 @@ class Snapshotter(RunPart):
         self._runtime.raise_if_stopped()
         await self._applier.copies.until_free()
         copying, backup = await self._applier.call_between_commands(
-            self._begin_backup, is_copy=True
+            self._begin_backup, is_capture=True
         )
         data, checksum = await _result_of(copying)
         snapshot = backup.snapshot and replace(backup.snapshot, data=data, checksum=checksum)
@@ -128,12 +128,12 @@ class Snapshotter(RunPart):
 
     def _begin(self) -> 'Task[None]':
         began_at = self._runtime.loop.time()
-        beginning = self._applier.call_between_commands(self._begin_copy, is_copy=True)
+        beginning = self._applier.call_between_commands(self._start_capture, is_capture=True)
         self._taking = self._runtime.loop.create_task(self._take(began_at, beginning))
         self._taking.add_done_callback(partial(self._end, beginning, self._generation))
         return self._taking
 
-    def _begin_copy(self) -> Begun:
+    def _start_capture(self) -> Begun:
         self._applier.machine.check_snapshot_support()
         state, index = self._runtime.state, self._applier.applied_index
         if not state.snapshot_index < index <= state.commit_index:

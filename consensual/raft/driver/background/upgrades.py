@@ -9,9 +9,9 @@ from asyncio import Task
 from consensual._host.scheduling import Timer
 from consensual.raft.core.events import MemberProgram, ProgramsReported
 from consensual.raft.core.state import ConfigurationEntry
-from consensual.raft.core.upgrades import choose_program, describe
+from consensual.raft.core.upgrades import choose_version, describe
 from consensual.raft.core.versions import Program, has_all, smallest
-from consensual.raft.driver.apply.entries import RunPart
+from consensual.raft.driver.apply.entries import Component
 from consensual.raft.driver.background.verification import Verifier
 from consensual.raft.driver.reports import MemberReports
 from consensual.raft.driver.requests.membership import MembershipRequests
@@ -24,7 +24,7 @@ INTERVAL = 1.0
 """Seconds between two questions to the members."""
 
 
-class Upgrades(RunPart):
+class Upgrades(Component):
     """Reports the members' programs to the core, and carries out an operator's `upgrade`."""
 
     def __init__(
@@ -81,13 +81,13 @@ class Upgrades(RunPart):
             if not report.error
         }
         used = state.latest_configuration.change.program
-        chosen = choose_program(used, programs.values(), None) if programs else None
+        chosen = choose_version(used, programs.values(), None) if programs else None
         is_new_release = chosen is not None and chosen.release > (used.release if used else 1)
-        if is_new_release and state.leader == state.id and not await self._has_equal_copies():
+        if is_new_release and state.leader == state.id and not await self._has_equal_replicas():
             return
         self._runtime.add_event(ProgramsReported(index, programs))
 
-    async def _has_equal_copies(self) -> bool:
+    async def _has_equal_replicas(self) -> bool:
         """Return whether the members have the same state, so that a release can come into use.
 
         A release cannot be undone, and a difference found after it would be harder to explain.
@@ -138,7 +138,7 @@ class Upgrades(RunPart):
                 verification = await self._verifier.verify(VERIFICATION_TIMEOUT)
                 if verification.differing:
                     raise NotInUse(f'nothing was changed: {verification} {verification.advice}')
-            await self._membership_requests.bring_into_use(target, timeout)
+            await self._membership_requests.activate(target, timeout)
         return describe(target)
 
     def handle_stop(self, _error: ConsensualError) -> None:

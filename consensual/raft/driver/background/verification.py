@@ -25,7 +25,7 @@ from consensual.raft.core.log import Command
 from consensual.raft.core.sessions import Rejection
 from consensual.raft.driver.apply.capture import Copy
 from consensual.raft.driver.apply.checksums import Interval
-from consensual.raft.driver.apply.entries import RunPart
+from consensual.raft.driver.apply.entries import Component
 from consensual.raft.driver.background.digest import write_digest
 from consensual.raft.driver.reports import (
     MemberReport,
@@ -51,7 +51,7 @@ PATIENCE = 5.0
 """Seconds to wait for members that do not reply at all, when all others have answered."""
 
 
-class Verifier(RunPart):
+class Verifier(Component):
     """Computes this node's digests, and compares the digests of all members."""
 
     def __init__(
@@ -168,7 +168,7 @@ class Verifier(RunPart):
         silence_deadline = min(loop.time() + PATIENCE, deadline)
         while True:
             reports = await self._reports.collect()
-            answered |= {url: it for url, it in reports.items() if _has_answered(it, index)}
+            answered |= {url: it for url, it in reports.items() if _has_replied(it, index)}
             reports = {url: answered.get(url, report) for url, report in reports.items()}
             waiting = [report for url, report in reports.items() if url not in answered]
             is_silent = all(report.error for report in waiting)
@@ -178,7 +178,7 @@ class Verifier(RunPart):
             self._runtime.raise_if_stopped()
 
 
-def _has_answered(report: MemberReport, index: int) -> bool:
+def _has_replied(report: MemberReport, index: int) -> bool:
     """Return whether a member has the digest of the state at that index, or will never have it."""
     digest = report.digests.get(index)
     if digest is None:

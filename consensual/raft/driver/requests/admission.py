@@ -6,7 +6,7 @@ would stop. The log records what all of them have: the *program in use*; see `co
 
 from consensual.raft.core.events import MemberProgram
 from consensual.raft.core.state import ConfigurationEntry
-from consensual.raft.core.upgrades import choose_program
+from consensual.raft.core.upgrades import choose_version
 from consensual.raft.core.versions import Program, changes_of, find_missing, has_all
 from consensual.raft.driver.reports import MemberReports
 from consensual.raft.driver.runtime import RaftRuntime
@@ -108,7 +108,7 @@ class CommandCheck:
             MemberProgram(report.program, is_held=report.is_held)
             for report in self._reports.latest.values()
         ]
-        return choose_program(used, reports, None) is not None
+        return choose_version(used, reports, None) is not None
 
     def explain(self, action: str, missing: NotInUse) -> NotInUse:
         """Return the error for the caller, which names the members that lack something."""

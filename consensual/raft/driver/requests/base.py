@@ -26,7 +26,7 @@ from consensual.raft.core import bootstrap
 from consensual.raft.core.configuration import Member, NodeId
 from consensual.raft.core.messages import Reply, Request, Route
 from consensual.raft.core.state import State
-from consensual.raft.driver.apply.entries import RunPart
+from consensual.raft.driver.apply.entries import Component
 from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.errors import ClusterForming, ConsensualError, NotMember
 
@@ -51,7 +51,7 @@ class LeaderCall(Struct, eq=False):
 AnyCall = TypeVar('AnyCall', bound=LeaderCall)
 
 
-class LeaderRequests(RunPart, ABC, Generic[AnyCall]):
+class LeaderRequests(Component, ABC, Generic[AnyCall]):
     """The calls of one kind that wait for the leader during one run of a node.
 
     _cluster: the id of the cluster that the calls are sent to, and whether it accepts calls yet.

@@ -13,7 +13,7 @@ from consensual.raft import parameters
 from consensual.raft.core.log import Command
 from consensual.raft.driver.requests.commands import PendingCommand
 from consensual.raft.errors import InvalidParameters, NodeStopped, NotMember
-from consensual.raft.handlers import admit, forbid_in_processor
+from consensual.raft.handlers import admit, forbid_in_handler
 from consensual.raft.validation import check_timeout
 
 if TYPE_CHECKING:
@@ -104,7 +104,7 @@ class ClientSessions:
     async def begin_read(self, timeout: float) -> int:
         """Wait as `Node.ensure_linearizable` does. Return `resets` for `between_commands`."""
         run = await self._lifecycle.running()
-        forbid_in_processor('ensure_linearizable')
+        forbid_in_handler('ensure_linearizable')
         return await run.read_requests.ensure_linearizable(check_timeout(timeout))
 
     async def between_commands(self, call: Callable[[], Any], resets: int) -> Any:

@@ -255,7 +255,7 @@ class MembershipRequests(LeaderRequests[MembershipCall]):
         call = PendingChange(*self._begin(timeout), attach, detach, request_id, state=state)
         await self._wait_for(call)
 
-    async def bring_into_use(self, program: Program, timeout: float) -> None:
+    async def activate(self, program: Program, timeout: float) -> None:
         """Bring a program into use that all members understand; return when that is applied.
 
         timeout: seconds.

@@ -166,13 +166,13 @@ class DirectSenderConformance:
         """Twenty calls that get no reply do not delay calls to the same node or to another one."""
         test_ended = asyncio.Event()
 
-        async def answer_late(message: Any) -> Any:
+        async def respond_late(message: Any) -> Any:
             if message == {'wait': True}:
                 await test_ended.wait()
             return message
 
         async with _transport_of(self) as transport:
-            await transport.running_receiver('silent', answer_late)
+            await transport.running_receiver('silent', respond_late)
             sender, _ = await _direct_pair(transport)
             unanswered = [_post(transport, sender, 'silent', {'wait': True}) for _ in range(20)]
             try:

@@ -363,13 +363,13 @@ class TransportConformance(ConnectionConformance, DirectSenderConformance):
         """Twenty calls that get no reply do not delay calls to the same node or to another one."""
         test_ended = asyncio.Event()
 
-        async def answer_late(message: Any) -> Any:
+        async def respond_late(message: Any) -> Any:
             if message == {'wait': True}:
                 await test_ended.wait()
             return message
 
         async with TransportUnderTest(self) as transport:
-            await transport.running_receiver('silent', answer_late)
+            await transport.running_receiver('silent', respond_late)
             await transport.running_receiver('a')
             sender = await transport.sender('silent', 'a')
             url = transport.url('silent')

@@ -108,14 +108,14 @@ def test_cluster_ids_of_two_nodes_differ_although_their_random_numbers_are_the_s
     So two nodes found different clusters, even if both draw the same random numbers.
     """
 
-    def found_cluster(id_: str) -> str:
+    def bootstrap_cluster(id_: str) -> str:
         # Both nodes have the same random seed.
         raft = Raft(address(id_), settings=SETTINGS, random=Random(7), now=0.0)
         raft.step(SoloRequested(), 0.0)
         return raft.state.cluster_id
 
-    assert found_cluster('x') != found_cluster('y')
-    assert found_cluster('x') == found_cluster('x')
+    assert bootstrap_cluster('x') != bootstrap_cluster('y')
+    assert bootstrap_cluster('x') == bootstrap_cluster('x')
 
 
 def test_only_member_can_leave_and_keeps_its_log():

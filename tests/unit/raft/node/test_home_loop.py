@@ -1,4 +1,4 @@
-"""`HomeLoop`: whether the present code runs on the event loop of an object."""
+"""`OwningLoop`: whether the present code runs on the event loop of an object."""
 
 import asyncio
 import os
@@ -8,14 +8,14 @@ from threading import Thread
 
 import pytest
 
-from consensual._host.owning_loop import HomeLoop
+from consensual._host.owning_loop import OwningLoop
 
 
-async def make_home_loop() -> HomeLoop:
-    return HomeLoop()
+async def make_home_loop() -> OwningLoop:
+    return OwningLoop()
 
 
-async def is_current(home: HomeLoop) -> bool:
+async def is_current(home: OwningLoop) -> bool:
     return home.is_current
 
 
