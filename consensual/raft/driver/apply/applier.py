@@ -52,7 +52,7 @@ class CallsBetweenCommands:
         return future
 
     def run(self, *, is_in_batch: bool) -> None:
-        """Call the functions whose callers still wait. In a batch, defer those with `is_capture`."""
+        """Call the functions whose callers still wait. In a batch, defer the captures."""
         waiting, self._waiting = self._waiting, []
         for call, future, is_capture in waiting:
             if is_capture and is_in_batch:
