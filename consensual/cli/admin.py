@@ -104,9 +104,9 @@ def add_to(commands: Any) -> None:
 
     parser = commands.add_parser(
         'upgrade',
-        help='enable the new features that all members support',
-        description='Enable the features of a new release of consensual, or of a new version of\n'
-        'your program, if all members run it. Print what is in use then. After that, no\n'
+        help='activate the new features that all members support',
+        description='Activate the features of a new release of consensual, or of a new version of\n'
+        'your application, if all members run it. Print what is active then. After that, no\n'
         'member can go back to an earlier version. The states of the members are compared\n'
         'first. If they differ, nothing is changed.',
     )
@@ -124,10 +124,10 @@ def add_to(commands: Any) -> None:
 
     parser = commands.add_parser(
         'call',
-        help='run an action or a query of the state machine',
-        description='Run an action or a query of the state machine, and print its result as JSON.',
+        help='run a command or a query of the state machine',
+        description='Run a command or a query of the state machine, and print its result as JSON.',
     )
-    parser.add_argument('name', metavar='ACTION', help='name of the action or query')
+    parser.add_argument('name', metavar='ACTION', help='name of the command or query')
     parser.add_argument(
         'parameters',
         nargs='?',
@@ -185,8 +185,8 @@ async def _print_transfers(client: RestClient) -> None:
     """Print regularly how much of a snapshot each new node has received. Never return."""
     while True:
         await asyncio.sleep(PROGRESS_INTERVAL)
-        with suppress(RequestError):  # the reply to `attach` tells what is wrong
-            # A new node is a learner (a member without a vote) until it has caught up. Ask only
+        with suppress(RequestError):  # the response to `attach` tells what is wrong
+            # A new node is a learner (a member without a vote) until it has caught up. Poll only
             # learners: a URL that the user gave may be another server, which must not get a token.
             for url in (await client.ask('GET', '/status'))['learners']:
                 status = await client.ask_one(URL(url), 'GET', '/status')
@@ -252,13 +252,13 @@ async def verify(client: RestClient, options: argparse.Namespace) -> int:
     for sentence in [*verification.sentences, verification.advice]:
         if sentence:
             print(printable(sentence))
-    # A single copy, or none, was not compared with any other.
+    # A single replica, or none, was not compared with any other.
     is_compared = len(verification.agreeing) > 1 or not verification.unverified
     return DONE if is_compared and not verification.differing else FAILED
 
 
 async def upgrade(client: RestClient, options: argparse.Namespace) -> int:
-    """Enable the release and the changes that all members support, and print them.
+    """Activate the protocol version and the feature flags that all members support; print them.
 
     See docs/operations/upgrades.md.
     """
@@ -280,13 +280,13 @@ async def solo(client: RestClient, options: argparse.Namespace) -> int:
     if other_members:
         warning = (
             f'{node} is in a cluster with {printable(" ".join(other_members))}. After solo, it is '
-            'in a new cluster with its own copy of the state, and the others may continue without '
-            'it. Do this only if a majority of the members is lost for good, and on only one '
-            'survivor.'
+            'in a new cluster with its own replica of the state, and the others may continue '
+            'without it. Do this only if a majority of the members is lost for good, and on only '
+            'one survivor.'
         )
-    elif status['awaits_readmission']:  # its data are out of date, and it lists no members
+    elif status['awaits_readmission']:  # its data is out of date, and it lists no members
         warning = (
-            f'The data of {node} are out of date: acknowledged commands are missing. After solo, '
+            f'The data of {node} is out of date: acknowledged commands are missing. After solo, '
             'it is in a new cluster without them. Do this only if no other member is left.'
         )
     if warning and not options.yes and not confirm(warning):
@@ -298,7 +298,7 @@ async def solo(client: RestClient, options: argparse.Namespace) -> int:
 
 
 async def call(client: RestClient, options: argparse.Namespace) -> int:
-    """Run an action or a query, and print its result."""
+    """Run a command or a query, and print its result."""
     await warn_of_unapplied_entries(client, options)
     await print_result(client, options, options.name, options.parameters)
     return DONE
@@ -307,14 +307,14 @@ async def call(client: RestClient, options: argparse.Namespace) -> int:
 async def print_result(
     client: RestClient, options: argparse.Namespace, name: str, parameters: Any
 ) -> None:
-    """Run an action or a query and print the result as JSON."""
-    print_json(await run_action_or_query(client, options, name, parameters))
+    """Run a command or a query and print the result as JSON."""
+    print_json(await run_command_or_query(client, options, name, parameters))
 
 
-async def run_action_or_query(
+async def run_command_or_query(
     client: RestClient, options: argparse.Namespace, name: str, parameters: Any
 ) -> Any:
-    """Run an action or a query of the state machine; return its result. Raises `RequestError`."""
+    """Run a command or a query of the state machine; return its result. Raises `RequestError`."""
     # Commands that only write do not have the option --local.
     query: dict[str, Any] = {'consistency': 'local'} if getattr(options, 'local', False) else {}
     if name == 'upgrade':  # the same route upgrades the cluster
@@ -342,7 +342,7 @@ async def warn_of_unapplied_entries(client: RestClient, options: argparse.Namesp
     if status['leader'] is None:
         advice = (
             'It applies them when there is a leader. To read them now, stop the node, and run '
-            '"consensual storage export" with its file in the data folder. If a majority of the '
+            '"consensual storage export" with its file in the data directory. If a majority of the '
             'nodes is lost for good, see "Quorum lost" in the manual before you run '
             '"consensual solo"'
         )

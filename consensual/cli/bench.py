@@ -38,7 +38,7 @@ TIMEOUT = 5.0
 PAUSE_AFTER_ERROR = 0.01
 """Seconds that a caller waits after an error.
 
-Otherwise, errors that come without delay would keep the processor busy.
+Otherwise, errors that come without delay would keep the CPU busy.
 """
 
 KEY_PREFIX = 'consensual bench'
@@ -72,8 +72,8 @@ def add_to(commands: Any) -> None:
         type=number_argument('a number of callers', highest=CALLERS_LIMIT),
         default=CALLERS,
         metavar='N',
-        help='number of concurrent callers; each of them waits for a reply before it sends its '
-        f'next request (default: {CALLERS})',
+        help='number of concurrent callers; each of them waits for a response before it sends '
+        f'its next request (default: {CALLERS})',
     )
     parser.add_argument(
         '--seconds',
@@ -95,13 +95,13 @@ async def bench(rest_client: RestClient, options: argparse.Namespace) -> int:
     """Measure writes and then reads, and print a table.
 
     rest_client: has the nodes and the token. The measured requests use a `consensual.http.Client`,
-        as programs do.
+        as applications do.
 
     Raises `RequestError` if all writes or all reads failed.
     """
     from consensual.http import Client  # noqa: PLC0415 - needs aiohttp, which is optional
 
-    await rest_client.ask('GET', '/status')  # fail early if no node answers or the token is wrong
+    await rest_client.ask('GET', '/status')  # fail early if no node responds or the token is wrong
     keys = [f'{KEY_PREFIX} {uuid4()} {number}' for number in range(options.callers)]
     value = 'v' * options.size
     measurements: dict[str, Measurement] = {}

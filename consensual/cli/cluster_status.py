@@ -1,7 +1,7 @@
 """Fetches the status of all members of a cluster, and decides whether the cluster is healthy.
 
-Each member is asked directly, by `GET /status`. So the answer does not depend on a majority, on the
-connections between the members, or on the version of this library that they run.
+Each member is queried directly, by `GET /status`. So the result does not depend on a majority, on
+the connections between the members, or on the version of this library that they run.
 """
 
 import asyncio
@@ -27,9 +27,9 @@ async def fetch_cluster(client: RestClient, timeout: float) -> Status:
     """Return the status of the cluster and of each member.
 
     client: has the URLs of one or more nodes. The first node that can be reached lists the members.
-        The same client then asks each of the other members.
-    timeout: seconds to wait for each reply. The status of a member that does not reply has only
-        the fields `url` and `error`.
+        The same client then queries each of the other members.
+    timeout: seconds to wait for each response. The status of a member that does not respond has
+        only the fields `url` and `error`.
 
     Raises `RequestError` if none of the client's nodes can be reached.
     """
@@ -38,10 +38,10 @@ async def fetch_cluster(client: RestClient, timeout: float) -> Status:
     # cluster has neither: show only that node.
     urls = [*dict.fromkeys([*first['voters'], *first['learners']])] or [first['url']]
     statuses = await asyncio.gather(*(_status_of(client, url, first, timeout) for url in urls))
-    replies = [status for status in statuses if 'error' not in status]
+    responses = [status for status in statuses if 'error' not in status]
     # The first node may have an old configuration, with members that were detached since then or
     # are in another cluster now. Their status does not show which node leads this cluster.
-    in_cluster = [status for status in replies if status['cluster_id'] == first['cluster_id']]
+    in_cluster = [status for status in responses if status['cluster_id'] == first['cluster_id']]
     newest = max(
         in_cluster or [first], key=lambda status: (status['term'], status['role'] == 'leader')
     )
@@ -78,7 +78,7 @@ async def wait_for_cluster(
     final_status: a `RequestError` with this exit status is raised at once. After any other
         `RequestError` the wait continues, with the error's text as the reason.
     """
-    reason = 'not all members have replied yet'
+    reason = 'not all members have responded yet'
     try:
         async with asyncio.timeout(timeout):
             while True:
@@ -99,7 +99,7 @@ def why_not_healthy(cluster: Status, voters: int) -> str:
     """Return why the cluster is not healthy, or '' if it is.
 
     It is healthy if it has exactly `voters` voters, no membership change is in progress, and all
-    members reply, follow the leader and have caught up.
+    members respond, follow the leader and have caught up.
 
     cluster: as `fetch_cluster` returns it.
     """
@@ -129,7 +129,7 @@ def why_not_healthy(cluster: Status, voters: int) -> str:
 def count_of(status: Status, position: str) -> int:
     """Return a position in a node's log: 'last', 'commit', 'applied' or 'snapshot'.
 
-    This counts each command in a batch, which the indexes of release 2 do not.
+    This counts each command in a batch, which the indexes of protocol version 2 do not.
     """
     return int(status.get(f'{position}_count') or status.get(f'{position}_index', 0))
 

@@ -191,7 +191,7 @@ class Config:
         'where peers and clients reach this node: http://HOST:PORT or https://HOST:PORT. Also the '
         'name of the node, so it must stay the same',
     )
-    data_dir: Path = setting(PATH, "folder for the node's data; created if missing", 'DIR')
+    data_dir: Path = setting(PATH, "directory for the node's data; created if missing", 'DIR')
     bind: str | None = setting(
         TEXT, 'address to listen on (default: host and port of --url)', 'HOST:PORT', default=None
     )
@@ -220,7 +220,7 @@ class Config:
     )
     restore: Path | None = setting(
         PATH,
-        'begin a new cluster with a backup from `consensual backup` if this node has no data. With '
+        'start a new cluster with a backup from `consensual backup` if this node has no data. With '
         '--join, only if none of those nodes is in a cluster; otherwise join theirs. With --peers, '
         'pass it to all nodes: the first by host and port restores the backup, the others join',
         'FILE',
@@ -252,8 +252,8 @@ class Config:
     tls_key: Path | None = setting(PATH, 'private key for --tls-cert', 'FILE', default=None)
     tls_ca: Path | None = setting(
         PATH,
-        'certificate of the authority that signed those of all nodes (default: the authorities '
-        'that this system trusts). Peers and clients then need one, too: this is mutual TLS',
+        'certificate of the CA that signed those of all nodes (default: the CAs that this system '
+        'trusts). Peers and clients then need one, too: this is mutual TLS',
         'FILE',
         default=None,
     )
@@ -301,15 +301,15 @@ class Config:
     log_json: bool = setting(SWITCH, 'log one JSON object per line', default=False)
     changes: tuple[str, ...] = setting(
         TEXTS,
-        'names that you have given to changes in what the commands of your state machine do. Once '
-        'all members have a name, commands find it in `context.changes`. Never remove a name',
+        'feature flags: names for changes in what the commands of your state machine do. Once all '
+        'members have a name, commands find it in `context.changes`. Never remove a name',
         'NAME',
         default=(),
     )
     hold: bool = setting(
         SWITCH,
-        'do not enable the features of a new release or of a new version of your program before '
-        '`consensual upgrade`, so that you can still go back',
+        'manual activation: do not activate the features of a new release or of a new version of '
+        'your application before `consensual upgrade`, so that you can still go back',
         default=False,
     )
 
@@ -452,7 +452,7 @@ def config_of(flags: Mapping[str, Any], path: Path | None) -> Config:
 def read_file(path: Path) -> dict[str, Any]:
     """Return the settings in a TOML file, by field name.
 
-    Relative paths in the file are relative to its folder. Raises `ConfigError`.
+    Relative paths in the file are relative to its directory. Raises `ConfigError`.
     """
     try:
         text = read_text(path)
@@ -483,8 +483,8 @@ def read_file(path: Path) -> dict[str, Any]:
 
 def _describe(error: tomllib.TOMLDecodeError, text: str) -> str:
     """Return the error's text, with advice if its line has a backslash or look-alike character."""
-    place = re.search(r'at line (\d+)', str(error))
-    line = text.split('\n')[int(place[1]) - 1] if place is not None else text
+    position = re.search(r'at line (\d+)', str(error))
+    line = text.split('\n')[int(position[1]) - 1] if position is not None else text
     if '\\' in line:
         return f'{error}; {BACKSLASH_ADVICE}'
     character = find_untyped(line)

@@ -38,12 +38,12 @@ TIMEOUT = 10.0
 """Default of --timeout: seconds to wait until a majority has all data."""
 
 
-def add_to(actions: Any) -> None:
-    """Add the action to the parser of `storage`."""
-    parser = actions.add_parser(
+def add_to(subcommands: Any) -> None:
+    """Add the subcommand to the parser of `storage`."""
+    parser = subcommands.add_parser(
         'discard',
         help='move the files of a node aside if the other members have all of its data',
-        description='Move the files of a stopped node to a new folder beside them, so that the\n'
+        description='Move the files of a stopped node to a new directory beside them, so that the\n'
         'node can start empty. The files are moved only once a majority of the voters has\n'
         'all data without this node; otherwise the command prints what is missing.',
     )
@@ -78,12 +78,12 @@ async def discard(client: RestClient, options: argparse.Namespace) -> int:
     _read_hard_state(path)  # again: raises if a service manager has started the node meanwhile
     print(printable(_move_aside(path)))
     if url := check.url:  # the node is still a voter: the leader adds it again when it starts empty
-        print(printable(f'Start the node again with the same URL, {url}, and the same folder:'))
+        print(printable(f'Start the node again with the same URL, {url}, and the same directory:'))
         print('the cluster adds it again automatically.')
     else:
         print(
             printable(
-                f'{node_id} is not a voter now. Start it with the same folder and --join URL,'
+                f'{node_id} is not a voter now. Start it with the same directory and --join URL,'
             )
         )
         print('with the URL of a member.')
@@ -92,22 +92,25 @@ async def discard(client: RestClient, options: argparse.Namespace) -> int:
 
 
 def _move_aside(path: Path) -> str:
-    """Move the files to a new folder beside them; return what was moved. Raises `RequestError`."""
+    """Move the files to a new directory beside them; return what was moved.
+
+    Raises `RequestError`.
+    """
     now = datetime.now()  # noqa: DTZ005 - local time, for people
-    folder = path.with_name(f'{path.name}.discarded-{now:%Y%m%d-%H%M%S}')
+    directory = path.with_name(f'{path.name}.discarded-{now:%Y%m%d-%H%M%S}')
     files = _files_of(path)
     try:
-        folder.mkdir(mode=0o700)
+        directory.mkdir(mode=0o700)
         make_private(*files)
         for file in files:
-            file.rename(folder / file.name)
+            file.rename(directory / file.name)
     except OSError as error:
         raise RequestError(
-            f'cannot move all files of {path} to {folder}: {reason(error)}. Keep the files in both '
-            'places, and run the command again',
+            f'cannot move all files of {path} to {directory}: {reason(error)}. Keep the files in '
+            'both places, and run the command again',
             FAILED,
         ) from error
-    return f'moved {", ".join(file.name for file in files)} to {folder}'
+    return f'moved {", ".join(file.name for file in files)} to {directory}'
 
 
 def _files_of(path: Path) -> list[Path]:
@@ -123,10 +126,11 @@ def _read_hard_state(path: Path) -> 'HardState | None':
     """Return the hard state in the file, which names the node and its cluster.
 
     Returns None if the file cannot be read, or if nothing was written to it. Raises `RequestError`
-    if the path is a folder, or if the file is in use, of another program, or in a newer format.
+    if the path is a directory, or if the file is in use, of another application, or in a newer
+    format.
     """
     if path.is_dir():
-        raise RequestError(f'{path} is a folder: pass {path / "node.db"}', MISUSED)
+        raise RequestError(f'{path} is a directory: pass {path / "node.db"}', MISUSED)
     from consensual.storage.sqlite.reader import (  # noqa: PLC0415 - other commands need no SQLite
         Reader,
         open_read_only,
@@ -137,13 +141,13 @@ def _read_hard_state(path: Path) -> 'HardState | None':
             node = Reader(connection, path).node()
     except StorageLocked as error:
         raise RequestError(
-            f'{path} is in use by a node or another program: stop it, then run the command again',
+            f'{path} is in use by a node or another process: stop it, then run the command again',
             FAILED,
         ) from error
     except StorageFailed as error:
-        # An error without a cause from SQLite means a file of another program or in a newer format,
-        # which must stay. It can also mean a missing or empty database: that may have left a
-        # write-ahead log, which can be moved.
+        # An error without a cause from SQLite means a file of another application or in a newer
+        # format, which must stay. It can also mean a missing or empty database: that may have left
+        # a write-ahead log, which can be moved.
         if error.__cause__ is None and path.is_file() and path.stat().st_size:
             raise RequestError(str(error), MISUSED) from error
         return None
@@ -182,7 +186,7 @@ class _DiscardCheck:
     majority has committed the leader's log as it was at the first check, that majority has all of
     these commands. The node itself is down, so no later acknowledgement depends on it.
 
-    node_id: the node whose data are to be discarded.
+    node_id: the node whose data is to be discarded.
     cluster_id: the cluster that the node's file is from; '' if unknown.
     url: set by `update` to the node's URL in the cluster's configuration; '' if the node is not a
         voter, as after a detach.
@@ -198,7 +202,7 @@ class _DiscardCheck:
     def update(self, cluster: Status) -> str:
         """Evaluate the latest status of the cluster.
 
-        Return why the node's data may still be needed, or '' once a majority has them.
+        Return why the node's data may still be needed, or '' once a majority has it.
         """
         statuses = [status for status in cluster['members'] if 'error' not in status]
         if any(id_of(URL(status['url'])) == self._id for status in statuses):
@@ -215,7 +219,7 @@ class _DiscardCheck:
         if not leader['stable']:
             return 'a membership change is in progress'
         urls_of_node = [url for url in leader['voters'] if id_of(URL(url)) == self._id]
-        # The nodes given by --node may be in another cluster, which does not have these data.
+        # The nodes given by --node may be in another cluster, which does not have this data.
         if not urls_of_node and not self._cluster_id:
             return f'{self._id} is not a voter, and the file does not show which cluster it is from'
         self.url = urls_of_node[0].removesuffix('/') if urls_of_node else ''
@@ -229,7 +233,7 @@ class _DiscardCheck:
     ) -> str:
         """Return which voters lack data, or '' if a majority of them has all data.
 
-        statuses: of the members that have replied. A voter that has left for another cluster by
+        statuses: of the members that have responded. A voter that has left for another cluster by
             `solo` does not count: its terms and indexes belong to that cluster.
         """
         voters = leader['voters']
@@ -254,7 +258,7 @@ class _DiscardCheck:
         return '; '.join([f'{count}, which is not a majority', *behind, *self._errors(cluster)])
 
     def _errors(self, cluster: Status) -> Iterator[str]:
-        """Yield why nodes did not reply, except the node of the file, which is stopped."""
+        """Yield why nodes did not respond, except the node of the file, which is stopped."""
         for status in cluster['members']:
             if 'error' in status and id_of(URL(status['url'])) != self._id:
                 yield str(status['error'])

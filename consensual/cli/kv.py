@@ -12,7 +12,7 @@ from consensual.cli.admin import (
     json_argument,
     print_json,
     print_result,
-    run_action_or_query,
+    run_command_or_query,
     warn_of_unapplied_entries,
 )
 from consensual.cli.rest_client import (
@@ -31,32 +31,34 @@ PAGE_LIMIT = 1000
 
 
 def add_to(commands: Any) -> None:
-    """Add the command and its actions to a parser."""
+    """Add the command and its subcommands to a parser."""
     number_of_keys = number_argument('a number of keys')
     text = 'read and write keys of the key-value store'
     kv = commands.add_parser('kv', help=text, description=f'{text.capitalize()}.')
-    actions = kv.add_subparsers(title='actions', required=True, metavar='ACTION')
+    subcommands = kv.add_subparsers(title='actions', required=True, metavar='ACTION')
 
-    parser = _add_action(actions, 'get', 'print the value of a key')
+    parser = _add_subcommand(subcommands, 'get', 'print the value of a key')
     _add_key(parser)
     _add_text(parser)
     parser.add_argument('--version', action='store_true', help='print value and version as JSON')
     _add_local(parser)
     add_options(parser, get)
 
-    parser = _add_action(actions, 'put', 'set the value of a key, and print its new version')
+    parser = _add_subcommand(
+        subcommands, 'put', 'set the value of a key, and print its new version'
+    )
     _add_key(parser)
     _add_value(parser)
     _add_ttl(parser)
     _add_text(parser)
     add_options(parser, put)
 
-    parser = _add_action(actions, 'delete', 'delete a key, and print whether it existed')
+    parser = _add_subcommand(subcommands, 'delete', 'delete a key, and print whether it existed')
     _add_key(parser)
     add_options(parser, delete)
 
-    parser = _add_action(
-        actions, 'cas', 'compare and set: set a value only if the present one is as expected'
+    parser = _add_subcommand(
+        subcommands, 'cas', 'compare and set: set a value only if the present one is as expected'
     )
     _add_key(parser)
     _add_value(parser)
@@ -76,8 +78,8 @@ def add_to(commands: Any) -> None:
     _add_text(parser)
     add_options(parser, cas)
 
-    parser = _add_action(
-        actions, 'range', 'print keys and values, sorted by key, one JSON object per line'
+    parser = _add_subcommand(
+        subcommands, 'range', 'print keys and values, sorted by key, one JSON object per line'
     )
     parser.add_argument(
         'prefix',
@@ -91,8 +93,8 @@ def add_to(commands: Any) -> None:
     _add_local(parser)
     add_options(parser, range_)
 
-    parser = _add_action(
-        actions, 'watch', 'print changes of keys as they happen, one JSON object per line'
+    parser = _add_subcommand(
+        subcommands, 'watch', 'print changes of keys as they happen, one JSON object per line'
     )
     parser.add_argument(
         'prefix',
@@ -105,14 +107,14 @@ def add_to(commands: Any) -> None:
         '--since',
         type=number_argument('a revision', lowest=0),
         metavar='N',
-        help='begin after this revision, the `version` of an earlier change (default: now)',
+        help='start after this revision, the `version` of an earlier change (default: now)',
     )
     parser.add_argument('--limit', type=number_of_keys, metavar='N', help='exit after N changes')
     add_options(parser, watch_)
 
 
-def _add_action(actions: Any, name: str, text: str) -> Any:
-    return actions.add_parser(name, help=text, description=f'{text[0].upper()}{text[1:]}.')
+def _add_subcommand(subcommands: Any, name: str, text: str) -> Any:
+    return subcommands.add_parser(name, help=text, description=f'{text[0].upper()}{text[1:]}.')
 
 
 def _add_key(parser: Any) -> None:
@@ -151,14 +153,14 @@ def _add_local(parser: Any) -> None:
 async def get(client: RestClient, options: argparse.Namespace) -> int:
     """Print the value of a key; return `FAILED` if it does not exist."""
     await warn_of_unapplied_entries(client, options)
-    result = await run_action_or_query(client, options, 'get', {'key': options.key})
+    result = await run_command_or_query(client, options, 'get', {'key': options.key})
     if result is None:
         return FAILED
     if options.version:
         print_json(result)
     elif options.text and isinstance(result['value'], str):
         text = result['value']
-        if sys.stdout.isatty():  # a file or another program gets the exact text
+        if sys.stdout.isatty():  # a file or another process gets the exact text
             text = ''.join(c if c in '\n\t' else printable(c) for c in text)
         print(text)
     else:
@@ -170,7 +172,7 @@ async def put(client: RestClient, options: argparse.Namespace) -> int:
     """Set the value of a key; print its new version."""
     value = _read_value(options.value, options)
     parameters = {'key': options.key, 'value': value} | _ttl_parameter(options)
-    result = await run_action_or_query(client, options, 'put', parameters)
+    result = await run_command_or_query(client, options, 'put', parameters)
     # Another state machine may also have a `put`, with a result of another form.
     has_version = isinstance(result, dict) and 'version' in result
     print_json(result['version'] if has_version else result)
@@ -191,13 +193,13 @@ async def cas(client: RestClient, options: argparse.Namespace) -> int:
         parameters['version'] = options.version
     else:
         parameters['expected'] = None if options.absent else _read_value(options.expected, options)
-    result = await run_action_or_query(client, options, 'cas', parameters)
+    result = await run_command_or_query(client, options, 'cas', parameters)
     print_json(result)
     return DONE if result['succeeded'] else FAILED
 
 
 async def range_(client: RestClient, options: argparse.Namespace) -> int:
-    """Print keys and values. Fetch them in pages, as the size of a reply is limited."""
+    """Print keys and values. Fetch them in pages, as the size of a response is limited."""
     await warn_of_unapplied_entries(client, options)
     after: str = options.after
     remaining: int | None = options.limit
@@ -205,7 +207,7 @@ async def range_(client: RestClient, options: argparse.Namespace) -> int:
         parameters: dict[str, Any] = {'prefix': options.prefix, 'after': after}
         if remaining is not None:
             parameters['limit'] = min(remaining, PAGE_LIMIT)
-        page = await run_action_or_query(client, options, 'range', parameters)
+        page = await run_command_or_query(client, options, 'range', parameters)
         for item in page['items']:
             print_json(item)
         if not page['more'] or not page['items']:  # without items, the next page would be the same

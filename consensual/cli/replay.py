@@ -2,7 +2,8 @@
 
 The core of a node is its Raft logic, without any I/O. A trace has the inputs of one or more cores,
 and digests of their outputs. A replay sends the inputs to new cores, and compares the outputs.
-Each start of a node begins a new life of that node, with a new core.
+A run of a node lasts from one start to its end, and has its own core. Traces and the output call it
+a `life`.
 
 See `consensual.testing.traces.replay` for the replay itself.
 """
@@ -77,7 +78,7 @@ def add_to(commands: Any) -> None:
         help='replay a recorded trace, for debugging',
         description='Replay a recorded trace: send the recorded events to new nodes, print each '
         'event and the state after it, and check that the nodes react as recorded. Log positions '
-        'are printed as index/term. A "life" of a node is the time from one start to its end. Exit '
+        'are printed as index/term. A "life" is one run of a node, from its start to its end. Exit '
         'status: 1 if a node reacts differently, 2 if the trace cannot be replayed.',
     )
     parser.add_argument(
@@ -151,16 +152,16 @@ def read_response() -> str:
     """Return the line that the user enters; 'q' at the end of the input or after Ctrl+C."""
     sys.stdout.flush()
     try:
-        answer = sys.stdin.readline()
+        line = sys.stdin.readline()
     except KeyboardInterrupt:
         return 'q'
-    return answer.strip() if answer else 'q'
+    return line.strip() if line else 'q'
 
 
 class ReplayPrinter:
     """Prints a replay, one line per record.
 
-    summaries: the latest state of each life, by the node's name and the number of the life. Lines
+    summaries: the latest state of each run, by the node's name and the number of the run. Lines
         that are not printed update it, too.
     violations: the texts of the lines at which a core raised an error that shows a bug.
     width: of the column with the names of the nodes.
@@ -211,10 +212,10 @@ class ReplayPrinter:
         """Print a record unless the options exclude it. Add its node's state if that changed."""
         text, record = describe(replayed), replayed.record
         if replayed.state is not None and not isinstance(record, Note):
-            life = record.node, record.life
-            before, summary = self.summaries.get(life), Summary.of(replayed.state)
+            run = record.node, record.life
+            before, summary = self.summaries.get(run), Summary.of(replayed.state)
             if summary != before:
-                self.summaries[life] = summary
+                self.summaries[run] = summary
                 text += f'  =>  {summary.describe(before)}'
         line = f'{replayed.line:6} {record.now:12.3f}  {_name_in(record):{self.width}}'
         line = printable(f'{line}  {text}')
@@ -251,7 +252,7 @@ class ReplayPrinter:
                     print(KEYS, file=sys.stderr)
 
     def print_states(self) -> None:
-        """Print a table with the state of each life of each node."""
+        """Print a table with the state of each run of each node."""
         rows = [COLUMNS]
         for (name, number), core in self.replay.cores.items():
             rows.append((name, str(number), *Summary.of(core.state)))
@@ -293,7 +294,7 @@ class Summary(NamedTuple):
     def describe(self, before: 'Summary | None') -> str:
         """Return the summary as a line; with the members only if they have changed.
 
-        before: the previous summary of the same life, or None.
+        before: the previous summary of the same run, or None.
         """
         text = (
             f'{self.role}, term {self.term}, vote {self.vote}, last {self.last}, '
@@ -319,7 +320,7 @@ def describe(replayed: ReplayedRecord) -> str:
                 return text
             if _is_violation(replayed.error):
                 return f'{text}  !!! {type(replayed.error).__name__}: {replayed.error}'
-            return f'{text}  refused, {type(replayed.error).__name__}: {replayed.error}'
+            return f'{text}  rejected, {type(replayed.error).__name__}: {replayed.error}'
     # The record is an `EffectsTaken`. The effects are the output of a core; they are None if the
     # core raised an error instead.
     if replayed.effects is None:
@@ -436,7 +437,7 @@ def _names(members: Sequence[Member]) -> str:
 
 
 def _name_in(record: Record) -> str:
-    """Return the name of a record's node and, if it was restarted, its life: 'a', then 'a/2'."""
+    """Return the name of a record's node and, if it was restarted, its run: 'a', then 'a/2'."""
     if isinstance(record, Note):
         return ''
     return record.node if record.life == 1 else f'{record.node}/{record.life}'

@@ -34,7 +34,7 @@ DONE, FAILED, MISUSED, UNAVAILABLE, UNKNOWN, FORBIDDEN = range(6)
 
 EXIT_STATUSES = """exit status:
   0  success
-  1  refused, for the reason printed; `kv get`: no such key; `kv cas`: not as expected
+  1  rejected, for the reason printed; `kv get`: no such key; `kv cas`: not as expected
   2  invalid input; nothing was changed
   3  no node could be reached, or there is no leader; nothing was changed, try again
   4  unknown outcome: the change may be made now, later or never; check before you repeat it
@@ -54,7 +54,7 @@ _STATUS_OF_HTTP = {
     401: FORBIDDEN,
     403: FORBIDDEN,
     421: UNAVAILABLE,  # the node is not a member of the cluster
-    502: FAILED,  # a node that is needed for a membership change does not reply
+    502: FAILED,  # a node that is needed for a membership change does not respond
     503: UNAVAILABLE,  # there is no leader, or the node cannot serve requests at present
     504: UNKNOWN,  # the request timed out after it may have been carried out
 }
@@ -154,8 +154,8 @@ class RestClient:
 
         body: sent as JSON, unless None.
         timeout: seconds that the node may take to carry out the request.
-        receive: reads the body of a successful reply that is not JSON, and returns the result. Gets
-            the `aiohttp.ClientResponse`, and raises `ValueError` if the body is not as expected.
+        receive: reads the body of a successful response that is not JSON, and returns the result.
+            Gets the `aiohttp.ClientResponse`, and raises `ValueError` for an unexpected body.
         query: query parameters for the URL. One of them is named `self`, so the parameter `self` of
             this method is positional only.
 
@@ -195,7 +195,7 @@ class RestClient:
         return await self._send(url, method, path, body, timeout=timeout, read=read, query=query)
 
     async def _check_acceptance(self, url: URL, timeout: float) -> None:
-        """Raise `RequestError` if a node refuses the certificate of this client, or needs one.
+        """Raise `RequestError` if a node rejects the certificate of this client, or needs one.
 
         Such a node closes the connection without a response, but only after the first request. If
         that request were a change, its outcome would be unknown. So send a harmless one first.
@@ -207,7 +207,7 @@ class RestClient:
                 break
             except Disconnected:
                 if is_last:
-                    text = f'{url} refuses this client: {explain(NoResponse(), url)}'
+                    text = f'{url} rejects this client: {explain(NoResponse(), url)}'
                     raise RequestError(text, FORBIDDEN) from None
         self._accepting.add(url)
 
@@ -251,18 +251,18 @@ class RestClient:
             text = explain(cause, url) if isinstance(cause, ssl.SSLError) else reason(error)
             raise Unreachable(f'{url} cannot be reached: {text}', UNAVAILABLE) from error
         except TimeoutError:
-            raise _error_without_reply(
-                method, f'{url} did not reply within {timeout + GRACE:g} s'
+            raise _error_without_response(
+                method, f'{url} did not respond within {timeout + GRACE:g} s'
             ) from None
         except (aiohttp.ClientError, OSError) as error:
             # A node with TLS closes a connection without TLS at once.
             is_plain = method == 'GET' and url.scheme == 'http'
             hint = '; does the URL of the node begin with https://?' if is_plain else ''
             text = f'connection to {url} lost: {reason(error)}{hint}'
-            raise _error_without_reply(method, text, Disconnected) from error
+            raise _error_without_response(method, text, Disconnected) from error
         # From `receive` of `ask`. Last, because some errors of aiohttp are `ValueError`s, too.
         except ValueError as error:
-            raise RequestError(f'the reply from {url} is {error}', FAILED) from error
+            raise RequestError(f'the response from {url} is {error}', FAILED) from error
 
 
 def _result(url: URL, method: str, status: int, body: bytes) -> Any:
@@ -270,14 +270,14 @@ def _result(url: URL, method: str, status: int, body: bytes) -> Any:
     # The node may have made a change before a server error, so the outcome is unknown.
     is_unknown = status >= 500 and method != 'GET'
     try:
-        reply = json.loads(body)
-        error, result = reply['error'], reply['result']
+        document = json.loads(body)
+        error, result = document['error'], document['result']
     except (ValueError, LookupError, TypeError):
         # A success status with an unreadable body: the change may have been made, too.
         is_unknown |= status < 300 and method != 'GET'
         text = (
-            f'the reply from {url} (HTTP status {status}) is not from a node: check host and port; '
-            'is there a proxy in between?'
+            f'the response from {url} (HTTP status {status}) is not from a node: check host and '
+            'port; is there a proxy in between?'
         )
         raise RequestError(text, UNKNOWN if is_unknown else FAILED) from None
     if status == 200:
@@ -291,10 +291,10 @@ async def _ignore(response: Any) -> None:
     await response.read()  # so that the connection can be used again
 
 
-def _error_without_reply(
+def _error_without_response(
     method: str, text: str, kind: type[RequestError] = RequestError
 ) -> RequestError:
-    """Return the error for a request that was sent, but got no reply."""
+    """Return the error for a request that was sent, but got no response."""
     if method == 'GET':  # changes nothing
         return kind(text, UNAVAILABLE)
     return kind(f'{text}; a change may still be made: check before you repeat it', UNKNOWN)
@@ -347,8 +347,8 @@ def add_options(
     for name, text in (
         (
             'ca',
-            'certificate of the authority that signed those of the nodes (default: the authorities '
-            'that this system trusts)',
+            'certificate of the CA that signed those of the nodes (default: the CAs that this '
+            'system trusts)',
         ),
         ('cert', 'certificate of this client, for mutual TLS'),
         ('key', 'private key for --tls-cert'),

@@ -64,8 +64,8 @@ def add_to(commands: Any) -> None:
         '--wait',
         type=int,
         metavar='N',
-        help='first wait until the cluster is healthy and has N voters: all members answer, follow '
-        f'the leader and have caught up. Fails after --timeout (default with --wait: '
+        help='first wait until the cluster is healthy and has N voters: all members respond, '
+        'follow the leader and have caught up. Fails after --timeout (default with --wait: '
         f'{WAIT_TIMEOUT:g} s)',
     )
     add_options(parser, show, timeout=TIMEOUT, limit=ATTACH_LIMIT)
@@ -123,14 +123,14 @@ def _summary(cluster: Status) -> str:
         return 'no cluster'
     change = '' if cluster['stable'] else ', membership change in progress'
     leader = 'no leader' if cluster['leader'] is None else f'led by {_name(cluster["leader"])}'
-    # `consensual 1` is the oldest format of messages and data. Show that the cluster still uses it:
+    # `consensual 1` is protocol version 1, the oldest. Show that it is still active (`in_use`):
     # after all nodes were upgraded, the operator has to run `consensual upgrade`.
     is_old = any(each.get('in_use') == 'consensual 1' for each in cluster['members'])
-    release = ', consensual 1 in use' if is_old else ''
+    protocol = ', consensual 1 in use' if is_old else ''
     differ = ', states differ: run `consensual verify`' * any(
         each.get('differing') for each in cluster['members']
     )
-    return printable(f'cluster {cluster["cluster_id"]}, {leader}{change}{release}{differ}')
+    return printable(f'cluster {cluster["cluster_id"]}, {leader}{change}{protocol}{differ}')
 
 
 def _row(status: Status, cluster: Status) -> tuple[str, ...]:

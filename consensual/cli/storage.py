@@ -1,6 +1,6 @@
 """`storage`: inspect and repair the database file of a node, a `SQLiteStorage`.
 
-`readdress` changes the file, and `discard` moves it aside; the other actions only read it. See
+`readdress` changes the file, and `discard` moves it aside; the other subcommands only read it. See
 `consensual.storage` for the format.
 """
 
@@ -45,7 +45,7 @@ class BadInputError(Exception):
 
 
 def add_to(commands: Any) -> None:
-    """Add the command and its actions to a parser."""
+    """Add the command and its subcommands to a parser."""
     parser = commands.add_parser(
         'storage',
         help='inspect or repair the database file of a stopped node',
@@ -53,9 +53,9 @@ def add_to(commands: Any) -> None:
         'its --data-dir. Exit status: 1 if a record is damaged; 2 if the file is in use, or is not '
         'the database of a node.',
     )
-    actions = parser.add_subparsers(title='actions', required=True, metavar='ACTION')
+    subcommands = parser.add_subparsers(title='actions', required=True, metavar='ACTION')
     parsers = {}
-    for action, text in (
+    for subcommand, text in (
         (inspect, 'print a summary: node, cluster, term, vote, log, snapshot and sizes'),
         (verify, 'check all records; print their number, or the first damaged one'),
         (export, 'print the log entries, one JSON object per line'),
@@ -65,15 +65,15 @@ def add_to(commands: Any) -> None:
             'state, but not the membership',
         ),
     ):
-        action_parser = actions.add_parser(
-            action.__name__, help=text, description=f'{text[0].upper()}{text[1:]}.'
+        subparser = subcommands.add_parser(
+            subcommand.__name__, help=text, description=f'{text[0].upper()}{text[1:]}.'
         )
-        action_parser.add_argument(
+        subparser.add_argument(
             'path', metavar='PATH', type=path_argument, help="the node's database file"
         )
-        action_parser.set_defaults(run=run, action=action)
-        parsers[action] = action_parser
-    discard.add_to(actions)
+        subparser.set_defaults(run=run, action=subcommand)
+        parsers[subcommand] = subparser
+    discard.add_to(subcommands)
     parsers[export].add_argument(
         '--from',
         dest='first',
@@ -142,7 +142,7 @@ def reading(path: Path) -> 'Iterator[Reader]':
     try:
         connection = sqlite_reader.open_read_only(path)
     except StorageError as error:
-        hint = f': it is a folder; pass {path / "node.db"}' if path.is_dir() else ''
+        hint = f': it is a directory; pass {path / "node.db"}' if path.is_dir() else ''
         raise BadInputError(f'{error}{hint}') from error
     try:
         yield sqlite_reader.Reader(connection, path)
@@ -204,8 +204,8 @@ def export(options: argparse.Namespace) -> None:
         for index, entry in enumerate(reader.entries(first_index), first_index):
             if last is not None and index > last:
                 break
-            for part in _split(entry) if index >= first else ():
-                line = msgspec.json.encode(entry_to_json(index, part)).decode()
+            for single in _split(entry) if index >= first else ():
+                line = msgspec.json.encode(entry_to_json(index, single)).decode()
                 sys.stdout.buffer.write(f'{printable_json(line, "utf-8")}\n'.encode())
 
 
@@ -219,7 +219,7 @@ def _split(entry: Entry) -> list[Entry]:
 def readdress(options: argparse.Namespace) -> None:
     """Assign the file to a node, with a new incarnation; print what to do next.
 
-    An incarnation is a random id of a node's data. It changes when data are lost, so that the
+    An incarnation is a random id of a node's data. It changes when data is lost, so that the
     cluster does not rely on votes and acknowledgements that the node gave with other data. The file
     may also be assigned to the node that wrote it, when a backup of that node is restored.
     """
@@ -231,7 +231,7 @@ def readdress(options: argparse.Namespace) -> None:
         if old is None:
             raise BadInputError(
                 f'nothing was written to {options.path}, so it has no log to keep: move it aside, '
-                'and start the node with an empty folder'
+                'and start the node with an empty directory'
             )
     from consensual.storage.sqlite.writer import Database  # noqa: PLC0415 - as in `reading`
 
@@ -274,7 +274,7 @@ def _describe_node(hard_state: HardState | None) -> list[tuple[str, str]]:
 
 def _membership(hard_state: HardState) -> str:
     if hard_state.awaits_readmission:
-        return 'no; the data are out of date, and the node waits until its cluster adds it again'
+        return 'no; the data is out of date, and the node waits until its cluster adds it again'
     return 'yes' if hard_state.is_attached else 'no'
 
 

@@ -1,6 +1,9 @@
-"""Makes text safe to print, because text from a node must not control the terminal.
+"""Text to and from the user: safe output, progress, and checks of options and files.
 
-Also shows the progress of long work.
+Output is escaped, because text from a node must not control the terminal.
+
+Input is checked, because editors, websites and word processors change text: they add a byte order
+mark, save it as UTF-16, and replace quotes and spaces by others that look the same.
 """
 
 import argparse
@@ -75,10 +78,7 @@ def progress(describe: Callable[[], str]) -> Iterator[None]:
         thread.join()
 
 
-# Reads and checks text that people wrote, in options and in files.
-#
-# Editors, web pages and word processors change text: they add a byte order mark, save it as UTF-16,
-# and replace quotes and spaces by others that look the same.
+# Input: options and files.
 
 
 T = TypeVar('T')
@@ -145,21 +145,21 @@ def typed(text: str) -> str:
     return text
 
 
-def path_of(text: str | Path, folder: Path = Path()) -> Path:
-    """Return the path that a user means. `~` is the home folder.
+def path_of(text: str | Path, directory: Path = Path()) -> Path:
+    """Return the path that a user means. `~` is the home directory.
 
-    folder: relative paths are relative to it.
+    directory: relative paths are relative to it.
 
-    A path that exists is not changed: with earlier releases, a node could have its data in a folder
-    with the name `~`. Any other path raises `ValueError` if it has a control character.
+    A path that exists is not changed: with earlier releases, a node could have its data in a
+    directory named `~`. Any other path raises `ValueError` if it has a control character.
     """
-    path = folder / text
+    path = directory / text
     if _exists(path):
         return path
     if any(unicodedata.category(character) == 'Cc' for character in str(text)):
         raise ValueError(f'the path {str(text)!r} contains a control character; {BACKSLASH_ADVICE}')
     with suppress(RuntimeError):  # there is no such user
-        return folder / Path(text).expanduser()
+        return directory / Path(text).expanduser()
     return path
 
 

@@ -1,4 +1,7 @@
-"""The toy cluster of `demo` and `demo --web`: real nodes in one process, on a simulated network."""
+"""The toy cluster of `demo` and `demo --web`: real nodes in one process, on a simulated network.
+
+Each node can be killed and restarted.
+"""
 
 import asyncio
 from collections.abc import Mapping
@@ -9,8 +12,6 @@ from consensual.cli.demo.network import Network, WireReceiver, WireSender, url_o
 from consensual.raft import Node, NodeStatus, Processor
 from consensual.raft.errors import NodeStopped
 from consensual.storage import MemoryStorage
-
-# A node of the toy cluster, which can be killed and restarted.
 
 
 class Journal:
@@ -24,7 +25,7 @@ class Journal:
 
     @property
     def processors(self) -> Mapping[str, Processor]:
-        """The only action, `append`."""
+        """The only command handler, `append`."""
         return {'append': self.commands.append}
 
     def reset(self) -> None:
@@ -35,7 +36,7 @@ class Journal:
 class Replica:
     """A node with its disk. It is down at first; each start creates a new `Node`.
 
-    disk: the node's data, which are kept while it is down.
+    disk: the node's data, which is kept while it is down.
     journal: the state machine. A restarted node fills a new one from its log.
     """
 
@@ -87,7 +88,7 @@ class Replica:
         node, self._node = self.node, None
         self._receiver.stop()
         self._sender.crash()
-        self.disk = self.disk.copy_after_crash()  # the killed node can no longer change these data
+        self.disk = self.disk.copy_after_crash()  # the killed node can no longer change this data
         self._shutdowns.append(asyncio.create_task(node.stop()))
 
     async def close(self) -> None:
@@ -95,9 +96,6 @@ class Replica:
         if self._node is not None:
             self.kill()
         await asyncio.gather(*self._shutdowns)
-
-
-# The toy cluster of `demo` and `demo --web`: real nodes in one process, on a simulated network.
 
 
 class ToyCluster:
@@ -110,7 +108,7 @@ class ToyCluster:
     """
 
     def __init__(self, size: int, heartbeat: float) -> None:
-        self.network = Network(Random())  # noqa: S311 - no secret is drawn from it
+        self.network = Network(Random())  # noqa: S311 - it generates no secret
         self.replicas: dict[str, Replica] = {}
         self._heartbeat = heartbeat
         for _ in range(size):

@@ -214,6 +214,6 @@ def _is_yes(reply: Any) -> bool:
     """Return whether a reply is positive.
 
     Replies about votes have the field `granted`, and those to AppendEntries have `success`. Any
-    other reply is positive unless it has the `reason` of a refusal.
+    other reply is positive unless it has the `reason` of a rejection.
     """
     return reply.get('granted', reply.get('success', 'reason' not in reply)) is True

@@ -1,6 +1,7 @@
 """The run of the demo: replicate lines while nodes fail, join and leave, and check the result.
 
-Uses only the public API of the library. See `live` for the display in a terminal.
+The lines come from a text file. Uses only the public API of the library. See `live` for the display
+in a terminal.
 """
 
 import asyncio
@@ -100,10 +101,10 @@ class Demo:
             await self.cancel(self.writers)  # only has an effect after an error
         self.pace = None
         self.print_event(f'{self.next_line} lines so far; the rest at full speed')
-        begin, first_line = time.monotonic(), self.next_line
+        start, first_line = time.monotonic(), self.next_line
         progress = asyncio.create_task(self.show_progress())
         await asyncio.gather(*(self.write(len(self.lines)) for _ in range(8 * WRITERS)))
-        elapsed = time.monotonic() - begin
+        elapsed = time.monotonic() - start
         await self.cancel(progress)
         await self.settle()
         return (len(self.lines) - first_line) / elapsed
@@ -159,9 +160,9 @@ class Demo:
         await asyncio.sleep(0.5)
 
         leader = await cluster.next_leader()
-        begin = time.monotonic()
+        start = time.monotonic()
         await leader.node.operations.transfer_leadership()
-        self.failovers.append(('leadership transferred', time.monotonic() - begin))
+        self.failovers.append(('leadership transferred', time.monotonic() - start))
         new_leader = await cluster.next_leader(leader)
         self.print_event(f'{leader.name} transferred leadership to {new_leader.name}')
 
@@ -176,13 +177,13 @@ class Demo:
 
     async def time_failover(self, cause: str, old_leader: Replica) -> None:
         """Wait until another node leads and a further line is acknowledged; record the time."""
-        begin = time.monotonic()
+        start = time.monotonic()
         new_leader = await self.cluster.next_leader(old_leader)
         count = len(self.acknowledged)
         # If the writers are done, no further line will be acknowledged.
         while len(self.acknowledged) == count and not self.writers.done():
             await asyncio.sleep(HEARTBEAT / 10)
-        elapsed = time.monotonic() - begin
+        elapsed = time.monotonic() - start
         self.failovers.append((cause, elapsed))
         self.print_event(
             f'{new_leader.name} leads term {new_leader.node.status.term}, after {elapsed:.2f} s'
@@ -264,7 +265,7 @@ def digest(commands: list[Any]) -> str:
     return hashlib.sha256(text.encode()).hexdigest()[:16]
 
 
-# Reads and checks the text file that the demo replicates.
+# The input file.
 
 
 LINE_LIMIT = 1_000_000

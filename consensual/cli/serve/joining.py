@@ -1,8 +1,10 @@
 """How a node of `serve` without data gets into a cluster, by `solo`, `join` or `restore`.
 
-With these settings, the node does what an operator would do: it asks the other nodes by REST, with
+With these settings, the node does what an operator would do: it calls the other nodes by REST, with
 the operator token. So it can join a cluster whose members have never heard of it. With `peers`
 alone, nothing here is needed: the nodes form their cluster themselves; see `raft.core.bootstrap`.
+
+While the node cannot serve, it logs reminders: what it waits for, and what to do.
 """
 
 import asyncio
@@ -19,9 +21,6 @@ from consensual.cli.rest_client import UNAVAILABLE, RequestError, RestClient
 from consensual.raft import Node, NodeStatus, Stored
 from consensual.raft.errors import ConsensualError, StorageError
 from consensual.raft.validation import address_of, id_of, peers_of
-
-# What `serve` logs while a node cannot serve: what it waits for, and what to do.
-
 
 FIRST_REMINDER, REMINDER = 3.0, 60.0
 """Seconds until the first reminder of a node that cannot serve, and between reminders."""
@@ -51,14 +50,13 @@ async def remind_while_unavailable(node: Node) -> None:
                 '%(url)s has no data and is not in a cluster. If it was a member and lost its '
                 'data, wait: the cluster adds it again once a majority of the voters runs, not '
                 'counting this node (in a cluster of two, see "Disaster recovery" in the '
-                'manual). If it is '
-                'new, restart it with --peers and the URLs of all nodes, or run "consensual attach '
-                '%(url)s --node MEMBER"',
+                'manual). If it is new, restart it with --peers and the URLs of all nodes, or run '
+                '"consensual attach %(url)s --node MEMBER"',
                 {'url': node.url},
             )
         elif status.awaits_readmission:  # it may have lost its latest writes
             logger.warning(
-                'the data of %(url)s are out of date, so it does not serve requests. The cluster '
+                'the data of %(url)s is out of date, so it does not serve requests. The cluster '
                 'adds it again once a majority of the voters runs, not counting this node (in a '
                 'cluster of two, see "Disaster recovery" in the manual)',
                 {'url': node.url},
@@ -84,11 +82,8 @@ def _url_with_other_scheme(status: NodeStatus) -> URL | None:
     return None
 
 
-# How a node of `serve` without data gets into a cluster, by `solo`, `join` or `restore`.
-
-
 JOIN_TIMEOUT, JOIN_PAUSE = 30.0, 0.5
-"""Seconds to wait for the reply to an attach request, and before the next request."""
+"""Seconds to wait for the response to an attach request, and before the next request."""
 
 READMISSION_HEARTBEATS = 30
 """Heartbeats that an empty node without `join` or `peers` waits before it restores a backup.
@@ -113,7 +108,7 @@ async def read_backup_to_restore(node: Node, config: Config) -> Stored | None:
     if not _is_empty(node):
         logger.info('%s has data, so it does not restore %s', config.url, config.restore)
         return None
-    if not _begins_cluster(config):
+    if not _bootstraps_cluster(config):
         return None
     logger.info('%s reads the backup %s', config.url, config.restore)
     try:
@@ -133,13 +128,13 @@ async def join_or_create_cluster(
     context: SSLContext | None,
     backup: Stored | None,
 ) -> None:
-    """Create or join a cluster if the node has no data; then log `reminders` until cancelled.
+    """Create or join a cluster if the node has no data; then log reminders until cancelled.
 
     The settings `solo`, `join` and `restore` have no effect on a node with data: it continues in
     its cluster.
 
     context: for connections to other nodes, if they use TLS.
-    backup: the data with which a new cluster begins; None for an empty cluster.
+    backup: the data with which a new cluster starts; None for an empty cluster.
     """
     others = config.join
     # Without `restore`, the node itself uses `peers`.
@@ -149,7 +144,7 @@ async def join_or_create_cluster(
         # Only operators may attach nodes. Without an operator token, the client token is enough.
         token = secrets.client if secrets.operator is None else secrets.operator
         async with RestClient(others, token=token, context=context) as client:
-            if _begins_cluster(config) and not await _ask_whether_cluster_exists(node, client):
+            if _bootstraps_cluster(config) and not await _poll_for_cluster(node, client):
                 await _create_cluster(node, backup)
             else:
                 await join(node, client)
@@ -166,7 +161,7 @@ async def join_or_create_cluster(
     await remind_while_unavailable(node)
 
 
-def _begins_cluster(config: Config) -> bool:
+def _bootstraps_cluster(config: Config) -> bool:
     """Return whether this node, if it is empty, may create a cluster by `solo` or `restore`.
 
     If all peers have the same backup, only one of them may restore it: the one with the lowest id.
@@ -207,8 +202,8 @@ async def _is_added_again(node: Node, seconds: float) -> bool:
     return False
 
 
-async def _ask_whether_cluster_exists(node: Node, client: RestClient) -> bool:
-    """Ask the other nodes until all of them reply; return whether one of them is in a cluster.
+async def _poll_for_cluster(node: Node, client: RestClient) -> bool:
+    """Poll the other nodes until all of them respond; return whether one of them is in a cluster.
 
     Without this check, the node that created the cluster could create a second one: if it loses its
     data and starts again with --solo, it must join the others instead. Also return True once this
@@ -237,11 +232,11 @@ async def _ask_whether_cluster_exists(node: Node, client: RestClient) -> bool:
 
 
 async def join(node: Node, client: RestClient) -> None:
-    """Ask the members to attach this node, and retry until it is a voter.
+    """Request that the members attach this node, and retry until it is a voter.
 
-    The members get a long timeout, as copying a large state takes time. This node waits for the
-    reply for a shorter time: once the members have added it as a learner, which receives the state
-    but does not vote yet, its own status shows when it becomes a voter.
+    The members get a long timeout, as transferring a large state takes time. This node waits for
+    the response for a shorter time: once the members have added it as a learner, which receives the
+    state but does not vote yet, its own status shows when it becomes a voter.
     """
     last_warning = ''
     while node.url not in node.status.voters or not node.status.stable:
@@ -256,10 +251,10 @@ async def join(node: Node, client: RestClient) -> None:
 
 
 async def _request_attachment(node: Node, client: RestClient) -> None:
-    """Ask the first node that is a member to attach this one. Raises `RequestError`.
+    """Send an attach request to the first node that is a member. Raises `RequestError`.
 
-    If a node is not a member, ask the next one: two new nodes that asked only each other would
-    never join. Also ask the next one after a timeout: a member that is cut off does not reply.
+    If a node is not a member, try the next one: two new nodes that tried only each other would
+    never join. Also try the next one after a timeout: a member that is cut off does not respond.
     """
     errors = []
     for url in client.urls:
@@ -270,7 +265,7 @@ async def _request_attachment(node: Node, client: RestClient) -> None:
         except TimeoutError:
             if node.status.role != 'detached':  # the members are attaching this node
                 return
-            errors.append(f'{url} has not replied within {JOIN_TIMEOUT:g} s')
+            errors.append(f'{url} has not responded within {JOIN_TIMEOUT:g} s')
         except RequestError as error:
             if error.status != UNAVAILABLE:
                 raise

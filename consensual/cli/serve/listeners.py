@@ -1,4 +1,4 @@
-"""The ports of `serve`: one for HTTP, and one for gRPC if the setting `grpc` is given."""
+"""The listeners of `serve`: one for HTTP, and one for gRPC if the setting `grpc` is given."""
 
 import errno
 import os
@@ -18,8 +18,8 @@ if TYPE_CHECKING:
 
 def load_grpc() -> None:
     """Import what the setting `grpc` needs. Raises `ConfigError` if a package is missing."""
-    # A node forks to copy a large state. With its default settings, grpcio would stop its threads
-    # for each fork, start them again in the child, and write warnings. The child needs no gRPC.
+    # A node forks to capture a large state. By default, grpcio would stop its threads for each
+    # fork, start them again in the child, and write warnings. The child needs no gRPC.
     os.environ.setdefault('GRPC_ENABLE_FORK_SUPPORT', '0')
     os.environ.setdefault('GRPC_VERBOSITY', 'ERROR')
     try:
@@ -30,7 +30,7 @@ def load_grpc() -> None:
         ) from error
 
 
-class Ports:
+class Listeners:
     """The servers of one node.
 
     receiver: the server for HTTP.
@@ -90,7 +90,7 @@ class Ports:
             raise
 
     async def drain(self, timeout: float) -> None:
-        """Refuse new requests, and wait up to `timeout` seconds for those in progress."""
+        """Reject new requests, and wait up to `timeout` seconds for those in progress."""
         await gather(*(each.drain(timeout) for each in (self._receiver, self._grpc) if each))
 
     async def close(self) -> None:

@@ -17,7 +17,7 @@ BURST, PERIOD = 5, 30.0
 
 SIMILAR_LIMIT = 100
 """Maximum number of different messages that one logging call in this package writes in `PERIOD`
-seconds, such as those about refused commands. Further messages share one counter."""
+seconds, such as those about rejected commands. Further messages share one counter."""
 
 COUNTER_LIMIT = 1000
 """Maximum number of different messages that are counted at a time, to limit the use of memory."""
@@ -77,8 +77,8 @@ class _Counter:
     # because its traceback could keep large objects alive.
     fields: dict[str, object]
     text: str
-    place: tuple[str, int]  # the line of code that has logged the message
-    begin: float  # the time of the first occurrence
+    call_site: tuple[str, int]  # the line of code that has logged the message
+    start: float  # the time of the first occurrence
     count: int = 0
 
 
@@ -91,9 +91,9 @@ class CountingHandler(logging.StreamHandler[TextIO]):
 
     def __init__(self, stream: TextIO) -> None:
         super().__init__(stream)
-        # By logger and text; the counter that began first comes first.
+        # By logger and text; the counter that started first comes first.
         self._counters: OrderedDict[tuple[str, str], _Counter] = OrderedDict()
-        self._counters_by_place: Counter[tuple[str, int]] = Counter()
+        self._counters_by_call_site: Counter[tuple[str, int]] = Counter()
 
     def emit(self, record: logging.LogRecord) -> None:
         """Write a record, or count it."""
@@ -104,12 +104,12 @@ class CountingHandler(logging.StreamHandler[TextIO]):
         now = monotonic()
         while self._counters:
             oldest = next(iter(self._counters.values()))
-            if now - oldest.begin < PERIOD and len(self._counters) < COUNTER_LIMIT:
+            if now - oldest.start < PERIOD and len(self._counters) < COUNTER_LIMIT:
                 break
             self._counters.popitem(last=False)
-            self._counters_by_place[oldest.place] -= 1
+            self._counters_by_call_site[oldest.call_site] -= 1
             if oldest.count > BURST:  # otherwise all of its occurrences were written
-                seconds = min(PERIOD, now - oldest.begin)
+                seconds = min(PERIOD, now - oldest.start)
                 total = f'{oldest.text} ({oldest.count} times in {seconds:.3g} s)'
                 super().emit(logging.makeLogRecord({**oldest.fields, 'msg': total}))
         counter = self._find_counter(record, text, now)
@@ -124,12 +124,12 @@ class CountingHandler(logging.StreamHandler[TextIO]):
         new = _Counter(fields, text, (record.pathname, record.lineno), now)
         key = record.name, text
         may_be_full = key not in self._counters and record.pathname.startswith(FOLDER)
-        if may_be_full and self._counters_by_place[new.place] >= SIMILAR_LIMIT:
+        if may_be_full and self._counters_by_call_site[new.call_site] >= SIMILAR_LIMIT:
             new.text = f'messages like this one: {text}'
             key = record.pathname, str(record.lineno)
         if key not in self._counters:
             self._counters[key] = new
-            self._counters_by_place[new.place] += 1
+            self._counters_by_call_site[new.call_site] += 1
         return self._counters[key]
 
 

@@ -1,5 +1,8 @@
 """`serve`: run one node of a cluster as a process, and shut it down gracefully.
 
+Before the node starts, `serve` creates the state machine from the setting `state-machine`, and
+raises the limit of open files (`ulimit -n`), which also limits the connections of a node.
+
 See `config` for the settings, `joining` for how a node without data gets into a cluster, and
 `consensual.http` for the network.
 """
@@ -36,7 +39,7 @@ from consensual.cli.rest_client import (
     reason,
 )
 from consensual.cli.serve.joining import join_or_create_cluster, read_backup_to_restore
-from consensual.cli.serve.listeners import Ports, describe_insecure, load_grpc
+from consensual.cli.serve.listeners import Listeners, describe_insecure, load_grpc
 from consensual.cli.serve.logs import protect_streams, set_up_logging
 from consensual.cli.terminal import path_argument
 from consensual.objects.cluster import file_name
@@ -44,14 +47,12 @@ from consensual.raft import Node, Sender
 from consensual.raft.errors import ConsensualError, StorageError
 from consensual.raft.regular_verification import verify_regularly
 
-# Creates the state machine of `serve` from the setting `state-machine`.
-
 
 def load_state_machine(name: str) -> Any:
     """Return a new state machine from the factory `MODULE:FACTORY`. Raises `ConfigError`.
 
-    A state machine has `processors`. If the factory returns an object without them, that object
-    must have `@command` methods, as for `Cluster`, and is wrapped in an `ObjectMachine`.
+    A state machine has command handlers, its `processors`. An object without them must have
+    `@command` methods, as for `Cluster`, and is wrapped in an `ObjectMachine`.
 
     Does not catch exceptions of the factory itself.
     """
@@ -62,7 +63,8 @@ def load_state_machine(name: str) -> Any:
         found: Any = importlib.import_module(module_name)
     except ImportError as error:
         raise ConfigError(
-            f'cannot import {module_name} for state-machine: {error}; is its folder in PYTHONPATH?'
+            f'cannot import {module_name} for state-machine: {error}; is its directory in '
+            'PYTHONPATH?'
         ) from error
     for part in factory_name.split('.'):  # the factory may be an attribute of a class
         found = getattr(found, part, None)
@@ -90,9 +92,6 @@ def load_state_machine(name: str) -> Any:
         ) from error
 
 
-# The limit of open files (`ulimit -n`), which also limits the connections of a node.
-
-
 MACOS_LIMIT = 10_240
 """The highest soft limit that macOS accepts if there is no hard limit. See `OPEN_MAX` in its manual
 page setrlimit(2)."""
@@ -101,7 +100,7 @@ page setrlimit(2)."""
 def raise_file_limit() -> None:
     """Raise the soft limit of this process to the hard one. Does nothing on Windows.
 
-    Many systems start programs with a soft limit of 1,024, because select(2) cannot handle more
+    Many systems start processes with a soft limit of 1,024, because select(2) cannot handle more
     files. asyncio does not use select(2) on these systems. See systemd.exec(5), `LimitNOFILE=`.
     """
     try:
@@ -113,17 +112,14 @@ def raise_file_limit() -> None:
         return
     try:
         resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-    except (ValueError, OSError):  # macOS refuses an unlimited soft limit
+    except (ValueError, OSError):  # macOS rejects an unlimited soft limit
         if soft < MACOS_LIMIT:
             with suppress(ValueError, OSError):  # the node also runs with the present limit
                 resource.setrlimit(resource.RLIMIT_NOFILE, (MACOS_LIMIT, hard))
 
 
-# `serve`: run one node of a cluster as a process, and shut it down gracefully.
-
-
 DATABASE_NAME = 'node.db'
-"""Name of the database file in the data folder."""
+"""Name of the database file in the data directory."""
 
 DRAIN_TIMEOUT, MIN_DRAIN_TIMEOUT = 2.0, 1.0
 """At shutdown, the transfer of leadership and then the requests in progress share `DRAIN_TIMEOUT`
@@ -131,7 +127,7 @@ seconds. After a slow transfer, the requests still get `MIN_DRAIN_TIMEOUT` secon
 
 CLOSE_TIMEOUT = 1.5
 """Seconds to close connections after the drain. So a process ends within 5 s of the signal, even if
-clients and other nodes do not answer any more."""
+clients and other nodes do not respond any more."""
 
 logger = logging.getLogger('consensual')
 
@@ -153,7 +149,7 @@ def add_to(commands: Any) -> None:
         type=path_argument,
         metavar='FILE.toml',
         help='TOML file with these settings, such as data-dir = "data"; options override it. '
-        'Relative paths in the file are relative to its folder',
+        'Relative paths in the file are relative to its directory',
     )
     parser.set_defaults(run=run)
 
@@ -161,12 +157,12 @@ def add_to(commands: Any) -> None:
 def find_database(config: Config) -> Path:
     """Return the path of the node's database file.
 
-    A program that ran a `Cluster` with this URL and folder has named its file after the URL. If
-    only that file exists, `serve` continues with it.
+    An application that ran a `Cluster` with this URL and directory has named its file after the
+    URL. If only that file exists, `serve` continues with it.
     """
-    file, file_of_program = config.data_dir / DATABASE_NAME, config.data_dir / file_name(config.url)
+    file, embedded_file = config.data_dir / DATABASE_NAME, config.data_dir / file_name(config.url)
     # A link counts even without its target, whose disk may not be mounted.
-    return file_of_program if lexists(file_of_program) and not lexists(file) else file
+    return embedded_file if lexists(embedded_file) and not lexists(file) else file
 
 
 def run(options: argparse.Namespace) -> int:
@@ -203,7 +199,7 @@ async def serve(config: Config, secrets: Secrets, machine: Any) -> int:
     """Run a node until a signal arrives or the node fails; return the exit status.
 
     Raises `ConfigError` if a setting cannot be used, for example because the address is in use or
-    the folder cannot be created, and the errors of `Node.start`.
+    the directory cannot be created, and the errors of `Node.start`.
     """
     from consensual.http.receiver import assemble  # noqa: PLC0415 - needs aiohttp, an extra
     from consensual.objects.preparation import keep_prepared  # noqa: PLC0415 - not for other commands
@@ -217,8 +213,8 @@ async def serve(config: Config, secrets: Secrets, machine: Any) -> int:
             config.data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
         except OSError as error:
             raise ConfigError(
-                f'cannot create the folder {config.data_dir} for data-dir: {reason(error)}; choose '
-                'another folder'
+                f'cannot create the directory {config.data_dir} for data-dir: {reason(error)}; '
+                'choose another directory'
             ) from error
         return Node.from_url(
             url,
@@ -226,7 +222,7 @@ async def serve(config: Config, secrets: Secrets, machine: Any) -> int:
             state_machine=machine,
             storage=SQLiteStorage(find_database(config)),
             heartbeat=config.heartbeat,
-            # An empty cluster must not be founded while the backup waits to be restored.
+            # An empty cluster must not be bootstrapped while the backup waits to be restored.
             peers=config.peers if config.restore is None else (),
             changes=config.changes,
             hold=config.hold,
@@ -247,16 +243,16 @@ async def serve(config: Config, secrets: Secrets, machine: Any) -> int:
         allowed_hosts=config.allow_host,
         insecure=config.insecure,
     )
-    # Read the TLS files now. When the node asks to join, they may have been replaced or removed.
+    # Read the TLS files now. By the time the node joins, they may have been replaced or removed.
     context = config.tls.client_context() if config.tls else None
-    ports = Ports(node, receiver, config, secrets)
+    listeners = Listeners(node, receiver, config, secrets)
     async with sender, node:
         backup = await read_backup_to_restore(node, config)
-        # Most objects of the program and its state live as long as the process. Without this, the
-        # garbage collector would look at all of them again and again, and stop the loop meanwhile.
+        # Most objects of the application and its state live as long as the process. Without this,
+        # the garbage collector would look at them again and again, and stop the loop meanwhile.
         gc.collect()
         gc.freeze()
-        await ports.open()
+        await listeners.open()
         is_started.set()
         logger.info('serving %s on %s:%s, data in %s', config.url, host, port, config.data_dir)
         if config.grpc is not None:
@@ -275,7 +271,7 @@ async def serve(config: Config, secrets: Secrets, machine: Any) -> int:
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
-            await _shut_down(node, ports)
+            await _shut_down(node, listeners)
     failure = node.status.failure
     if failure is not None:
         logger.error('%s has failed: %s', config.url, failure)
@@ -324,7 +320,7 @@ async def _wait_until_stopped(node: Node) -> None:
         pass
 
 
-async def _shut_down(node: Node, ports: Ports) -> None:
+async def _shut_down(node: Node, listeners: Listeners) -> None:
     """Transfer leadership, finish the requests in progress, then stop the node.
 
     With a new leader, requests in progress can still succeed.
@@ -333,8 +329,8 @@ async def _shut_down(node: Node, ports: Ports) -> None:
     end, status = loop.time() + DRAIN_TIMEOUT, node.status
     if status.role == 'leader' and len(status.voters) > 1:
         await node.transfer_leadership()  # if it fails, `stop` tries again and logs the reason
-    await ports.drain(max(end - loop.time(), MIN_DRAIN_TIMEOUT))
+    await listeners.drain(max(end - loop.time(), MIN_DRAIN_TIMEOUT))
     await node.stop()
     with suppress(TimeoutError):  # the end of the process closes the rest
         async with asyncio.timeout(CLOSE_TIMEOUT):
-            await ports.close()
+            await listeners.close()

@@ -67,7 +67,7 @@ def test_every_command_has_help(command: str, capsys: Output) -> None:
         ('kv get', 2, 'arguments are required: KEY'),
         ('attach', 2, 'arguments are required: URL'),
         ('call add {', 2, "'{' is not valid JSON"),
-        (f'{SERVE} file', 2, 'the folder file for data-dir: File exists; choose another'),
+        (f'{SERVE} file', 2, 'the directory file for data-dir: File exists; choose another'),
         (f'{SERVE} file/a', 2, 'file/a for data-dir: Not a directory; choose another'),
         # Without the check, the missing backup would end the command before it listens.
         (f'{SERVE} data --bind 0.0.0.0:0 --restore none', 2, 'Set insecure only if the network is'),

@@ -424,5 +424,5 @@ async def test_solo_on_a_node_with_old_data_asks_for_confirmation(
     async with nodes_served(1, storage=SQLiteStorage(tmp_path / 'node.db')) as (node,):
         await node.start()
         assert await consensual('solo', '--node', node.url) == 2
-        assert 'are out of date' in capsys.readouterr().err
+        assert 'is out of date' in capsys.readouterr().err
         assert node.status.role == 'detached'

@@ -110,7 +110,7 @@ async def test_timeout_is_reported_with_an_unknown_outcome(capsys: Output) -> No
         command = 'kv', 'put', '--node', url, '--timeout', '0.1', 'k', '1'
         assert await consensual(*command) == UNKNOWN
         is_over.set()
-    assert 'did not reply within' in capsys.readouterr().err
+    assert 'did not respond within' in capsys.readouterr().err
 
 
 class UnexpectedResults:

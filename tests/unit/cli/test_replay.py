@@ -253,7 +253,7 @@ def test_refused_event_is_not_shown_as_a_violation(tmp_path: Path, capsys: Outpu
     core.take_effects(1.0)
     lines = replay(trace, tmp_path, capsys)
     assert lines[1].endswith(
-        'a  leave requested  refused, NotMember: a is not a member of a cluster'
+        'a  leave requested  rejected, NotMember: a is not a member of a cluster'
     )
     assert 'VIOLATION' not in '\n'.join(lines)
 

@@ -37,13 +37,13 @@ def test_sigint_ends_a_command_that_waits_for_its_token(tmp_path: Path) -> None:
 WITHOUT_KEY = """
 import os, sys
 from consensual.cli import main
-from consensual.cli.serve.listeners import Ports
+from consensual.cli.serve.listeners import Listeners
 
-async def open_without_key(self, open=Ports.open):
+async def open_without_key(self, open=Listeners.open):
     os.remove('key.pem')
     await open(self)
 
-Ports.open = open_without_key
+Listeners.open = open_without_key
 sys.exit(main(sys.argv[1:]))
 """
 

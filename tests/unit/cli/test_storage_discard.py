@@ -200,7 +200,7 @@ async def test_files_of_a_former_member_can_be_moved(tmp_path: Path, capsys: Out
         assert {'node.db', 'node.db-wal'} <= {*files_beside(path)}
         path.write_bytes(content)
         assert await discard(path, '--node', urls[0]) == 0
-    assert 'Start it with the same folder and --join URL' in capsys.readouterr().out
+    assert 'Start it with the same directory and --join URL' in capsys.readouterr().out
 
 
 async def test_files_are_kept_when_no_member_answers(tmp_path: Path, capsys: Output) -> None:
@@ -271,7 +271,7 @@ async def test_folder_and_file_of_another_program_are_refused(
     with closing(sqlite3.connect(foreign)) as connection:
         connection.execute('CREATE TABLE t (x)')
     async with serve_statuses(LEADER, {}, dead=dead) as urls:
-        for wrong, reason in ((tmp_path, f'folder: pass {path}'), (foreign, 'another program')):
+        for wrong, reason in ((tmp_path, f'directory: pass {path}'), (foreign, 'another program')):
             assert await discard(wrong, '--node', urls[0], '--url', dead) == 2
             assert reason in capsys.readouterr().err
             assert wrong.exists()

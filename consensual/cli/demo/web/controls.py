@@ -1,7 +1,8 @@
 """Carries out the orders of the page in a toy cluster, and reports what happens as events.
 
-An order is a user's request such as "cut off S1". See `orders` for all of them, and `server` for
-the connection to the page.
+An order is a user's request, sent as a JSON object such as `{"do": "cut", "node": "S1"}`. Its field
+`do` selects the class: see `Order` for all of them, and `Controls` for their effects. See `server`
+for the connection to the page.
 """
 
 import asyncio
@@ -17,11 +18,6 @@ from consensual.cli.demo.cluster import Replica, ToyCluster
 from consensual.cli.demo.network import LATENCY_LIMIT, LOSS_LIMIT
 from consensual.cli.demo.web.events import Events, describe_changes
 from consensual.raft import ConsensualError, NodeStatus
-
-# The orders that the page of `demo --web` can send. See `Controls` for their effects.
-#
-# An order is a JSON object such as `{"do": "cut", "node": "S1"}`. Its field `do` selects the class.
-
 
 TEXT_LIMIT = 24
 """Maximum length of a command, in characters."""
@@ -93,9 +89,6 @@ Order = Enqueue | Cut | Heal | Kill | Restart | Attach | Detach | Tune
 
 decode_order = msgspec.json.Decoder(Order).decode
 """Return the order in a request body. Raises `msgspec.DecodeError`."""
-
-
-# Carries out the orders of the page in a toy cluster, and reports what happens as events.
 
 
 HEARTBEAT = 0.3
@@ -266,7 +259,7 @@ class Controls:
         task = asyncio.create_task(self._report_outcome(description, success, call))
         self._calls.add(task)
         task.add_done_callback(self._calls.discard)
-        task.add_done_callback(lambda _: call.close())  # if it was cancelled before it began
+        task.add_done_callback(lambda _: call.close())  # if it was cancelled before it started
 
     async def _report_outcome(
         self, description: str, success: str, call: Coroutine[Any, Any, Any]

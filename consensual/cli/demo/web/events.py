@@ -1,4 +1,7 @@
-"""The list of events on the page of `demo --web`, such as "S1 is the leader of term 2"."""
+"""The list of events on the page of `demo --web`, such as "S1 is the leader of term 2".
+
+Changes of a node's status become events, too: see `describe_changes`.
+"""
 
 import asyncio
 from collections import deque
@@ -49,9 +52,6 @@ class Events:
         return [event for event in self._last if event.number > count]
 
 
-# Texts for the changes of a node's status, as events for the page of the demo.
-
-
 def describe_changes(before: NodeStatus, after: NodeStatus) -> Iterator[str]:
     """Yield a text for each change between two statuses of a node."""
     name = name_of(after.url)
@@ -75,7 +75,7 @@ def _role_changes(name: str, before: NodeStatus, after: NodeStatus) -> Iterator[
         case 'leader':
             yield f'{name} is the leader of term {after.term}'
         case 'pre_candidate':
-            yield f'{name} has no leader and asks for pre-votes for term {after.term + 1}'
+            yield f'{name} has no leader and requests pre-votes for term {after.term + 1}'
         case 'candidate':
             yield f'{name} is a candidate in term {after.term}'
         case 'detached':

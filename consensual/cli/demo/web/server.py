@@ -1,6 +1,6 @@
 """The HTTP server of the demo: serves the page, takes its orders, and streams the state to it.
 
-An order is a request such as "cut off S1": see `orders`. A frame is a JSON object with everything
+An order is a request such as "cut off S1": see `controls`. A frame is a JSON object with everything
 that has changed since the last frame, sent as one server-sent event: see `Frames`.
 
 Accepts only requests from this machine: see `own_pages_only`.

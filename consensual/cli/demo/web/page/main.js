@@ -1,4 +1,4 @@
-// Connects the parts of the page to the server: passes on its events, and sends it the orders of the user.
+// Connects the components of the page to the server: passes on its events, and sends it the orders of the user.
 
 import { Controls } from './controls.js';
 import { Ring } from './ring.js';
@@ -7,17 +7,17 @@ import { Rows } from './rows.js';
 const connection = document.getElementById('connection');
 
 async function order(wanted) {
-  // Show a refused order in the list of events. The server sends an event for each accepted one.
+  // Show a rejected order in the list of events. The server sends an event for each accepted one.
   try {
-    const answer = await fetch('orders', {
+    const response = await fetch('orders', {
       method: 'POST',
       headers: { 'Content-Type': 'application/json' },
       body: JSON.stringify(wanted),
     });
-    const { error } = await answer.json();
+    const { error } = await response.json();
     if (error !== null) controls.tell(null, error, true);
   } catch {
-    controls.tell(null, 'the demo does not answer', true);
+    controls.tell(null, 'the demo does not respond', true);
   }
 }
 

@@ -34,7 +34,7 @@ export class Rows {
   drawRuler(first, room) {
     while (this.ruler.childElementCount > room) this.ruler.lastElementChild.remove();
     while (this.ruler.childElementCount < room) this.ruler.append(document.createElement('span'));
-    [...this.ruler.children].forEach((span, place) => setText(span, String(first + place)));
+    [...this.ruler.children].forEach((span, position) => setText(span, String(first + position)));
   }
 }
 
@@ -89,8 +89,8 @@ class Row {
     const entries = new Map(node.log.map((entry) => [entry[0], entry]));
     while (this.log.childElementCount > room) this.log.lastElementChild.remove();
     while (this.log.childElementCount < room) add(this.log, 'span', 'cell none');
-    [...this.log.children].forEach((cell, place) => {
-      drawCell(cell, entries.get(first + place), committed);
+    [...this.log.children].forEach((cell, position) => {
+      drawCell(cell, entries.get(first + position), committed);
     });
     const count = node.log.at(-1)?.[0] ?? 0;
     const text = `Log of ${node.name}: last index ${count}, commit index ${node.commit_index}`;
