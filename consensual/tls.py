@@ -16,10 +16,10 @@ class TLS:
     """The certificate files of a node, in PEM format.
 
     certificate, key: identify the node. The key must not have a password.
-    authority: the certificate of the authority that has signed the certificates of all nodes. No
-        other authority is trusted. With None, the authorities of the system are trusted.
-    mutual: if there is an authority, whether every client needs a certificate signed by it, too
-        (mutual TLS). Without mutual TLS, the nodes need a token.
+    authority: the certificate of the CA that has signed the certificates of all nodes. No other CA
+        is trusted. With None, the CAs of the system are trusted.
+    mutual: if there is a CA, whether every client needs a certificate signed by it, too (mutual
+        TLS). Without mutual TLS, the nodes need a token.
     """
 
     certificate: File
@@ -46,7 +46,7 @@ def client_context(
     """Return the settings for connections to nodes. Raises `InvalidParameters`.
 
     certificate, key: identify the client, for mutual TLS.
-    authority: the only trusted certificate authority. With None, those of the system are trusted.
+    authority: the only trusted CA. With None, those of the system are trusted.
     """
     return _context(ssl.Purpose.SERVER_AUTH, certificate, key, authority)
 
@@ -59,7 +59,7 @@ def _context(
 ) -> ssl.SSLContext:
     files = [authority]  # the files that are being loaded, for the error message
     try:
-        # With a `cafile`, the authorities of the system are not trusted. An empty string would
+        # With a `cafile`, the CAs of the system are not trusted. An empty string would
         # be ignored, but `Path('')` is an error.
         cafile = None if authority is None else Path(authority)
         context = ssl.create_default_context(purpose, cafile=cafile)

@@ -1,7 +1,12 @@
 """The methods for locks that clusters and clients have in common.
 
-`Locks` is for asyncio, and `BlockingLocks` for all other programs. See `leases` for how a lock is
-held.
+`Locks` is for asyncio, and `BlockingLocks` for all other applications. See `leases` for how a lock
+is held.
+
+For a blocking thread, an event loop holds the lock: see `ThreadLock`. The thread can be interrupted
+at any moment: by Ctrl-C, or by the time limit of a task queue. So the loop sends it messages
+through a `SimpleQueue`, which is written in C. The locks within Python's `Future` and `Condition`
+can stay locked for ever after an interruption, and block the event loop.
 """
 
 import logging
@@ -32,14 +37,6 @@ from consensual.raft.interfaces import is_being_cancelled
 if TYPE_CHECKING:
     from consensual.machines import Lock
     from consensual.raft import Node
-
-
-# `ThreadLock`: a lock of the cluster for a blocking thread. An event loop holds it for the thread.
-#
-# The thread can be interrupted at any moment: by Ctrl-C, or by the time limit of a task queue. So
-# the loop sends it messages through a `SimpleQueue`, which is written in C. The locks within
-# Python's `Future` and `Condition` can stay locked for ever after an interruption, and block the
-# event loop.
 
 
 OpenLock = Callable[[], AbstractAsyncContextManager[int]]
@@ -86,7 +83,7 @@ class ThreadLock(ContextDecorator, AbstractContextManager[int]):
             return
         try:
             self._thread.submit(holding.end())
-            if error_type is not GeneratorExit:  # else the program may be ending: do not wait
+            if error_type is not GeneratorExit:  # else the process may be ending: do not wait
                 self._receive(holding)
         except ConsensualError:
             if error_type is None:
@@ -150,9 +147,6 @@ class _Holding:
         return lock is not None and lock.is_held_by(self)
 
 
-# The methods for locks that clusters and clients have in common.
-
-
 FIRST_PAUSE, LONGEST_PAUSE = 1.0, 60.0
 """Seconds until a job that failed is run again. The pause doubles with each further failure, unless
 the last attempt took longer than the longest pause."""
@@ -186,7 +180,7 @@ class Locks:
     def _connect_locks(self, node: 'Node', locks: 'Lock', timeout: float) -> None:
         """Use the locks of a `Cluster` through one of its nodes.
 
-        locks: the node's copy of the locks.
+        locks: the node's replica of the locks.
         timeout: seconds for one command.
         """
         self._open_lease = partial(NodeLease, node, locks, timeout)
@@ -196,11 +190,11 @@ class Locks:
 
         This waits until no other caller holds the lock, in any process. While the body runs, the
         lock is renewed. If that fails for `ttl` seconds, the body is cancelled, as by
-        `asyncio.timeout`. Callers get the lock in the order in which they asked. Call this method
-        once for each `async with`.
+        `asyncio.timeout`. Callers get the lock in the order in which they requested it. Call this
+        method once for each `async with`.
 
         The token is greater than that of each earlier holder. Send it with every request to the
-        resource that the lock protects. The resource must refuse a token that is lower than one
+        resource that the lock protects. The resource must reject a token that is lower than one
         that it has seen: a holder that was paused may not know yet that it has lost the lock.
 
         name: 1 to 1,024 bytes of UTF-8.
@@ -228,7 +222,7 @@ class Locks:
         name: the name of the lock that the processes compete for; see `lock`.
         job: an async function. Its argument is the token of the lock; see `lock`. It can return, or
             run for ever.
-        every: seconds from the beginning of one run to that of the next. Then this call never
+        every: seconds from the start of one run to that of the next. Then this call never
             returns, and the lock is held between the runs. By default, this call returns when the
             job does. Processes that still wait run the job after that.
         ttl: seconds after which another process can run the job if this one fails.
@@ -258,7 +252,7 @@ class Locks:
 
 
 class BlockingLocks:
-    """The methods of `Locks` for programs without an event loop."""
+    """The methods of `Locks` for applications without an event loop."""
 
     def _connect_locks(self, owner: Locks, thread: LoopThread) -> None:
         """Use the locks of `owner`, a `Cluster` or `Client` on the event loop of `thread`."""

@@ -32,8 +32,8 @@ KEY_PREFIX = '@locks/'
 QUEUE_PREFIX = '@waiting/'
 """Precedes the keys of clients that wait for a lock."""
 
-PLACE_TTL = 3600.0
-"""Seconds after which a waiting client's key (its place) expires. The client then queues again."""
+QUEUE_KEY_TTL = 3600.0
+"""Seconds after which a waiting client's key in the queue expires. The client then queues again."""
 
 
 class ClientLease(LockLease):
@@ -50,12 +50,12 @@ class ClientLease(LockLease):
     async def read(self) -> tuple[float, float] | None:
         """Return when this client can get the lock, and the present time, by the cluster's clock.
 
-        Reads the connected node's copy of the lock. None tells the caller to try to acquire the
+        Reads the connected node's replica of the lock. None tells the caller to try to acquire the
         lock now: it is free, or it could not be read.
         """
-        # `place` is this client's name in the lock's queue, or '' if it does not use the queue.
+        # `queue_name` is this client's name in the queue, or '' if it does not use the queue.
         # The query has that name in its parameter 'owner'.
-        request = {'name': self.name} | ({'owner': self.place} if self.place else {})
+        request = {'name': self.name} | ({'owner': self.queue_name} if self.queue_name else {})
         try:
             lease = await self._client.query(f'{self.prefix}lease', request, consistency='local')
         except UnknownQuery:  # the node is of an earlier release: wait until the lease may end
@@ -65,8 +65,8 @@ class ClientLease(LockLease):
             return None
         return None if lease is None else (lease['end'], lease['time'])
 
-    async def find_release(self) -> str:
-        """Return the version of this library that the cluster uses, such as 'consensual 2'."""
+    async def find_protocol_version(self) -> str:
+        """Return the protocol version that is active in the cluster, such as 'consensual 2'."""
         return (await self._client.status(timeout=self.timeout)).in_use
 
     async def alternative(self, error: UnknownAction) -> Lease:
@@ -82,7 +82,7 @@ class ClientLease(LockLease):
         ) from error
 
     async def _has_key_value_store(self) -> bool:
-        """Return whether the cluster answers an empty transaction like a `KeyValueStore`."""
+        """Return whether the cluster responds to an empty transaction like a `KeyValueStore`."""
         try:
             result = await self._client.query('read', {}, consistency='local')
         except (UnknownQuery, ProcessorFailed, InvalidParameters):
@@ -90,7 +90,7 @@ class ClientLease(LockLease):
         return isinstance(result, dict) and result.keys() == {'revision', 'succeeded', 'responses'}
 
     async def _has_lock(self) -> bool:
-        """Return whether the cluster refuses an empty query `holder` with the error of `Lock`."""
+        """Return whether the cluster rejects an empty query `holder` with the error of `Lock`."""
         try:
             await self._client.query('holder', {}, consistency='local')
         except InvalidParameters as error:
@@ -103,7 +103,7 @@ class ClientLease(LockLease):
 class KeyValueLease(Lease):
     """A lease of a key in a `KeyValueStore`. The key exists while the lock is held.
 
-    Each waiting client creates a key, its place in the queue; the oldest place is first. Clients
+    Each waiting client creates a key, its position in the queue; the oldest key is first. Clients
     follow the rules of `machines.lock` by themselves, because the store has no locks.
     """
 
@@ -111,14 +111,14 @@ class KeyValueLease(Lease):
         super().__init__(name, ttl, timeout)
         self._client = client
         self._key = to_latin(f'{KEY_PREFIX}{name}')
-        # The id of the lease: 62 of the 128 bits of a UUID. The store's own ids begin at 2 ** 62.
+        # The id of the lease: 62 of the 128 bits of a UUID. The store's own ids start at 2 ** 62.
         self._id = self.owner.int >> 66
         queue = f'{QUEUE_PREFIX}{sha256(name.encode()).hexdigest()}'
-        self._place = f'{queue}/{self.owner.hex}'
+        self._queue_key = f'{queue}/{self.owner.hex}'
         self._queue_range = {'key': f'{queue}/', 'end': f'{queue}0'}  # '0' follows '/' in ASCII
-        # Empty until it is this client's turn. Then it has the places that the client deletes when
+        # Empty until it is this client's turn. Then it has the keys that the client deletes when
         # it takes the lock: its own, and all earlier ones.
-        self._places_to_delete: list[str] = []
+        self._keys_to_delete: list[str] = []
 
     async def acquire(self) -> bool:
         """See `Lease`. The token is the revision in which the key was created."""
@@ -129,29 +129,29 @@ class KeyValueLease(Lease):
             await self._client.execute('keep_alive', {'id': self._id}, timeout=self.timeout)
         value = f'"{self.owner}"'  # a transaction stores raw text; with quotes, it is valid JSON
         put = {'op': 'put', 'key': self._key, 'value': value, 'lease': self._id}
-        to_delete = self._places_to_delete  # set by `wait_until_free`
-        self._places_to_delete = []  # a turn is good for one attempt
+        to_delete = self._keys_to_delete  # set by `wait_until_free`
+        self._keys_to_delete = []  # a turn is good for one attempt
         conditions = [_is_absent({'key': self._key})]
         if not to_delete:  # it is not this client's turn, so the queue must be empty, too
             conditions.append(_is_absent(self._queue_range))
         create = {
             'compare': conditions,
-            'success': [put, *({'op': 'delete', 'key': place} for place in to_delete)],
+            'success': [put, *({'op': 'delete', 'key': key} for key in to_delete)],
             'failure': [{'op': 'range', 'key': self._key}],
         }
-        reply = await self._client.execute('transaction', create, timeout=self.timeout)
-        if 'error' in reply:  # the lease has ended already
+        response = await self._client.execute('transaction', create, timeout=self.timeout)
+        if 'error' in response:  # the lease has ended already
             return False
-        if reply['succeeded']:
-            self.token = reply['revision']
+        if response['succeeded']:
+            self.token = response['revision']
             return True
-        if (text := reply['responses'][0]['records'].get(self._key)) is not None:
+        if (text := response['responses'][0]['records'].get(self._key)) is not None:
             record = parse_record(text)
             if record.lease == str(self._id):  # an earlier attempt got the lock
                 self.token = int(record.create_revision)
                 return True
-        place = {'key': self._place, 'value': None, 'ttl': PLACE_TTL}
-        await self._client.execute('put', place, timeout=self.timeout)
+        entry = {'key': self._queue_key, 'value': None, 'ttl': QUEUE_KEY_TTL}
+        await self._client.execute('put', entry, timeout=self.timeout)
         return False
 
     async def wait_until_free(self) -> None:
@@ -166,33 +166,33 @@ class KeyValueLease(Lease):
         while True:
             await sleep(POLL_INTERVAL)
             try:
-                reply = await self._client.query('read', query, consistency='local')
+                response = await self._client.query('read', query, consistency='local')
             except (ClusterError, OutcomeUnknown):
                 continue
-            if not reply['succeeded']:  # the lock is held
+            if not response['succeeded']:  # the lock is held
                 free_at = None
                 continue
-            waiting = [*reply['responses'][0]['records']]
-            if self._place not in waiting:  # expired, or deleted by a later client on its turn
+            waiting = [*response['responses'][0]['records']]
+            if self._queue_key not in waiting:  # expired, or deleted by a later client on its turn
                 return
-            number = waiting.index(self._place)
+            number = waiting.index(self._queue_key)
             free_at = clock() if free_at is None else free_at
             # Earlier clients get a head start, but may have vanished. So the first client waits no
             # time, the second one `TURN`, the next two `2 * TURN`, the next four `3 * TURN`, …
             if clock() >= free_at + TURN * number.bit_length():
-                self._places_to_delete = waiting[: number + 1]
+                self._keys_to_delete = waiting[: number + 1]
                 return
 
     async def leave(self) -> None:
         """See `Lease`."""
-        leave = {'success': [{'op': 'delete', 'key': self._place}]}
+        leave = {'success': [{'op': 'delete', 'key': self._queue_key}]}
         await self._client.execute('transaction', leave, timeout=RELEASE_TIMEOUT)
         await self.release()
 
     async def renew(self) -> bool:
         """See `Lease`."""
-        reply = await self._client.execute('keep_alive', {'id': self._id}, timeout=self.ttl / 3)
-        return reply['ttl'] is not None
+        response = await self._client.execute('keep_alive', {'id': self._id}, timeout=self.ttl / 3)
+        return response['ttl'] is not None
 
     async def release(self) -> None:
         """See `Lease`. This deletes the key."""

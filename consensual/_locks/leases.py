@@ -1,7 +1,7 @@
 """`hold`: acquires a lock of a cluster, renews it during an `async with` body, and releases it.
 
 `hold` has the timing and the retries. A `Lease` sends the commands, which depend on the state
-machine that keeps the locks. See `locks` for the public methods.
+machine that keeps the locks. See `api` for the public methods.
 """
 
 import logging
@@ -37,7 +37,7 @@ if TYPE_CHECKING:  # a client does not need the code of a node
     from consensual.raft import Node
 
 RETRY_DELAY = 0.05
-"""Seconds between two checks of the local copy of a lock, and before a command is repeated."""
+"""Seconds between two checks of the local replica of a lock, and before a command is repeated."""
 
 RELEASE_TIMEOUT = 1.0
 """Longest time, in seconds, to release a lock. After that, it is left to expire."""
@@ -82,7 +82,7 @@ class Lease(ABC):
 
     @abstractmethod
     async def leave(self) -> None:
-        """Leave the queue of waiting callers. Free the lock if an unanswered attempt got it."""
+        """Leave the queue of waiting callers. Free the lock if an unconfirmed attempt got it."""
 
     @abstractmethod
     async def renew(self) -> bool:
@@ -123,31 +123,31 @@ class LockLease(Lease):
         super().__init__(name, ttl, timeout)
         self.prefix = prefix
         self.remaining = 0.0  # seconds until the lock may be free, as the last `acquire` reported
-        self.place = ''  # this caller's name in the queue; '' while it does not use the queue
+        self.queue_name = ''  # this caller's name in the queue; '' while it does not use the queue
         self._execute = execute
 
     @abstractmethod
     async def read(self) -> tuple[float, float] | None:
-        """Read one node's copy of the lock. Return when this caller can get the lock, and the time.
+        """Read one replica of the lock. Return when this caller can get the lock, and the time.
 
-        The second value is the time of the latest command in that copy. Both are in seconds of the
-        cluster's clock. Return None if the caller should try now.
+        The second value is the time of the latest command in that replica. Both are in seconds of
+        the cluster's clock. Return None if the caller should try now.
         """
 
     @abstractmethod
-    async def find_release(self) -> str:
+    async def find_protocol_version(self) -> str:
         """Return `NodeStatus.in_use`, such as 'consensual 2', of the node that gets commands."""
 
     async def acquire(self) -> bool:
         """See `Lease`."""
-        # Queues exist from release 2 on. '' means that the node does not report a release.
-        if not self.place and await self.find_release() not in ('', 'consensual 1'):
-            self.place = self.owner.hex
-        action = 'join_queue' if self.place else 'acquire'
+        # Queues exist from protocol version 2 on. '' means that the node does not report a version.
+        if not self.queue_name and await self.find_protocol_version() not in ('', 'consensual 1'):
+            self.queue_name = self.owner.hex
+        command = 'join_queue' if self.queue_name else 'acquire'
         request = {'name': self.name, 'owner': self.owner.hex, 'ttl': self.ttl}
-        reply = await self._execute(f'{self.prefix}{action}', request, timeout=self.timeout)
-        self.token, self.remaining = reply['token'], reply['remaining']
-        return bool(reply['acquired'])
+        response = await self._execute(f'{self.prefix}{command}', request, timeout=self.timeout)
+        self.token, self.remaining = response['token'], response['remaining']
+        return bool(response['acquired'])
 
     async def wait_until_free(self) -> None:
         """See `Lease`. `read` may be out of date, so only `acquire` shows that the lock is free."""
@@ -166,15 +166,15 @@ class LockLease(Lease):
 
     async def leave(self) -> None:
         """See `Lease`."""
-        if self.place:
-            request = {'name': self.name, 'owner': self.place}
+        if self.queue_name:
+            request = {'name': self.name, 'owner': self.queue_name}
             await self._execute(f'{self.prefix}leave_queue', request, timeout=RELEASE_TIMEOUT)
 
     async def renew(self) -> bool:
         """See `Lease`."""
         request = {'name': self.name, 'token': self.token, 'ttl': self.ttl}
-        reply = await self._execute(f'{self.prefix}renew', request, timeout=self.ttl / 3)
-        return bool(reply['renewed'])
+        response = await self._execute(f'{self.prefix}renew', request, timeout=self.ttl / 3)
+        return bool(response['renewed'])
 
     async def release(self) -> None:
         """See `Lease`."""
@@ -185,7 +185,7 @@ class LockLease(Lease):
 class NodeLease(LockLease):
     """A lease of a lock of a `Cluster`, for a caller on one of its nodes.
 
-    locks: the node's copy of the locks.
+    locks: the node's replica of the locks.
     """
 
     def __init__(self, node: 'Node', locks: 'Lock', timeout: float, name: str, ttl: float) -> None:
@@ -193,13 +193,13 @@ class NodeLease(LockLease):
         self._node, self._locks = node, locks
 
     async def read(self) -> tuple[float, float] | None:
-        """Read the copy of this node."""
+        """Read the replica of this node."""
         if self._node.status.role == 'detached':  # stopped or removed, so the next command fails
             return None
-        end = self._locks.lease_end(self.name, self.place)
+        end = self._locks.lease_end(self.name, self.queue_name)
         return None if end is None else (end, self._locks.time)
 
-    async def find_release(self) -> str:
+    async def find_protocol_version(self) -> str:
         """See `LockLease`."""
         return self._node.status.in_use
 
@@ -219,7 +219,7 @@ async def hold(open_lease: Callable[[], Lease]) -> AsyncIterator[int]:
     """
     lease, expires_at = await _acquire(open_lease())
     try:
-        if expires_at <= get_running_loop().time():  # the reply to the command came too late
+        if expires_at <= get_running_loop().time():  # the response to the command came too late
             raise _lock_lost(lease)
         # The body is cancelled when the time runs out, in the same way as by `asyncio.timeout`.
         async with timeout_at(expires_at) as limit:
@@ -272,7 +272,7 @@ async def _acquire(lease: Lease) -> tuple[Lease, float]:
             if not await shield(call):
                 await lease.wait_until_free()
             elif get_running_loop().time() - sent_at <= max(lease.timeout, lease.ttl / 3):
-                # The cluster began the lease after `sent_at`, so it lasts at least this long.
+                # The cluster started the lease after `sent_at`, so it lasts at least this long.
                 return lease, sent_at + lease.ttl
             # Otherwise a capture has paused the node, and little may be left of the lease. Another
             # attempt renews it.

@@ -1,7 +1,12 @@
 """Access control for HTTP requests: tokens of clients and operators, and allowed host names.
 
 A client uses the state machine of a node. An operator also changes the cluster. Other nodes need a
-third token, the peer token, which is never sent: see `handshake`.
+third token, the peer token, which is never sent: see `http.peer.handshake`.
+
+Public requests, such as `GET /health`, need no token. They bypass the limit that `listener.Port`
+sets for client connections, and their connections count as unauthorised. Otherwise, anybody could
+use up the limit without a token. And at the limit, `/health` would be rejected, so a supervisor
+would restart a healthy node.
 """
 
 import hmac
@@ -280,13 +285,6 @@ def is_loopback(host: str) -> bool:
         return ip_address(host.strip('[]')).is_loopback
     except ValueError:
         return host == 'localhost'
-
-
-# Requests that need no token, such as `GET /health`.
-#
-# `port.Port` limits the number of client connections. Public requests bypass that limit, and their
-# connections count as unauthorised. Otherwise, anybody could use up the limit without a token. And
-# at the limit, `/health` would be refused, so a supervisor would restart a healthy node.
 
 
 def mark_as_public(handler: Handler) -> Handler:

@@ -1,4 +1,4 @@
-"""Limits the total size of the answers that a node keeps until their clients have read them.
+"""Backpressure: limits the total size of the responses that clients have not read yet.
 
 Otherwise a few clients that request much data and never read it could fill the memory of a node.
 """
@@ -20,17 +20,17 @@ from consensual import raft
 from consensual.raft.errors import Overloaded
 
 TOTAL_LIMIT = 256 << 20
-"""Largest total size of unread answers, in bytes. A single answer counts as at most half of the
-limit, so that even an answer above the limit can be sent."""
+"""Largest total size of unsent responses, in bytes. A single response counts as at most half of the
+limit, so that even a response above the limit can be sent."""
 
 STALL_TIMEOUT = 5.0
-"""Seconds without any progress after which a client is disconnected, if other answers need room."""
+"""Seconds without progress after which a client is disconnected, if other responses need room."""
 
 MEASURE_INTERVAL = 0.1
 """Minimum seconds between two measurements of the unsent bytes, which are slow for many clients."""
 
-PIECE = 1 << 16
-"""Bytes. A larger HTTP body is sent in pieces of this size, and counts towards the limit. A smaller
+CHUNK_SIZE = 1 << 16
+"""Bytes. A larger HTTP body is sent in chunks of this size, and counts towards the limit. A smaller
 body fits into the buffers of the connection."""
 
 
@@ -48,9 +48,9 @@ class Reader(Protocol):
 
 
 class _Progress(Struct):
-    """How much of its answers a `Reader` has sent.
+    """How much of its responses a `Reader` has sent.
 
-    added: the size of its answers, in bytes.
+    added: the size of its responses, in bytes.
     taken: how many of these bytes were sent when they were last measured.
     since: when `taken` last grew, or when the reader was added.
     """
@@ -61,7 +61,7 @@ class _Progress(Struct):
 
 
 class Backpressure:
-    """Counts the unread answers of one node.
+    """Counts the responses of one node that clients have not read yet.
 
     limit: their largest total size, in bytes.
     clock: returns seconds, to find clients that do not read.
@@ -76,21 +76,21 @@ class Backpressure:
         self._measured_at = -inf
 
     def check_room(self, size: int) -> None:
-        """Raise `Overloaded` if there is no room for `size` bytes. Up to `PIECE` always fit.
+        """Raise `Overloaded` if there is no room for `size` bytes. Up to `CHUNK_SIZE` always fit.
 
         Call this only if the request changed nothing, because the error tells the client to retry.
         """
-        if size > PIECE and self._total + self._counted(size) > self._limit:
+        if size > CHUNK_SIZE and self._total + self._counted(size) > self._limit:
             self._measure()
             if self._total + self._counted(size) > self._limit:
                 raise Overloaded(
-                    'too many answers of this node wait until their clients read them: retry '
+                    'too many responses of this node wait until their clients read them: retry '
                     'later, request less data, or use another node'
                 )
 
     @contextmanager
     def reserve(self, size: int) -> Iterator[None]:
-        """Keep room for an answer that is being made. Raises `Overloaded`, as `check_room`."""
+        """Keep room for a response that is being made. Raises `Overloaded`, as `check_room`."""
         self.check_room(size)
         counted = self._counted(size)
         self._reserved += counted
@@ -102,7 +102,7 @@ class Backpressure:
             self._total -= counted
 
     def add(self, reader: Reader, size: int) -> None:
-        """Count an answer of `size` bytes. Above the limit, disconnect clients that do not read."""
+        """Count a response of `size` bytes. Above the limit, disconnect stalled clients."""
         progress = self._readers.get(reader)
         if progress is None:
             progress = self._readers[reader] = _Progress(self._clock())
@@ -112,10 +112,10 @@ class Backpressure:
             self._measure()
 
     def send(self, request: web.BaseRequest, response: web.StreamResponse) -> web.StreamResponse:
-        """Return the response. If its body is large, it is counted, and sent in pieces."""
+        """Return the response. If its body is large, it is counted, and sent in chunks."""
         if isinstance(response, web.Response) and isinstance(response.body, bytes):
             size = len(response.body)
-            if size > PIECE:
+            if size > CHUNK_SIZE:
                 response.body = body = _Body(response.body, request, response.content_type)
                 self.add(body, size)
         return response
@@ -145,7 +145,7 @@ class Backpressure:
 
 
 class _Body(Payload):
-    """The body of a response, which is sent in pieces.
+    """The body of a response, which is sent in chunks.
 
     aiohttp would copy all of it into the buffer of the connection at once.
     """
@@ -178,23 +178,23 @@ class _Body(Payload):
         """Send the body."""
         data = memoryview(self._data)
         while self._sent < len(data):
-            piece = data[self._sent : self._sent + PIECE]
-            await writer.write(piece)
-            self._sent += len(piece)
+            chunk = data[self._sent : self._sent + CHUNK_SIZE]
+            await writer.write(chunk)
+            self._sent += len(chunk)
             await sleep(0)  # let other tasks run: `write` does not yield on a fast connection
 
 
 _busy_nodes: 'WeakSet[raft.Node]' = WeakSet()
-"""The nodes that are making or sending a backup, for this route or for etcd's API."""
+"""The nodes that are making or sending a backup, for `GET /backup` or for etcd's API."""
 
 
 def reserve_backup(node: 'raft.Node') -> Callable[[], None]:
     """Reserve the node for one backup; return the function that ends the reservation.
 
-    A node has one backup at a time, because each one is a copy of the whole state. Raises
+    A node has one backup at a time, because each one is a capture of the whole state. Raises
     `Overloaded` during another one.
     """
     if node in _busy_nodes:
-        raise Overloaded('this node is sending another backup: retry later, or ask another one')
+        raise Overloaded('this node is sending another backup: retry later, or use another one')
     _busy_nodes.add(node)
     return lambda: _busy_nodes.discard(node)

@@ -21,7 +21,7 @@ LOSS_TIMEOUT = 240
 host has lost power. By default, systems wait for more than two hours."""
 
 PROBE_INTERVAL, PROBE_COUNT = 20, 9
-"""Seconds between two probes of a silent connection, and the number of probes without an answer
+"""Seconds between two probes of a silent connection, and the number of probes without a reply
 after which it is closed."""
 
 HEADERS_LIMIT = 64 << 20
@@ -37,12 +37,12 @@ def loss_options() -> Mapping[int, int]:
     """Return this system's TCP options and values that close a connection after `LOSS_TIMEOUT`."""
     idle = LOSS_TIMEOUT - PROBE_COUNT * PROBE_INTERVAL
     by_name = {
-        # Probes are only sent while no data wait for an acknowledgement.
+        # Probes are only sent while no data waits for an acknowledgement.
         'TCP_KEEPIDLE': idle,
         'TCP_KEEPALIVE': idle,  # the same on macOS
         'TCP_KEEPINTVL': PROBE_INTERVAL,
         'TCP_KEEPCNT': PROBE_COUNT,
-        # On Linux, this limits how long unacknowledged data are retransmitted, in milliseconds.
+        # On Linux, this limits how long unacknowledged data is retransmitted, in milliseconds.
         'TCP_USER_TIMEOUT': 1000 * LOSS_TIMEOUT,
     }
     options = {
@@ -128,12 +128,12 @@ class HTTPProtocol(web.RequestHandler):
         self._last_bytes = b''
 
     def connection_made(self, transport: BaseTransport) -> None:
-        """Begin to receive."""
+        """Start to receive."""
         super().connection_made(transport)
         detect_loss(transport)
 
     def data_received(self, data: bytes) -> None:
-        """Handle the requests that are complete with these data."""
+        """Handle the requests that are complete with this data."""
         super().data_received(data)
         if self._expects_headers:
             received = self._last_bytes + data

@@ -1,7 +1,7 @@
-"""DNS lookups that block neither the event loop nor the exit of the program.
+"""DNS lookups that block neither the event loop nor the exit of the process.
 
-A name server that does not answer delays a lookup for 10 s or more, and a thread that waits for it
-cannot be stopped. So each lookup has a thread of its own, which is not joined when the program
+A DNS server that does not respond delays a lookup for 10 s or more, and a thread that waits for it
+cannot be stopped. So each lookup has a thread of its own, which is not joined when the process
 exits. Attempts to connect to the same host share one lookup, so that threads do not pile up.
 """
 
@@ -32,7 +32,7 @@ async def find_addresses(host: str | None, port: int, *, flags: int = 0) -> Sequ
     Raises `OSError` if the name cannot be resolved, `UnicodeError` if it is invalid, and
     `RuntimeError` if no thread can be started.
     """
-    try:  # an IP address needs no name server, and no thread
+    try:  # an IP address needs no DNS lookup, and no thread
         return _look_up(host, port, flags | socket.AI_NUMERICHOST)
     except socket.gaierror:
         pass

@@ -13,11 +13,11 @@ _OWN_CERTIFICATE = '--tls-cert and --tls-key, or certificate= and key= of TLS'
 
 
 class InvalidResponse(ConnectionError):
-    """The other program did not send an HTTP response."""
+    """The other process did not send an HTTP response."""
 
 
 class NoResponse(ConnectionError):
-    """The other program has closed the connection without an HTTP response."""
+    """The other process has closed the connection without an HTTP response."""
 
 
 def explain(error: Exception, url: URL) -> str:  # noqa: C901 - a table
@@ -32,18 +32,18 @@ def explain(error: Exception, url: URL) -> str:  # noqa: C901 - a table
             return 'it has no certificate, but this node requires one (mutual TLS)'
         case ssl.SSLError() if 'ALERT' in (error.reason or ''):
             return (
-                f'it refuses the TLS connection ({error.reason}): this program needs a certificate '
-                f'of the authority that the node trusts ({_OWN_CERTIFICATE})'
+                f'it refuses the TLS connection ({error.reason}): this process needs a certificate '
+                f'of the CA that the node trusts ({_OWN_CERTIFICATE})'
             )
         case ssl.SSLError():
             return (
-                f'the program there does not use TLS ({error.reason}): check the port, and whether '
+                f'the process there does not use TLS ({error.reason}): check the port, and whether '
                 'the URL of the node begins with http://'
             )
         case NoResponse() if url.scheme == 'https':
             return (
                 'it closes the connection without a response: if it requires certificates (mutual '
-                'TLS), this program needs one of the authority that the node trusts '
+                'TLS), this process needs one of the CA that the node trusts '
                 f'({_OWN_CERTIFICATE})'
             )
         case NoResponse():
@@ -52,16 +52,16 @@ def explain(error: Exception, url: URL) -> str:  # noqa: C901 - a table
                 'of the node begins with https://'
             )
         case InvalidResponse():
-            return 'another program answers there, not a node: check the host and the port'
+            return 'another process responds there, not a node: check the host and the port'
         case gaierror():
             return (
                 f'the host name {url.host!r} cannot be resolved ({error.strerror}): check its '
-                'spelling, and the name servers of this host'
+                'spelling, and the DNS servers of this host'
             )
         case ConnectionRefusedError():
             return 'connection refused: check that the node runs, and its port'
         case TimeoutError():
-            return 'it does not answer: check that its host runs, and any firewall in between'
+            return 'it does not respond: check that its host runs, and any firewall in between'
         case OSError() if error.strerror:
             return error.strerror
     return str(error) or type(error).__name__
@@ -77,10 +77,10 @@ def _explain_certificate(error: ssl.SSLCertVerificationError, url: URL) -> str:
             f'its certificate is for another name than {url.host}: give that node a certificate '
             'for this name'
         )
-    # Never advise trusting the other program's certificate authority: it may be an attacker's.
+    # Never advise trusting the other process's CA: it may be an attacker's.
     return (
-        f'its certificate is not trusted ({error.verify_message.rstrip(".")}). If the authority of '
-        'your nodes has signed it, this program needs the certificate of that authority (--tls-ca, '
-        'or authority= of TLS). Otherwise replace the certificate of the other program by one that '
-        'this authority has signed'
+        f'its certificate is not trusted ({error.verify_message.rstrip(".")}). If the CA of '
+        'your nodes has signed it, this process needs the certificate of that CA (--tls-ca, '
+        'or authority= of TLS). Otherwise replace the certificate of the other process by one that '
+        'this CA has signed'
     )

@@ -1,4 +1,4 @@
-"""A fast path: repeated requests on a connection are read and answered without aiohttp's parser.
+"""A fast path: repeated requests on a connection are read and handled without aiohttp's parser.
 
 A busy client sends the same head (request line and headers) each time, except for `Content-Length`.
 aiohttp parses and routes the first request. If it succeeds, the connection caches the head and
@@ -23,7 +23,7 @@ from typing import Any
 from aiohttp import HttpVersion11, web
 from aiohttp.typedefs import Middleware
 
-from consensual._net.backpressure import PIECE
+from consensual._net.backpressure import CHUNK_SIZE
 from consensual._net.connections import END_OF_HEADERS, HTTPProtocol
 from consensual._net.framing import limit_reads
 from consensual._net.messages import BODY, Handler
@@ -33,7 +33,7 @@ HEAD_LIMIT, HEAD_COUNT = 1 << 13, 8
 
 WAIT_TIME = 0.5
 """Seconds between two checks for progress. The loop ends if no whole request has arrived since the
-previous check. The timeouts of aiohttp begin only when the loop has ended."""
+previous check. The timeouts of aiohttp start only when the loop has ended."""
 
 _LENGTH = re.compile(rb'\r\n[Cc]ontent-[Ll]ength: (0|[1-9][0-9]{0,8})\r\n')
 _UNUSUAL = 'Content-Encoding', 'Expect', 'Transfer-Encoding', 'Upgrade'
@@ -163,7 +163,7 @@ class FastPathProtocol(HTTPProtocol):
         transport = self.transport
         body = response.body if type(response) is web.Response else None
         if (
-            type(body) is not bytes  # a stream, or a large body that is sent in pieces
+            type(body) is not bytes  # a stream, or a large body that is sent in chunks
             or response.status != 200
             or len(response.headers) != 1  # it has more headers than Content-Type
             or response.cookies  # aiohttp adds their headers later
@@ -188,7 +188,7 @@ class FastPathProtocol(HTTPProtocol):
             return self._end_loop()
         call = self._calls.get((data[: length.start(1)], data[length.end(1) : end]))
         size = int(length[1])
-        is_large, is_pipelined = size > PIECE, len(data) > end + size
+        is_large, is_pipelined = size > CHUNK_SIZE, len(data) > end + size
         if call is None or is_large or is_pipelined:
             return self._end_loop()
         if len(data) == end + size:  # otherwise wait for the rest of the body

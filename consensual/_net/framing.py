@@ -7,8 +7,8 @@ See `upgrade` for how a connection is opened. A message is one frame::
     1 byte     the kind of the message
     …          the data
 
-A message is "large" if its data exceed `FRAME_SIZE`. Its frame is then cut into parts, and each
-part is sent as the data of a frame of the kind `PART`. Small messages are sent between these
+A message is "large" if its data exceeds `FRAME_SIZE`. Its frame is then cut into chunks, and each
+chunk is sent as the data of a frame of the kind `PART`. Small messages are sent between these
 frames, so a heartbeat does not wait until a snapshot has been sent.
 """
 
@@ -26,10 +26,10 @@ from typing import Any
 HEAD = Struct('>IQb')
 
 REPLY, FAILURE = 0, -1
-"""The kinds of answers. The kinds of requests are above 0. The data of a `FAILURE` are a text."""
+"""The kinds of replies. The kinds of requests are above 0. The data of a `FAILURE` is a message."""
 
 PING, PONG, CLOSE, PART = -2, -3, -4, -5
-"""The kinds of frames that only this module uses. The data of a `CLOSE` are the reason, as text."""
+"""The kinds of frames that only this module uses. The data of a `CLOSE` is the reason, as text."""
 
 FRAME_SIZE = 28 << 10
 """Largest data of a frame, in bytes. With larger frames, a busy loopback interface stalls for tens
@@ -48,13 +48,13 @@ asyncio allocates that much for each read. For its default of 256 KiB, the C lib
 each time, which costs more than the rest of a small read."""
 
 CLOSE_TIMEOUT = 1.0
-"""Seconds in which the other end must close the connection after it was asked to."""
+"""Seconds in which the other end must close the connection after it was requested to."""
 
 logger = getLogger('consensual.http')
 
 
 class InvalidFrame(Exception):
-    """The other end has sent data that no correct program sends."""
+    """The other end has sent data that no correct process sends."""
 
 
 class Connection(asyncio.Protocol):
@@ -68,7 +68,7 @@ class Connection(asyncio.Protocol):
         gets a ping before that.
     on_silence: if given, it is called instead of the abort, with the seconds since the last data.
         It is called again every third of `silence_limit` until something arrives.
-    unsent_limit: while more bytes than this are unsent, no messages are read. So a program that
+    unsent_limit: while more bytes than this are unsent, no messages are read. So a process that
         does not read the replies cannot send more requests.
 
     ended: a future that is done when the connection has been closed or lost.
@@ -93,18 +93,20 @@ class Connection(asyncio.Protocol):
         self._transport: Any = None
         self._received = b''  # the beginning of a frame
         self._has_failed = False  # after invalid data, the beginning of the next frame is unknown
-        self._received_parts = bytearray()  # the beginning of a large message
+        self._received_chunks = bytearray()  # the beginning of a large message
         # Large messages that are not sent yet, with their numbers.
         self._large: deque[tuple[int, memoryview]] = deque()
         self._large_size = 0  # unsent bytes in `_large`
-        self._is_first_begun = False  # whether a part of the first large message was sent
-        self._is_part_scheduled = False
-        self._is_writable = True  # False while the transport stores data that the socket refuses
+        self._is_first_started = False  # whether a chunk of the first large message was sent
+        self._is_chunk_scheduled = False
+        self._is_writable = (
+            True  # False while the transport stores data that the socket does not take
+        )
         self._has_room = Event()  # set while `unsent` is within `unsent_limit`
         self._has_room.set()
         self._ping_interval = silence_limit / 3
         self._on_silence = on_silence
-        self._is_alive = False  # the other end has shown life since the last `_check_alive`
+        self._is_alive = False  # the other end was active since the last `_check_alive`
         self._silent_intervals = 0  # consecutive calls of `_check_alive` that found no sign of life
         self._last_buffered = 0  # bytes in the transport at the last `_check_alive`
         self._timer: TimerHandle  # set by `connection_made`
@@ -150,42 +152,42 @@ class Connection(asyncio.Protocol):
         else:
             self._large.append((number, memoryview(message)))
             self._large_size += len(message)
-            self._schedule_part()
+            self._schedule_chunk()
         if self._large or not self._is_writable:
             self._update_room()
 
     def cancel(self, number: int) -> None:
-        """Do not send the large message with that number, unless a part of it was sent already."""
+        """Do not send the large message with that number, unless a chunk of it was sent already."""
         if not self._large:  # also after the loss of the connection
             return
-        first = self._large.popleft() if self._is_first_begun else None
+        first = self._large.popleft() if self._is_first_started else None
         self._large = deque(message for message in self._large if message[0] != number)
         if first is not None:
             self._large.appendleft(first)
         self._large_size = sum(len(message) for _, message in self._large)
         self._send_close()  # if `close` has waited only for this message
 
-    def _schedule_part(self) -> None:
-        if self._large and self._is_writable and not self._is_part_scheduled:
-            self._is_part_scheduled = True
-            self._loop.call_soon(self._send_part)
+    def _schedule_chunk(self) -> None:
+        if self._large and self._is_writable and not self._is_chunk_scheduled:
+            self._is_chunk_scheduled = True
+            self._loop.call_soon(self._send_chunk)
 
-    def _send_part(self) -> None:
-        """Send a part of a large message. The next part follows in the next loop iteration.
+    def _send_chunk(self) -> None:
+        """Send a chunk of a large message. The next one follows in the next loop iteration.
 
         So other messages can be sent in between, and the event loop is not blocked for long.
         """
-        self._is_part_scheduled = False
+        self._is_chunk_scheduled = False
         if self._large and self._is_writable and not self._transport.is_closing():
             number, message = self._large.popleft()
-            part, rest = message[:FRAME_SIZE], message[FRAME_SIZE:]
-            self._large_size -= len(part)
-            self._is_first_begun = bool(rest)
+            chunk, rest = message[:FRAME_SIZE], message[FRAME_SIZE:]
+            self._large_size -= len(chunk)
+            self._is_first_started = bool(rest)
             if rest:
                 self._large.appendleft((number, rest))
-            self._transport.write(HEAD.pack(len(part), 0, PART) + part)
+            self._transport.write(HEAD.pack(len(chunk), 0, PART) + chunk)
             self._update_room()
-            self._schedule_part()
+            self._schedule_chunk()
             self._send_close()
 
     async def wait_writable(self) -> None:
@@ -203,14 +205,14 @@ class Connection(asyncio.Protocol):
             self._transport.pause_reading()
 
     def pause_writing(self) -> None:
-        """Stop sending parts. Called by asyncio when the transport's buffer is full."""
+        """Stop sending chunks. Called by asyncio when the transport's buffer is full."""
         self._is_writable = False
 
     def resume_writing(self) -> None:
-        """Send parts again. The buffer has drained, so the other end reads and is alive."""
+        """Send chunks again. The buffer has drained, so the other end reads and is alive."""
         self._is_writable = self._is_alive = True
         self._update_room()
-        self._schedule_part()
+        self._schedule_chunk()
 
     # Receiving.
 
@@ -243,10 +245,10 @@ class Connection(asyncio.Protocol):
             if self._own_close_reason is None:
                 self._on_message(kind, number, data)
         elif kind == PART:
-            self._add_part(data)
+            self._add_chunk(data)
             # Send a pong without a ping: the sender's ping would arrive too late, behind the rest
             # of the message, which may stay long in the buffers of a slow network or of a proxy.
-            if self._received_parts:
+            if self._received_chunks:
                 self._send_pong()
         elif kind == PING:
             self._send_pong()
@@ -259,30 +261,30 @@ class Connection(asyncio.Protocol):
 
     def _send_pong(self) -> None:
         """Show that this end is alive."""
-        # No pong is needed while the buffer is full: the data in it serve the same purpose. So
-        # pings from a program that does not read cannot fill the memory.
+        # No pong is needed while the buffer is full: the data in it serves the same purpose. So
+        # pings from a process that does not read cannot fill the memory.
         if self._is_writable and self.is_open:
             self._transport.write(HEAD.pack(0, 0, PONG))
 
-    def _add_part(self, data: bytes) -> None:
-        """Add a part to the large message that is being received, and handle it if complete."""
-        received = self._received_parts
+    def _add_chunk(self, data: bytes) -> None:
+        """Add a chunk to the large message that is being received, and handle it if complete."""
+        received = self._received_chunks
         received += data
         if len(received) < HEAD.size:
-            raise InvalidFrame('the first part of a message is too small')
+            raise InvalidFrame('the first chunk of a message is too small')
         size, number, kind = HEAD.unpack_from(received)
         missing = HEAD.size + size - len(received)
         _check_size(size, self._message_limit)
         if missing < 0 or kind < FAILURE:
-            raise InvalidFrame(f'invalid parts of a message of kind {kind}')
+            raise InvalidFrame(f'invalid chunks of a message of kind {kind}')
         if not missing:
-            self._received_parts = bytearray()
+            self._received_chunks = bytearray()
             self._handle_frame(kind, number, bytes(memoryview(received)[HEAD.size :]))
 
     # Opening and closing.
 
     def connection_made(self, transport: Any) -> None:
-        """Begin to use the transport."""
+        """Start to use the transport."""
         self._transport = transport
         transport.set_write_buffer_limits(high=FRAME_SIZE)
         limit_reads(transport)
@@ -294,7 +296,7 @@ class Connection(asyncio.Protocol):
         self._timer = self._loop.call_later(self._ping_interval, self._check_alive)
 
     def _check_alive(self) -> None:
-        """Send a ping if nothing has arrived in the last interval. Abort if there is no answer."""
+        """Send a ping if nothing has arrived in the last interval. Abort if there is no reply."""
         # On a slow network, the ping may wait behind megabytes of other data. The other end is
         # alive as long as the buffer shrinks. Do not use `unsent`: `cancel` reduces that, too.
         buffered = self._transport.get_write_buffer_size()
@@ -314,7 +316,7 @@ class Connection(asyncio.Protocol):
     def close(self, reason: str) -> None:
         """Send what is unsent, then let the other end close the connection.
 
-        If this end closed the socket while data arrive, the kernel would reset the connection. The
+        If this end closed the socket while data arrives, the kernel would reset the connection. The
         other end could then lose data that it has not read yet.
 
         reason: the other end gets this text, and knows that the connection was not lost.

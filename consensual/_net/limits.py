@@ -1,4 +1,4 @@
-"""Limits that several HTTP routes of a node share, with each other or with the command line."""
+"""Limits, and the check of tokens, that a node's routes share with clients and the command line."""
 
 from consensual.raft.errors import InvalidParameters
 
@@ -11,7 +11,7 @@ MAX_LAG = 1000
 CLOSE_DELAY = 0.25
 """Seconds that `drain` still waits after all requests are finished.
 
-A request that is already on its way is refused with 503 in this time. If `stop` closed its
+A request that is already on its way is rejected with 503 in this time. If `stop` closed its
 connection at once, the client would not know whether the request was done.
 """
 
@@ -23,9 +23,6 @@ TIMEOUT_LIMIT = 60.0
 
 SEND_TIMEOUT = 30.0
 """Seconds after which a client that does not read a long response is disconnected."""
-
-
-# Check tokens before they are sent in a header.
 
 
 def check_token(token: str, kind: str) -> None:

@@ -1,13 +1,13 @@
-"""The port of a node: accepts connections, and reserves file descriptors for peers and the disk.
+"""A node's listener: accepts connections, and reserves file descriptors for peers and the disk.
 
 The server of asyncio accepts connections until the process has no file descriptor left. After that,
 no other node can connect, no file can be opened, and asyncio logs an error for each attempt. Any
-program that can reach the port could cause this without a token, by opening connections and sending
+process that can reach the port could cause this without a token, by opening connections and sending
 nothing.
 
 So a connection counts as unauthorised until a request on it succeeds, other than one that needs no
-token, such as `GET /health`. If there are too many unauthorised connections, the port closes the
-oldest.
+token, such as `GET /health`. If there are too many unauthorised connections, the listener closes
+the oldest.
 """
 
 import os
@@ -47,7 +47,7 @@ BACKLOG = 4096
 connection attempts, and their clients try again after a second."""
 
 BATCH = 16
-"""Connections that are accepted before other tasks of the event loop get a turn."""
+"""Connections that are accepted before other tasks of the event loop can run."""
 
 PURGE = UNAUTHORISED_LIMIT
 """Largest number of connections that one call of `is_full` checks, to remove closed ones."""
@@ -103,13 +103,13 @@ class LimitedConnections(OrderedDict[BaseProtocol, socket]):
 
 
 class Port:
-    """The listening sockets of a web application, with limits for its connections.
+    """The listener of a web application: its listening sockets, with limits for connections.
 
     host, port: the address to listen on. An empty host means all addresses of this machine.
     context: the `SSLContext` for TLS, or None.
 
     If there are too many unauthorised connections, the oldest one is closed. If there are too many
-    connections of clients, new clients are refused. Connections of other nodes are not limited.
+    connections of clients, new clients are rejected. Connections of other nodes are not limited.
     """
 
     def __init__(self, host: str, port: int, context: ssl.SSLContext | None) -> None:
@@ -266,7 +266,7 @@ class Port:
         """Handle a request, and record from the response whether it was authorised.
 
         While a request is handled, its connection does not count as unauthorised, so it is not
-        closed. That is safe, because requests without authorisation are refused at once.
+        closed. That is safe, because requests without authorisation are rejected at once.
         """
         if is_public(request):  # it neither authorises the connection, nor needs a client's slot
             return await handler(request)
@@ -278,9 +278,9 @@ class Port:
         try:
             if request.path != f'/{PEER_PATH}':
                 if self._clients.is_full():
-                    refusal = error_response(503, self._log_rejection())
-                    refusal.force_close()
-                    return refusal
+                    rejection = error_response(503, self._log_rejection())
+                    rejection.force_close()
+                    return rejection
                 self._clients[protocol] = connection
             response = await handler(request)
             is_authorised = response.status < 400
@@ -291,7 +291,7 @@ class Port:
                 self._unauthorised[protocol] = connection
 
     def _log_rejection(self) -> str:
-        """Log that a client is refused at the connection limit. Return the error text to send."""
+        """Log that a client is rejected at the connection limit. Return the error text to send."""
         text = (
             f'too many connections of clients are open ({len(self._clients)}): use another node, '
             'or raise the limit of open files of this one (ulimit -n)'

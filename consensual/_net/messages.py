@@ -1,6 +1,7 @@
-"""Reads and checks REST requests: body, timeout, and cluster id.
+"""The JSON messages of the HTTP routes: reads and checks requests, and makes responses.
 
-See `rest` for how the requests are handled.
+A request has a body, a timeout, and a cluster id. A response has an HTTP status for each error, and
+the body `{"error": null | text, "result": …}`. See `http.rest.routes` for the handlers.
 """
 
 from asyncio import timeout as time_limit
@@ -155,7 +156,7 @@ def timeout_of(request: web.Request, default: float, limit: float = TIMEOUT_LIMI
     try:
         seconds = float(text)
     except ValueError:
-        seconds = float('nan')  # refused below
+        seconds = float('nan')  # rejected below
     if not isfinite(seconds) or not 0 < seconds <= limit:
         raise InvalidParameters(f'invalid timeout {text!r}: use seconds above 0, at most {limit:g}')
     return seconds
@@ -186,9 +187,6 @@ def check_cluster(request: web.Request, node: 'raft.Node') -> None:
             f'the request is for cluster {requested!r}, but this node is in '
             f'{cluster_id or "no cluster"}: use another node'
         )
-
-
-# JSON responses: `{"error": null | text, "result": …}`, with the HTTP status for each error.
 
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
@@ -222,8 +220,7 @@ STATUSES: Mapping[type[ConsensualError], int] = {
 _NODE_FAILURES = errors.InvariantViolated, errors.StorageError, errors.UnknownAction
 """Errors that can stop a node. Each later call of the stopped node raises the same error again.
 
-`UnknownAction` stops a node if it has to apply a committed command for which it has no processor,
-the function that applies commands of that name.
+`UnknownAction` stops a node if it has to apply a committed command for which it has no handler.
 """
 
 RETRY_AFTER = 1
@@ -239,7 +236,7 @@ def hide_node_failure(node: 'Node', error: ConsensualError) -> ConsensualError:
     """Return `NodeStopped` in place of the error that has stopped the node.
 
     A stopped node raises that error for every new call, although the error has nothing to do with
-    the call: for example, `UnknownAction` for an action that exists. `NodeStopped` says that the
+    the call: for example, `UnknownAction` for a command that exists. `NodeStopped` says that the
     call was not done. Other errors are returned unchanged, also `OutcomeUnknown` for a command that
     may have been applied before the failure.
     """
@@ -259,7 +256,7 @@ _encode = msgspec.json.Encoder(enc_hook=_encode_url).encode
 
 
 def encode_result(result: Any) -> bytes:
-    """Encode the result of a processor or a query as JSON.
+    """Encode the result of a command handler or a query as JSON.
 
     Raises `ConsensualError` if JSON cannot represent it.
     """
@@ -301,10 +298,10 @@ def access_denied(
     return kind(text=body, content_type='application/json', headers=headers)
 
 
-async def write_part(
+async def write_chunk(
     request: web.Request, response: web.StreamResponse, data: bytes | memoryview, timeout: float
 ) -> None:
-    """Send a part of a long response. The first call also sends the status line and the headers.
+    """Send a chunk of a long response. The first call also sends the status line and the headers.
 
     timeout: seconds after which a client that does not read is disconnected.
 

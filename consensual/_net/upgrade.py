@@ -1,7 +1,7 @@
 """Opens a `Connection` by an HTTP request: `GET`, with the header `Upgrade: consensual/1`.
 
 So nodes, clients, browsers and REST share one port, one TLS configuration, and any proxy. The
-program that connects sends the first message, after it has received the response 101.
+process that connects sends the first message, after it has received the response 101.
 """
 
 import ssl
@@ -35,8 +35,8 @@ PROTOCOL = 'consensual/1'
 """The version of the framing, as the header `Upgrade` names it. Messages have their own versions.
 
 A later release with a new framing can offer the list `consensual/2, consensual/1`; this release
-then chooses `consensual/1`. Nodes of the release `consensual 1` refuse a list, with status 426 and
-the name of their framing. The connecting program must then retry with only that name.
+then chooses `consensual/1`. Nodes of protocol version 1 reject a list, with status 426 and
+the name of their framing. The connecting process must then retry with only that name.
 """
 
 UPGRADE = {'Connection': 'Upgrade', 'Upgrade': PROTOCOL}
@@ -47,13 +47,13 @@ BODY_LIMIT = 1 << 16
 
 
 def check_upgrade(request: web.BaseRequest) -> None:
-    """Raise `HTTPException` if a request does not ask for a connection of this version."""
+    """Raise `HTTPException` if a request does not request a connection of this version."""
     other = request.headers.get('Upgrade', '')
     if PROTOCOL not in map(str.strip, other.split(',')):
         text = 'this path is for nodes and clients of consensual'
         if other.startswith('consensual/'):
             text = (
-                f'this node uses {PROTOCOL}, and the other program {other}: install the same '
+                f'this node uses {PROTOCOL}, and the other process {other}: install the same '
                 'version of consensual for both'
             )
         raise access_denied(web.HTTPUpgradeRequired, text, headers={'Upgrade': PROTOCOL})
@@ -140,7 +140,7 @@ class HTTPConnection:
 async def open_http(url: URL, context: ssl.SSLContext | None) -> HTTPConnection:
     """Connect to the host of a URL. Raises `OSError`, and `ValueError` for an invalid host name.
 
-    context: for an `https` URL; None trusts the usual certificate authorities.
+    context: for an `https` URL; None trusts the usual CAs.
     """
     if url.host is None or url.port is None:
         raise ValueError(f'{url} does not name a host')
@@ -149,7 +149,7 @@ async def open_http(url: URL, context: ssl.SSLContext | None) -> HTTPConnection:
     loop = get_running_loop()
     try:
         addresses = await find_addresses(url.host, url.port)
-        # If an address does not answer, try the next one, too. `create_connection` cannot do that
+        # If an address does not respond, try the next one, too. `create_connection` cannot do that
         # on uvloop, and in asyncio it can leave a socket open when it is cancelled.
         connected = await start_connection(addresses, happy_eyeballs_delay=0.25)
     except RuntimeError as error:  # no thread for the lookup, or uvloop's form of an `OSError`

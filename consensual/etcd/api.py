@@ -1,7 +1,7 @@
 """The requests of etcd's API and their routes in JSON, for a node with a `KeyValueStore`.
 
 Each request becomes a command or a query of the state machine; see `machines.kv.transactions` for
-the rules of etcd. Reads are linearizable unless a client asks for a `serializable` one.
+the rules of etcd. Reads are linearizable unless a client requests a `serializable` one.
 
 `consensual.etcd.grpc` serves the same requests, through `EtcdApi.calls` and `EtcdApi.streams`.
 """
@@ -61,24 +61,22 @@ if TYPE_CHECKING:
     from consensual.raft.node import Consistency
 
 
-# Chooses the command of the key-value store by which a request of etcd's API is applied.
-#
-# Every release has the command `transaction`. `base64_put` is faster. `base64_transaction` is
-# shorter for binary values, and can hold etcd's largest request. These two are used only when the
-# cluster has been upgraded to the release `consensual 2` or later; see `NodeStatus.in_use`.
-
-
 SHORT_COMMAND = 1 << 10
 """Up to this size in bytes, a command is used without checking whether another would be shorter."""
 
 CHECK_INTERVAL = 1.0
-"""Seconds for which puts reuse the result of `_check_release`, because `Node.status` is slow."""
+"""Seconds for which puts reuse the result of `_check_version`, because `Node.status` is slow."""
 
 _encode = msgspec.json.Encoder().encode
 
 
 class Commands:
-    """Makes the action (the name) and the encoded parameters of commands for one node."""
+    """Chooses the command that applies a request on one node, and encodes its parameters.
+
+    Every release has the command `transaction`. `base64_put` is faster. `base64_transaction` is
+    shorter for binary values, and can hold etcd's largest request. These two are used only when
+    protocol version 2 or later is active in the cluster; see `NodeStatus.in_use`.
+    """
 
     def __init__(self, node: 'raft.Node') -> None:
         self._node = node
@@ -90,37 +88,34 @@ class Commands:
         if put.value is None or put.lease != 0 or put.has_previous:
             return None
         if get_running_loop().time() - self._checked_at >= CHECK_INTERVAL:
-            self._check_release()
+            self._check_version()
         if not self._has_base64 or len(put.key) + len(put.value) > SHORT_COMMAND:
             return None
         fields = {'key': put.key.encode('latin-1'), 'value': put.value.encode('latin-1')}
         return Raw(_encode(fields))
 
     def for_transaction(self, transaction: Transaction) -> tuple[str, Raw]:
-        """Return the shorter command: action, parameters. Raises `EtcdError` above etcd's limit."""
-        action, text = 'transaction', _encode(transaction)
+        """Return the shorter command: name, parameters. Raises `EtcdError` above etcd's limit."""
+        name, text = 'transaction', _encode(transaction)
         if len(text) > SHORT_COMMAND:
             size = count_bytes(transaction)
             if size > REQUEST_LIMIT:
                 raise invalid(TOO_LARGE)
             # Only `base64_transaction` may be larger than other commands.
-            fits = len(action) + len(text) <= SIZE_LIMIT
-            if (not fits or len(text) > size * 4 // 3) and self._check_release():
+            fits = len(name) + len(text) <= SIZE_LIMIT
+            if (not fits or len(text) > size * 4 // 3) and self._check_version():
                 other = _encode(to_base64(transaction))
                 if not fits or len(other) < len(text):
-                    action, text = 'base64_transaction', other
-        return action, Raw(text)
+                    name, text = 'base64_transaction', other
+        return name, Raw(text)
 
-    def _check_release(self) -> bool:
+    def _check_version(self) -> bool:
         """Find out whether all members have the commands with base64, and return that."""
-        release = self._node.status.in_use.partition(',')[0]
+        version = self._node.status.in_use.partition(',')[0]
         is_known = {'base64_put', 'base64_transaction'} <= self._node.processors.keys()
-        self._has_base64 = is_known and release not in ('', 'consensual 1')
+        self._has_base64 = is_known and version not in ('', 'consensual 1')
         self._checked_at = get_running_loop().time()
         return self._has_base64
-
-
-# The requests of etcd's API and their routes in JSON, for a node with a `KeyValueStore`.
 
 
 T = TypeVar('T')
@@ -159,7 +154,7 @@ class EtcdApi:
     """etcd's API for one node.
 
     access: checks the requests. A client sends its token with or without `Bearer`.
-    unread: counts the answers that clients have not read yet. Other routes of the node share it.
+    unread: backpressure; counts the responses that clients have not read yet. All routes share it.
 
     calls, streams: the functions for all requests, by path without a prefix. They do not check the
         token. They raise `EtcdError` and `ConsensualError`.
@@ -222,8 +217,8 @@ class EtcdApi:
 
     def install(self, app: web.Application) -> None:
         """Add the routes to an application that is not running yet."""
-        handlers = {path: self._wrap(self._answering(call)) for path, call in self.calls.items()}
-        handlers[LOGIN] = self._wrap_public(self._answering(self._authenticate, LOGIN_LIMIT))
+        handlers = {path: self._wrap(self._responding(call)) for path, call in self.calls.items()}
+        handlers[LOGIN] = self._wrap_public(self._responding(self._authenticate, LOGIN_LIMIT))
         for path, stream in self.streams.items():
             handlers[path] = self._wrap(self._streaming(stream), path)
         for prefix in PREFIXES:
@@ -261,7 +256,7 @@ class EtcdApi:
         return mark_as_public(self._wrap(handler, needs_token=False))
 
     def _wrap(self, handler: Handler, path: str = '', *, needs_token: bool = True) -> Handler:
-        """Return a handler that checks the request first, and answers errors as etcd does."""
+        """Return a handler that checks the request first, and reports errors as etcd does."""
 
         async def handle(request: web.Request) -> web.StreamResponse:
             try:
@@ -290,7 +285,7 @@ class EtcdApi:
         if path == BACKUP and not self._access.accepts(header, as_operator=True):
             raise EtcdError(PERMISSION_DENIED, 'etcdserver: permission denied')
 
-    def _answering(self, call: Call, limit: int = ENCODED_LIMIT) -> Handler:
+    def _responding(self, call: Call, limit: int = ENCODED_LIMIT) -> Handler:
         """Return a handler that passes the JSON value of a request to `call`.
 
         limit: the largest size of the request's body, in bytes.
@@ -340,14 +335,14 @@ class EtcdApi:
             self._ids = {}  # the node may have joined another cluster
         self._current_index = status.applied_index
 
-    async def _execute(self, action: str, parameters: Any) -> Any:
-        return _checked(await self._node.execute(action, parameters))
+    async def _execute(self, name: str, parameters: Any) -> Any:
+        return _checked(await self._node.execute(name, parameters))
 
     # keys
 
     async def _range(self, value: Any) -> dict[str, Any]:
         request, is_serializable = requests.read_range(value)
-        if request.revision < 0:  # means the latest revision; only a transaction refuses it
+        if request.revision < 0:  # means the latest revision; only a transaction rejects it
             request = msgspec.structs.replace(request, revision=0)
         result = await self._read(Transaction(success=(request,)), is_local=is_serializable)
         response = result['responses'][0]
@@ -385,7 +380,7 @@ class EtcdApi:
             result = await self._read(request)
             with self.unread.reserve(_size_of(result)):
                 fields = await self._convert(responses.transaction_result, request, result)
-        else:  # no `reserve`: an applied write must not be refused, and its result is small
+        else:  # no `reserve`: an applied write must not be rejected, and its result is small
             result = await self._apply(request)
             fields = await self._convert(responses.transaction_result, request, result)
         return {'header': self.header(result['revision']), **fields}

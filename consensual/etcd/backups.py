@@ -21,7 +21,7 @@ from consensual.etcd.streams import Send
 from consensual.raft import Stored
 
 CHUNK_SIZE = 1 << 15
-"""Bytes of the file in each message. `Backpressure` never refuses a message this small."""
+"""Bytes of the file in each message. `Backpressure` never rejects a message this small."""
 
 
 class BackupFiles:
@@ -53,7 +53,7 @@ class BackupFiles:
             await send(_fields(checksum, 0))
         finally:
             # The thread continues if the client disconnects. So the task is shielded, and other
-            # backups are refused until it has ended, too.
+            # backups are rejected until it has ended, too.
             making.add_done_callback(lambda _: release())
 
     async def _make(self) -> tuple[bytes, bytes]:
@@ -71,8 +71,8 @@ def _file_of(backup: Stored) -> tuple[bytes, bytes]:
     from consensual.storage.backup import write_backup  # noqa: PLC0415 - SQLite may be missing
 
     try:
-        with TemporaryDirectory(prefix='consensual-') as folder:
-            path = Path(folder) / 'backup.db'
+        with TemporaryDirectory(prefix='consensual-') as directory:
+            path = Path(directory) / 'backup.db'
             write_backup(path, backup)
             data = path.read_bytes()
     except OSError as error:

@@ -180,14 +180,14 @@ class Elections:
             raise EtcdError(UNKNOWN, str(error)) from error
 
     async def _win(self, name: str, lease: int, value: str) -> tuple[Put, int, int]:
-        """Enter a queue, and wait for the first place.
+        """Enter a queue, and wait for the first position.
 
         Returns the `Put` of the client's key, the key's create revision, and the current revision.
         """
         if not lease:
             lease = (await self._node.execute('grant', {'ttl': DEFAULT_TTL}))['id']
         entry = Put(f'{name}/{lease:x}', value, lease)
-        # If another request with this lease has written the key, the key keeps its place in the
+        # If another request with this lease has written the key, the key keeps its position in the
         # queue. Write it anyway, so that `_withdraw` of that request does not delete it.
         steps = entry, Range(entry.key, has_values=False)
         entering = create_task(self._change(Transaction(success=steps)))

@@ -157,7 +157,7 @@ _compare_message = message_reader(
 
 
 def read_range(value: Any) -> tuple[Range, bool]:
-    """Return a request to read keys, and whether the node may answer from its own state."""
+    """Return a request to read keys, and whether the node may read from its own state."""
     message = _range_message(value)
     request = Range(
         key=_key_of(message),

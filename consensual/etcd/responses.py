@@ -1,4 +1,7 @@
-"""Encodes results as etcd does: bytes as base64, integers as text, and no empty fields."""
+"""Encodes results, ids, members and status as etcd does.
+
+Bytes are base64, integers are strings, and empty fields are left out.
+"""
 
 from base64 import b64encode
 from collections.abc import Mapping
@@ -86,9 +89,6 @@ def event(change: Change, previous: str | None) -> dict[str, Any]:
     if previous is not None:
         fields['prev_kv'] = key_value(change.key, previous)
     return fields
-
-
-# The ids, the member list and the status of a node, in the format of etcd's API.
 
 
 VERSION = '3.5.21'

@@ -17,7 +17,7 @@ from aiohttp import web
 from consensual._net.backpressure import Backpressure
 from consensual._net.connections import detect_loss
 from consensual._net.limits import SEND_TIMEOUT
-from consensual._net.messages import write_part
+from consensual._net.messages import write_chunk
 from consensual.etcd.errors import UNAVAILABLE, UNKNOWN, EtcdError
 from consensual.raft.errors import ConsensualError
 
@@ -58,7 +58,7 @@ class OpenRequests:
             raise EtcdError(UNAVAILABLE, self._text)
 
     def close(self) -> None:
-        """End all requests, and refuse new ones."""
+        """End all requests, and reject new ones."""
         self.is_closed = True
         while self._limits:
             self._limits.pop().reschedule(get_running_loop().time())
@@ -83,12 +83,12 @@ class OpenRequests:
 class JsonStream:
     """Runs a `Stream` over one HTTP request and its response.
 
-    unread: counts the messages that clients have not read yet.
+    unread: backpressure; counts the messages that clients have not read yet.
     """
 
     def __init__(self, request: web.Request, unread: Backpressure) -> None:
         self._request = request
-        self._unread = unread
+        self._backpressure = unread
         self._response = web.StreamResponse(headers={'Content-Type': 'application/json'})
 
     @property
@@ -103,7 +103,7 @@ class JsonStream:
             self._request.transport.abort()
 
     async def serve(self, stream: Stream) -> web.StreamResponse:
-        """Run a stream until it ends. Raises its error, unless the response has begun."""
+        """Run a stream until it ends. Raises its error, unless the response has started."""
         detect_loss(self._request.transport)
         try:
             await stream(self._read(), self._send)
@@ -116,15 +116,15 @@ class JsonStream:
 
     async def _send(self, fields: dict[str, Any]) -> None:
         line = _encode({'result': fields}) + b'\n'
-        self._unread.check_room(len(line))
-        self._unread.add(self, len(line))
-        await write_part(self._request, self._response, line, SEND_TIMEOUT)
+        self._backpressure.check_room(len(line))
+        self._backpressure.add(self, len(line))
+        await write_chunk(self._request, self._response, line, SEND_TIMEOUT)
 
     async def _read(self) -> AsyncIterator[Any]:
         """Yield the JSON values in the body as they arrive.
 
         Raises `EtcdError` for text that is still not valid JSON at the end of the body, or after
-        `MESSAGE_LIMIT` bytes. If the response has begun, such text is ignored, as in etcd.
+        `MESSAGE_LIMIT` bytes. If the response has started, such text is ignored, as in etcd.
         """
         text = ''
         problem: str | None = None

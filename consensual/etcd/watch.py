@@ -1,6 +1,6 @@
 """etcd's watch API: a stream on which a client watches one or more ranges of keys for changes.
 
-Each request on the stream creates or cancels a watch, or asks for its progress. After a failure,
+Each request on the stream creates or cancels a watch, or requests its progress. After a failure,
 the client continues at another member, from the last revision that it received. So a revision in a
 message must be exact: with a greater one the client would miss changes, and with a smaller one it
 would get changes twice.
@@ -31,7 +31,7 @@ PROGRESS_INTERVAL = 5.0
 """Seconds without a change after which a watch with `progress_notify` receives the revision."""
 
 PROGRESS_DELAY = 0.05
-"""Seconds until the first retry of a progress request that `_report_progress` cannot answer yet."""
+"""Seconds until the first retry of a progress request that `_report_progress` cannot serve yet."""
 
 ALL = -1
 """The watch id in messages that concern the whole stream, as in etcd."""
@@ -112,10 +112,10 @@ class WatchStream:
         self._node = streams.node
         self._send_fields = send
         self._sending = Lock()
-        self._has_replied = False
+        self._has_responded = False
         self._watches: dict[int, tuple[_Watch, Task[None]]] = {}
         self._next_id = 0
-        self._reporting: Task[None] | None = None  # answers a progress request later
+        self._reporting: Task[None] | None = None  # responds to a progress request later
         self._tasks: set[Task[None]] = set()
         self._end: Future[BaseException | None] = get_running_loop().create_future()
 
@@ -142,7 +142,7 @@ class WatchStream:
         self._tasks.remove(task)
         error = None if task.cancelled() else task.exception()
         if (error is not None or not self._tasks) and not self._end.done():
-            if error is not None and self._has_replied:
+            if error is not None and self._has_responded:
                 self._node.logger.info('a stream of watches has ended: %r', error)
             self._end.set_result(error)
 
@@ -151,7 +151,7 @@ class WatchStream:
             try:
                 message = _request_message(value)
             except EtcdError as error:
-                if self._has_replied:  # as etcd does: the client gets no answer
+                if self._has_responded:  # as etcd does: the client gets no response
                     continue
                 raise EtcdError(UNKNOWN, str(error)) from error
             if 'create_request' in message:
@@ -171,7 +171,7 @@ class WatchStream:
                 self._next_id += 1
             watch_id = self._next_id
             self._next_id += 1
-        # Without a key, the watch begins at the smallest possible one.
+        # Without a key, the watch starts at the smallest possible one.
         keys = Keys(options.get('key') or '\0', options.get('range_end', ''))
         reason = ''
         if watch_id in self._watches:
@@ -185,7 +185,7 @@ class WatchStream:
                 revision = await self._revision()
                 await self._send(ALL, revision, created=True, canceled=True, cancel_reason=reason)
             return
-        # Count the watch before the first `await`, or other streams could take the same place.
+        # Count the watch before the first `await`, or other streams could take the same slot.
         self._streams.watch_count += 1
         try:
             async with self._sending:
@@ -239,7 +239,7 @@ class WatchStream:
                 continue
             changes, revision = later
             # Skip the revisions that changed only other keys. A compaction may drop them, and
-            # asking for them again would then cancel the watch.
+            # requesting them again would then cancel the watch.
             watch.since = max(watch.since, changes[0].revision - 1 if changes else revision)
             if not changes:
                 # A node that is cut off, or has left the cluster, would never see a change. There
@@ -251,7 +251,7 @@ class WatchStream:
     async def _notify(self, watch: _Watch) -> None:
         """Tell the client the revision up to which a watch has no further changes."""
         async with self._sending:
-            if watch.since <= await self._revision():  # a watch may begin in the future
+            if watch.since <= await self._revision():  # a watch may start in the future
                 watch.reported = watch.since
                 await self._send(watch.id, watch.since)
 
@@ -290,7 +290,7 @@ class WatchStream:
         """Send a message. The caller holds `_sending`."""
         number = {'watch_id': str(watch_id)} if watch_id else {}
         await self._send_fields({'header': self._streams.header(revision), **number, **fields})
-        self._has_replied = True
+        self._has_responded = True
 
 
 def _events(changes: Sequence[Change], options: dict[str, Any]) -> list[dict[str, Any]]:

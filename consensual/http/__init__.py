@@ -4,7 +4,7 @@ Each node needs two objects. A `Sender` sends its messages to the other nodes. A
 on one port for messages of other nodes, for clients, and for REST requests. It raises
 `InsecureAddress` if the network could reach the node without tokens or certificates.
 
-A program that does not run a node uses the cluster through a `Client`, or through a
+An application that does not run a node uses the cluster through a `Client`, or through a
 `BlockingClient` if it has no event loop.
 
 To serve only the REST routes, in an aiohttp application of your own, use `Rest`. An `Access` holds

@@ -1,4 +1,4 @@
-"""Earlier name of `server`; see `consensual._compat`."""
+"""Earlier name of `consensual.http.client.server`; see `consensual._compat`."""
 
 from consensual._compat import load_lazily
 

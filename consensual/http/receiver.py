@@ -1,4 +1,7 @@
-"""The receiver: serves a node on one port, for other nodes, clients and operators."""
+"""The receiver: serves a node on one port, for other nodes, clients and operators.
+
+`assemble` builds a node with its sender and its receiver, for `Cluster` and for `consensual serve`.
+"""
 
 import ssl
 from asyncio import Event, gather, sleep
@@ -106,11 +109,11 @@ class Receiver(_Receiver):
                 'client_token, or an SSLContext that requires certificates. Only if the network is '
                 'protected in another way, set insecure=True'
             )
-        self.etcd: EtcdApi | None = None  # set by `install`; the gRPC port shares it
+        self.etcd: EtcdApi | None = None  # set by `install`; the gRPC listener shares it
         self._runner: web.AppRunner | None = None
         self._own_app: web.Application | None = None  # of `start`; it logs to `server_logger`
-        self._port = Port(self._host, port if port is not None else (url.port or 0), ssl)
-        # Called by `drain`. Each refuses new requests of one kind, and finishes those in progress.
+        self._listener = Port(self._host, port if port is not None else (url.port or 0), ssl)
+        # Called by `drain`. Each rejects new requests of one kind, and finishes those in progress.
         self._drains: list[Callable[[float], Awaitable[None]]] = []
 
     def __repr__(self) -> str:
@@ -167,7 +170,7 @@ class Receiver(_Receiver):
         self.install(app)
         # Repeated requests (see `fast_path`) skip the middlewares below, which are per connection.
         fast_path = use_fast_path([*app.middlewares])
-        self._port.install(app)  # to limit the number of connections
+        self._listener.install(app)  # to limit the number of connections
         connections = AcceptedConnections()
         connections.install(app)
         app.middlewares.insert(0, fast_path)
@@ -185,13 +188,13 @@ class Receiver(_Receiver):
                 access_log=None,
                 keepalive_timeout=IDLE_TIMEOUT,
             )
-            await self._port.open(make_protocol)
+            await self._listener.open(make_protocol)
         except BaseException:
             await self.stop()
             raise
 
     async def drain(self, timeout: float) -> None:
-        """Refuse new requests, finish those in progress, then accept no more connections.
+        """Reject new requests, finish those in progress, then accept no more connections.
 
         timeout: seconds to wait for requests in progress.
 
@@ -201,7 +204,7 @@ class Receiver(_Receiver):
         """
         await gather(*(drain(timeout) for drain in self._drains))
         if self._runner is not None:
-            await self._port.stop_listening()
+            await self._listener.stop_listening()
             await sleep(CLOSE_DELAY)
 
     async def stop(self) -> None:
@@ -210,7 +213,7 @@ class Receiver(_Receiver):
         if runner is not None:
             self._drains.clear()
             try:
-                await self._port.close()
+                await self._listener.close()
             finally:
                 await runner.cleanup()
 
@@ -238,9 +241,9 @@ class RequestsInFlight:
         app.middlewares.append(self._count)
 
     async def drain(self, timeout: float) -> None:
-        """Refuse new requests, and wait until those in progress are finished.
+        """Reject new requests, and wait until those in progress are finished.
 
-        Refused requests are not done, so they can safely be sent to another node.
+        Rejected requests are not done, so they can safely be sent to another node.
         timeout: seconds to wait.
         """
         self._is_draining = True
@@ -253,7 +256,7 @@ class RequestsInFlight:
     @web.middleware
     async def _count(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         # While draining, GET is still served, because other nodes open their connections with it.
-        # Only `GET /ready` is refused, so that load balancers send no more requests here.
+        # Only `GET /ready` is rejected, so that load balancers send no more requests here.
         is_reading = request.method in ('GET', 'HEAD')
         if self._is_draining and (not is_reading or request.path.endswith('/ready')):
             from consensual.etcd import api as etcd  # noqa: PLC0415 - not before it is needed
@@ -262,9 +265,9 @@ class RequestsInFlight:
             # Patroni, which uses etcd for PostgreSQL failover, would stop its database.
             error = NodeStopped('the node is shutting down: use another node')
             is_etcd = etcd.is_etcd_path(request.path)
-            refusal = etcd.error_response(error) if is_etcd else error_response(503, str(error))
-            refusal.force_close()
-            return refusal
+            rejection = etcd.error_response(error) if is_etcd else error_response(503, str(error))
+            rejection.force_close()
+            return rejection
         if is_reading:
             return await handler(request)
         self._count_in_flight += 1
@@ -295,15 +298,9 @@ def _hide_malformed_request(record: LogRecord) -> bool:
 
 
 server_logger = getLogger('consensual.http.server')
-"""Receives what aiohttp logs about the connections of a receiver's own port."""
+"""Receives what aiohttp logs about the connections of a receiver's own listener."""
 
 server_logger.addFilter(_hide_malformed_request)
-
-
-# Builds a node with its sender and its receiver, for `Cluster` and for `consensual serve`.
-#
-# The two callers start the parts themselves, in different orders. A `Cluster` listens first, and
-# then opens its storage file. `serve` opens its storage file and reads a backup before it listens.
 
 
 def assemble(
@@ -316,6 +313,9 @@ def assemble(
     **receiver_options: Any,
 ) -> tuple[Sender, Node, Receiver]:
     """Return a node with its sender and its receiver. None of them is started.
+
+    The callers start the components themselves, in different orders. A `Cluster` listens first, and
+    then opens its storage file. `serve` opens its storage file and reads a backup first.
 
     make_node: returns the node with that URL and sender.
     tls, peer_token: both are used for outgoing and for incoming connections.

@@ -1,14 +1,17 @@
-"""The gRPC port. The node accepts its connections, and relays their bytes to grpcio.
+"""The gRPC listener. The node accepts its connections, and relays their bytes to grpcio.
 
 grpcio could listen on the port itself. But it cannot close one of its connections, so the node
 could neither drop a client that does not read, nor make room when connections without a token use
-all file descriptors. With `http.port.Port` in front, both ports of a node have the same TLS and the
-same rules for connections.
+all file descriptors. With `_net.listener.Port` in front, both listeners of a node have the same TLS
+and the same rules for connections.
 
 grpcio listens on a port of the loopback address that the system chooses. It serves only the calls
 that arrive through a `Relay`, so other processes of the machine cannot use it to avoid mutual TLS.
 
 A connection is authorised after its first call with a valid token; see `GrpcServer`.
+
+`Frames` knows just enough HTTP/2 (RFC 9113) for a `Relay` to insert a GOAWAY frame between grpcio's
+frames. GOAWAY tells a client to use another connection.
 """
 
 import socket
@@ -24,16 +27,11 @@ from consensual._net.framing import limit_reads
 from consensual._net.listener import UNAUTHORISED_LIMIT, LimitedConnections, Port
 from consensual.etcd.errors import UNAVAILABLE, EtcdError
 
-# Just enough HTTP/2 (RFC 9113) for `port.Relay` to insert a GOAWAY frame between grpcio's frames.
-#
-# GOAWAY tells a client to use another connection.
-
-
 HEADER_SIZE = 9
 """Bytes before the payload of a frame. The first three are the size of the payload (§4.1)."""
 
 GOAWAY = b'\0\0\x08\x07\0\0\0\0\0' + b'\x7f\xff\xff\xff' + b'\0\0\0\0'
-"""A frame that forbids new calls, but lets all finish that the client has begun (§6.8).
+"""A frame that forbids new calls, but lets all finish that the client has started (§6.8).
 
 Its payload is the greatest possible id of a stream, and the code for "no error".
 """
@@ -46,28 +44,25 @@ class Frames:
     responses of a node have no such headers.
     """
 
-    __slots__ = '_has_begun', '_header', '_remaining'
+    __slots__ = '_has_started', '_header', '_remaining'
 
     def __init__(self) -> None:
-        self._has_begun = False
+        self._has_started = False
         self._header = b''  # the beginning of a header whose rest has not arrived
         self._remaining = 0  # bytes of the present payload
 
     @property
     def is_at_frame_boundary(self) -> bool:
         """Whether a frame may be inserted now: between two frames, and after the server's first."""
-        return self._has_begun and not self._header and not self._remaining
+        return self._has_started and not self._header and not self._remaining
 
     def feed(self, data: bytes) -> None:
         """Advance over the next bytes that the server has sent."""
-        self._has_begun = True
+        self._has_started = True
         data, position = self._header + data, self._remaining
         while position + HEADER_SIZE <= len(data):
             position += HEADER_SIZE + int.from_bytes(data[position : position + 3])
         self._header, self._remaining = data[position:], max(position - len(data), 0)
-
-
-# The gRPC port. The node accepts its connections, and relays their bytes to grpcio.
 
 
 LOOPBACK = '127.0.0.1'
@@ -89,10 +84,10 @@ class Relay(Protocol):
     calls: the number of open calls. `GrpcServer` increments it, and later calls `end_call`.
     """
 
-    def __init__(self, port: 'GrpcPort') -> None:
+    def __init__(self, listener: 'GrpcListener') -> None:
         self.calls = 0
         self.is_authorised = False
-        self._port = port
+        self._listener = listener
         self._client: Transport | None = None
         self._server: Transport | None = None
         self._early: list[bytes] = []  # what has arrived before grpcio was connected
@@ -155,7 +150,7 @@ class Relay(Protocol):
     def connection_made(self, transport: BaseTransport) -> None:
         """Connect to grpcio."""
         self._client = cast('Transport', transport)
-        self._port.relays.add(self)
+        self._listener.relays.add(self)
         detect_loss(transport)
         _tune(transport)
         self._connecting = get_running_loop().create_task(self._connect(self._client))
@@ -169,9 +164,9 @@ class Relay(Protocol):
         try:
             close_in_children(connection)
             connection.setblocking(False)
-            await loop.sock_connect(connection, (LOOPBACK, self._port.inner_port))
+            await loop.sock_connect(connection, (LOOPBACK, self._listener.inner_port))
             self._peer = f'ipv4:{LOOPBACK}:{connection.getsockname()[1]}'
-            self._port.by_peer[self._peer] = self
+            self._listener.by_peer[self._peer] = self
             await loop.create_connection(lambda: _ServerSide(self, client), sock=connection)
         except OSError:  # grpcio is shutting down
             client.abort()
@@ -180,7 +175,7 @@ class Relay(Protocol):
                 connection.close()
 
     def handle_server_connection(self, server: Transport) -> None:
-        """Begin to send the client's data to grpcio."""
+        """Start to send the client's data to grpcio."""
         self._server = server
         if self._client is None:  # it has disconnected meanwhile
             return server.abort()
@@ -232,7 +227,7 @@ class Relay(Protocol):
     def connection_lost(self, _: Exception | None) -> None:
         """Close the connection to grpcio, which then cancels the calls."""
         self._client = None
-        self._port.relays.discard(self)
+        self._listener.relays.discard(self)
         self.forget_peer()
         for pending in (self._connecting, self._deadline):
             if pending is not None:
@@ -242,8 +237,8 @@ class Relay(Protocol):
 
     def forget_peer(self) -> None:
         """Accept no more calls from the local port of this relay: another process may get it."""
-        if self._port.by_peer.get(self._peer) is self:
-            del self._port.by_peer[self._peer]
+        if self._listener.by_peer.get(self._peer) is self:
+            del self._listener.by_peer[self._peer]
 
 
 class _ServerSide(Protocol):
@@ -280,8 +275,8 @@ def _tune(transport: BaseTransport) -> None:
     limit_reads(transport)
 
 
-class GrpcPort(Port):
-    """The listening sockets for gRPC. See `Port` for the arguments, and for the limits.
+class GrpcListener(Port):
+    """The listener for gRPC. See `Port` for the arguments, and for the limits.
 
     `GrpcServer` passes a function that creates a `Relay` to `open`. `Port` calls it for each new
     connection, and keeps the socket in `_unauthorised`. `authorise` moves it to `_clients`.
@@ -317,5 +312,5 @@ class GrpcPort(Port):
         await super().close()
         for relay in [*self.relays]:
             relay.abort()
-        while self.relays:  # noqa: ASYNC110 - each leaves in the next turn of the event loop
+        while self.relays:  # noqa: ASYNC110 - each leaves in the next loop iteration
             await sleep(0)

@@ -1,6 +1,6 @@
 """The gRPC server of a node: checks each call, and passes it to a function of `EtcdApi`.
 
-grpcio listens on an inner port of the loopback interface. Clients connect to `GrpcPort`, which
+grpcio listens on an inner port of the loopback interface. Clients connect to `GrpcListener`, which
 relays each connection to it. A connection is authorised after its first call with a valid token.
 
 Every method is registered as one with a stream of requests, which is the same on the wire. grpcio
@@ -34,7 +34,7 @@ from consensual.etcd.errors import (
     error_of,
 )
 from consensual.etcd.grpc.calls import METHODS, Call, Context
-from consensual.etcd.grpc.relay import LOOPBACK, GrpcPort, Relay
+from consensual.etcd.grpc.relay import LOOPBACK, GrpcListener, Relay
 from consensual.etcd.grpc.services import Health, Members, renew_leases
 from consensual.etcd.streams import MESSAGE_LIMIT, Stream
 from consensual.machines.parameters import REQUEST_LIMIT
@@ -87,7 +87,7 @@ OPTIONS = (
     ('grpc.max_receive_message_length', REQUEST_LIMIT + (1 << 19)),
     ('grpc.compression_enabled_algorithms_bitset', 1),  # none, so that the size is known
     ('grpc.max_concurrent_streams', STREAM_LIMIT),
-    # Otherwise grpcio lets each call send megabytes before the node has asked for its request.
+    # Otherwise grpcio lets each call send megabytes before the node has started to read it.
     ('grpc.http2.bdp_probe', 0),
     # Otherwise grpcio cancels calls if more than 1000 arrive before the event loop takes them.
     ('grpc.server.max_pending_requests', CALL_LIMIT),
@@ -104,9 +104,9 @@ _CODES = {code.value[0]: code for code in grpc.StatusCode}
 class GrpcServer(grpc.GenericRpcHandler):
     """Serves etcd's gRPC API for one node.
 
-    api: answers the requests, and checks tokens and limits. The JSON API uses the same object.
+    api: handles the requests, and checks tokens and limits. The JSON API uses the same object.
     host, port: the address to listen on. An empty host means all addresses of this machine.
-    ssl: the `SSLContext` for TLS. Its ALPN protocols are set, so do not use it for another port.
+    ssl: the `SSLContext` for TLS. Its ALPN protocols are set, so do not share it between listeners.
     outgoing_ssl: the `SSLContext` for connections to other nodes.
 
     The caller must check that tokens or mutual TLS protect a network address.
@@ -126,7 +126,7 @@ class GrpcServer(grpc.GenericRpcHandler):
             ssl.set_alpn_protocols(['h2'])  # clients of gRPC require it
         self._api = api
         self._port_number = port
-        self._port = GrpcPort(host, port, ssl)
+        self._listener = GrpcListener(host, port, ssl)
         self._members = Members(node, api, outgoing_ssl)
         self._health = Health(node, api.open_requests)
         self._calls = {
@@ -141,7 +141,7 @@ class GrpcServer(grpc.GenericRpcHandler):
         }
         self._handlers = {name: self._make_handler(name) for name in METHODS}
         self._tasks: set[Task[Any]] = set()  # of all open calls
-        self._begun = 0  # calls since the start
+        self._started = 0  # calls since the start
         self._call_count = 0  # on authorised connections
         self._server: aio.Server | None = None
         self._observing: Task[None] | None = None
@@ -156,11 +156,11 @@ class GrpcServer(grpc.GenericRpcHandler):
         self._server = aio.server(handlers=[self], options=(*OPTIONS, limit))
         try:
             try:
-                self._port.inner_port = self._server.add_insecure_port(f'{LOOPBACK}:0')
+                self._listener.inner_port = self._server.add_insecure_port(f'{LOOPBACK}:0')
             except RuntimeError as error:
                 raise OSError(f'grpcio cannot listen on {LOOPBACK}: {error}') from error
             await self._server.start()
-            await self._port.open(partial(Relay, self._port))
+            await self._listener.open(partial(Relay, self._listener))
         except BaseException:
             await self.stop()
             raise
@@ -172,17 +172,17 @@ class GrpcServer(grpc.GenericRpcHandler):
 
         timeout: seconds to wait for these calls.
         """
-        await self._port.stop_listening()
-        for relay in self._port.relays:
+        await self._listener.stop_listening()
+        for relay in self._listener.relays:
             relay.send_away()
         with suppress(TimeoutError):
             async with time_limit(timeout):
                 await self._api.drain(timeout)
                 # grpcio may have calls that it has not passed on yet, and others may be on their
                 # way. So wait until there has been no call for a while.
-                begun = None
-                while self._port.relays and (self._tasks or begun != self._begun):
-                    begun = self._begun
+                started = None
+                while self._listener.relays and (self._tasks or started != self._started):
+                    started = self._started
                     await sleep(CLOSE_DELAY)
 
     async def stop(self) -> None:
@@ -192,7 +192,7 @@ class GrpcServer(grpc.GenericRpcHandler):
             self._observing.cancel()
             await wait([self._observing])
         await self._members.close()
-        await self._port.close()
+        await self._listener.close()
         if server is not None:
             await server.stop(None)
         for task in self._tasks:
@@ -206,7 +206,7 @@ class GrpcServer(grpc.GenericRpcHandler):
     def service(self, details: grpc.HandlerCallDetails) -> 'grpc.RpcMethodHandler[Any, Any]':
         """Return the handler for a call. grpcio calls this."""
         handler = self._handlers.get(details.method)
-        return handler or grpc.stream_stream_rpc_method_handler(partial(_refuse, details.method))
+        return handler or grpc.stream_stream_rpc_method_handler(partial(_reject, details.method))
 
     def _make_handler(self, name: str) -> 'grpc.RpcMethodHandler[Any, Any]':
         if METHODS[name].has_many_responses:
@@ -215,7 +215,7 @@ class GrpcServer(grpc.GenericRpcHandler):
 
     async def _handle_call(self, name: str, _: object, context: Context) -> bytes:
         try:
-            call = self._begin(name, context)[0]
+            call = self._start_call(name, context)[0]
             return await call.encode(await self._calls[PATHS[name]](await call.read()))
         except (EtcdError, ConsensualError) as error:
             failure = error if isinstance(error, EtcdError) else error_of(error)
@@ -225,7 +225,7 @@ class GrpcServer(grpc.GenericRpcHandler):
     async def _handle_stream(self, name: str, _: object, context: Context) -> None:
         path = PATHS[name]
         try:
-            call, requires_leader = self._begin(name, context)
+            call, requires_leader = self._start_call(name, context)
             async with AsyncExitStack() as stack:
                 if requires_leader:
                     await stack.enter_async_context(self._health.with_leader.until_closed())
@@ -242,13 +242,13 @@ class GrpcServer(grpc.GenericRpcHandler):
             return
         await _fail(context, code, text)
 
-    def _begin(self, name: str, context: Context) -> tuple[Call, bool]:
+    def _start_call(self, name: str, context: Context) -> tuple[Call, bool]:
         """Check and count a call. Return it, and whether its client requires a leader.
 
         Raises `EtcdError` and `Overloaded`.
         """
         path, method = PATHS[name], METHODS[name]
-        relay = self._port.by_peer.get(context.peer())
+        relay = self._listener.by_peer.get(context.peer())
         if relay is None:
             raise EtcdError(UNAVAILABLE, f'etcdserver: connect to port {self._port_number} instead')
         metadata: dict[str, Any] = dict(context.invocation_metadata() or ())
@@ -258,7 +258,7 @@ class GrpcServer(grpc.GenericRpcHandler):
         if not is_public:
             self._api.check_token(metadata.get('token') or metadata.get('authorization'), path)
             if not relay.is_authorised:
-                self._port.authorise(relay)
+                self._listener.authorise(relay)
         requires_leader = metadata.get('hasleader') == 'true'
         if requires_leader:
             self._health.with_leader.check()
@@ -281,7 +281,7 @@ class GrpcServer(grpc.GenericRpcHandler):
             call.release()
 
         self._tasks.add(task)
-        self._begun += 1
+        self._started += 1
         self._call_count += is_authorised
         relay.calls += 1
         task.add_done_callback(end)
@@ -294,7 +294,7 @@ def _is_worth_logging(record: LogRecord) -> bool:
     return type(error).__name__ != 'ExecuteBatchError'
 
 
-async def _refuse(name: str, _: object, context: Context) -> None:
+async def _reject(name: str, _: object, context: Context) -> None:
     await _fail(context, UNIMPLEMENTED, f'etcdserver: {name[:200]} is not supported')
 
 

@@ -1,4 +1,4 @@
-"""Whether the node can serve requests: for health checks, and for clients that require a leader."""
+"""What only the gRPC API has: health checks, members' gRPC addresses, and streams of renewals."""
 
 import ssl
 from asyncio import (
@@ -28,12 +28,12 @@ from consensual.etcd.errors import NO_LEADER, NOT_FOUND, EtcdError
 from consensual.etcd.streams import OpenRequests, Send
 
 LEADERLESS_TIMEOUT = 3.0
-"""Seconds without a leader after which the calls of clients that require one are ended or refused.
+"""Seconds without a leader after which the calls of clients that require one are ended or rejected.
 A normal election takes less time, so it does not interrupt these calls."""
 
 
 class Health:
-    """The health of one node.
+    """Whether a node can serve requests: for health checks, and clients that require a leader.
 
     open_requests: closed when the node shuts down.
     with_leader: the streams of clients that require a leader (gRPC metadata `hasleader`). Closed
@@ -66,14 +66,14 @@ class Health:
                 timer.cancel()
 
     async def check(self, value: Any) -> dict[str, Any]:
-        """Answer a health check; see `http.etcd.api.Call`."""
+        """Respond to a health check; see `etcd.api.Call`."""
         status = self._status_of(value)
         if status == 'SERVICE_UNKNOWN':
             raise EtcdError(NOT_FOUND, "unknown service: use '' or 'liveness'")
         return {'status': status}
 
     async def watch(self, requests: AsyncIterator[Any], send: Send) -> None:
-        """Send the answer to a health check, now and after each change; see `Stream`."""
+        """Send the response to a health check, now and after each change; see `Stream`."""
         value, last = await anext(requests), None
         async with self._open_requests.until_closed():
             while True:
@@ -94,12 +94,6 @@ class Health:
         return 'SERVICE_UNKNOWN'
 
 
-# The gRPC addresses of the members, for `etcdctl member list` and for clients that follow it.
-#
-# The configuration of the cluster has only the URL of each node. So a node asks the others for
-# their gRPC ports, which `GET /version` reports.
-
-
 TIMEOUT = 1.0
 """Seconds to wait for a member. After that, its last known port is used."""
 
@@ -112,7 +106,10 @@ class _Version(msgspec.Struct):
 
 
 class Members:
-    """Lists the members with their gRPC addresses.
+    """Lists the members with their gRPC addresses, for `etcdctl member list` and other clients.
+
+    The configuration of the cluster has only the URL of each node. So a node requests the gRPC
+    ports of the others, which `GET /version` reports.
 
     context: the TLS settings for connections to other nodes, or None.
     """
@@ -122,22 +119,24 @@ class Members:
         self._api = api
         self._context = context
         self._ports: dict[URL, int | None] = {}
-        self._asking: Task[None] | None = None
+        self._requesting: Task[None] | None = None
 
     async def close(self) -> None:
         """Cancel the requests to other members that are in progress."""
-        if self._asking is not None:
-            self._asking.cancel()
-            await gather(self._asking, return_exceptions=True)
+        if self._requesting is not None:
+            self._requesting.cancel()
+            await gather(self._requesting, return_exceptions=True)
 
     async def list(self, value: Any) -> dict[str, Any]:
         """Return the response to `MemberList`. A member without a known port has no client URL."""
         fields = await self._api.calls['/cluster/member/list'](value)
         urls = [URL(member['peerURLs'][0]) for member in fields['members']]
-        if self._asking is None or self._asking.done():  # concurrent calls share the requests
+        if (
+            self._requesting is None or self._requesting.done()
+        ):  # concurrent calls share the requests
             self._ports = {url: self._ports.get(url) for url in urls}
-            self._asking = create_task(self._ask_all())
-        await shield(self._asking)
+            self._requesting = create_task(self._request_ports())
+        await shield(self._requesting)
         for member, url in zip(fields['members'], urls, strict=True):
             port = self._ports.get(url)
             # `str` of a URL would leave out the ports 80 and 443, which clients of etcd need.
@@ -146,12 +145,12 @@ class Members:
             )
         return fields
 
-    async def _ask_all(self) -> None:
+    async def _request_ports(self) -> None:
         connector = TCPConnector(ssl=self._context or True, resolver=Resolver())
         async with ClientSession(connector=connector, timeout=ClientTimeout(TIMEOUT)) as session:
-            await gather(*(self._ask(session, url) for url in self._ports))
+            await gather(*(self._request_port(session, url) for url in self._ports))
 
-    async def _ask(self, session: ClientSession, url: URL) -> None:
+    async def _request_port(self, session: ClientSession, url: URL) -> None:
         if (url.host, url.port) == (self._node.url.host, self._node.url.port):
             self._ports[url] = self._api.grpc_port
             return
@@ -162,16 +161,16 @@ class Members:
                     self._ports[url] = msgspec.json.decode(body, type=_Version).grpc_port
 
 
-# `LeaseKeepAlive`: a client renews all its leases on one stream.
-
-
 RENEWALS = 64
 """Number of leases that a stream renews at the same time. If they were renewed one after another,
 some leases of a client that has many would expire."""
 
 
 async def renew_leases(api: EtcdApi, requests: AsyncIterator[Any], send: Send) -> None:
-    """Renew leases, and answer in the order of the requests; see `Stream`."""
+    """Serve `LeaseKeepAlive`, on which a client renews all its leases; see `Stream`.
+
+    The responses are in the order of the requests.
+    """
     renewals: Queue[Future[dict[str, Any]] | None] = Queue(RENEWALS)  # None is the end
     tasks: set[Future[Any]] = set()
 

@@ -1,4 +1,4 @@
-"""The client for programs without an event loop: the calls of `Client`, but blocking."""
+"""The client for applications without an event loop: the calls of `Client`, but blocking."""
 
 import ssl
 from collections.abc import Collection, Iterator
@@ -15,7 +15,7 @@ from consensual.raft import NodeStatus
 
 
 class BlockingClient(BlockingLocks):
-    """A `Client` for programs without an event loop: its calls block. Threads may share it.
+    """A `Client` for applications without an event loop: its calls block. Threads may share it.
 
     seeds: URLs of some nodes of the cluster. One that is reachable is enough.
     token: the client token, if the nodes require one.

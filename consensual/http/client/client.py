@@ -1,8 +1,8 @@
-"""The client: commands and queries of programs that do not run a node.
+"""The client: commands and queries of applications that do not run a node.
 
 Commands are numbered in a session, so that the cluster applies a command once even if the client
 sends it again (thesis §6.3). See `leader_tracker` for how the client finds the leader, and
-`client_protocol` for what it sends.
+`protocol` for what it sends.
 """
 
 import ssl
@@ -57,12 +57,6 @@ from consensual.raft.errors import (
 )
 from consensual.raft.validation import check_timeout, hide_credentials
 
-# The state of a client: its session, and its calls in progress.
-#
-# Commands are numbered in a session (thesis §6.3), so that the cluster applies a command once even
-# if the client sends it several times.
-
-
 WINDOW, WINDOW_SIZE = CALL_LIMIT // 2, SIZE_LIMIT // 2
 """Limits for the calls in flight on a connection: their number, and their total size in characters.
 Further calls are queued. Both limits are half of what a node allows, because the node also counts
@@ -105,12 +99,12 @@ class PendingCall(Struct, eq=False):
     text: the parameters, as JSON text.
     size: the number of characters of the name and the text.
     timeout, deadline: the seconds that the call may take, and the `loop.time()` when they end.
-    number: matches an answer to the call. Each attempt gets a new number; 0 before the first.
+    number: matches a response to the call. Each attempt gets a new number; 0 before the first.
     session, sequence: identify a command in the cluster, and stay the same in all attempts. Other
         calls have no session.
     cluster: the id of the cluster to which the call was sent last.
-    may_have_been_applied: the call was sent, but its answer was lost or did not tell the outcome.
-    error: why the last attempt was refused.
+    may_have_been_applied: the call was sent, but its response was lost or did not tell the outcome.
+    error: why the last attempt was rejected.
     """
 
     kind: Kind
@@ -134,7 +128,7 @@ class PendingCall(Struct, eq=False):
 
 
 class CallsInFlight:
-    """Calls that were sent on the connection and have no answer yet, by number."""
+    """Calls that were sent on the connection and have no response yet, by number."""
 
     def __init__(self) -> None:
         self._calls: dict[int, PendingCall] = {}
@@ -189,9 +183,6 @@ def outcome_unknown(call: PendingCall, reason: str) -> OutcomeUnknown:
     )
 
 
-# The client: commands and queries of programs that do not run a node.
-
-
 S = TypeVar('S')
 
 RETRY_DELAY = 0.05
@@ -217,7 +208,7 @@ class Client(Locks):
     random: the source of random delays between retries, for reproducible tests.
 
     Use it as `async with Client(seeds) as client:`, on one event loop. Calls may run concurrently.
-    If a connection is lost, commands without an answer are sent again; the cluster recognises
+    If a connection is lost, commands without a response are sent again; the cluster recognises
     duplicates and applies each command once.
 
     Raises `InvalidParameters` and `InvalidAddress`.
@@ -252,7 +243,7 @@ class Client(Locks):
         self._opening_call: PendingCall | None = None  # the request for a session, if any
         self._calls: OpenCalls[PendingCall] | None = None  # None unless the client is open
         # A call in `_calls` is also in `_waiting` until it is sent, and then in `_sent` until it is
-        # answered. It is in neither while it waits for a session, or for its next attempt.
+        # done. It is in neither while it waits for a session, or for its next attempt.
         self._waiting: deque[PendingCall] = deque()
         self._sent = CallsInFlight()
         self._is_flush_due = False
@@ -296,7 +287,7 @@ class Client(Locks):
     ) -> Any:
         """Apply a command once on every node, and return its result.
 
-        action: the name of the processor, the function that applies the command on each node.
+        action: the command name, which selects the handler that applies the command on each node.
         parameters: any value that JSON can represent, up to 1 MiB.
         timeout: seconds after which the call fails. Until then it is retried when a connection is
             lost or the leader changes. Default: the timeout of the client.
@@ -306,7 +297,7 @@ class Client(Locks):
         it only if applying it twice does no harm.
         """
         if not isinstance(action, str):
-            raise InvalidParameters(f'invalid action {action!r}: pass the name of a processor')
+            raise InvalidParameters(f'invalid action {action!r}: pass the name of a command')
         return await self._call('command', action, parameters, timeout)
 
     async def query(
@@ -322,7 +313,7 @@ class Client(Locks):
         name: the name of the query.
         parameters: any value that JSON can represent.
         consistency: with 'linearizable', the result reflects every command that was completed
-            before the call. With 'local', the connected node answers from its own state, which may
+            before the call. With 'local', the connected node reads from its own state, which may
             be old.
         timeout: seconds after which the call fails. Default: the timeout of the client.
 
@@ -364,7 +355,7 @@ class Client(Locks):
         type_: the class of the object, the same as on the nodes.
 
         Use it like `Cluster.state`: `await client.object(Counter).add(1)`. The proxy has only the
-        methods with `@command` or `@query`, and no data: the client has no copy of the object.
+        methods with `@command` or `@query`, and no data: the client has no replica of the object.
 
         The methods raise the errors of `execute` and `query`, and `InvalidParameters` and
         `TypeError` for invalid arguments. Raises `TypeError` if neither the class nor its annotated
@@ -386,13 +377,13 @@ class Client(Locks):
 
     def _start_call(self, kind: Kind, name: str, text: str, timeout: float) -> PendingCall:
         """Return a new call, which is sent as soon as possible. Raises `ClientClosed`."""
-        home = self._owning_loop
-        if home is None or not home.is_current or self._calls is None:
+        owner = self._owning_loop
+        if owner is None or not owner.is_current or self._calls is None:
             raise ClientClosed(
                 'the client is not open on this event loop: use it inside `async with Client(…)`'
             )
-        deadline = home.loop.time() + timeout
-        size, future = len(name) + len(text), home.loop.create_future()
+        deadline = owner.loop.time() + timeout
+        size, future = len(name) + len(text), owner.loop.create_future()
         call = PendingCall(kind, name, text, size, timeout, deadline, future)
         self._calls.add(call)
         self._submit(call)
@@ -410,7 +401,7 @@ class Client(Locks):
             session.next_sequence += 1
             session.unfinished.add(call.sequence)
         self._waiting.append(call)
-        if len(self._waiting) == MESSAGE_LENGTH:  # let the node begin with this full batch
+        if len(self._waiting) == MESSAGE_LENGTH:  # let the node start on this full batch
             return self._flush()
         return None if self._is_flush_due else self._flush_soon(call)
 
@@ -475,7 +466,7 @@ class Client(Locks):
         return connection
 
     def _handle_connection_change(self) -> None:
-        """Send all calls without an answer again: their answers may be lost with the connection."""
+        """Send all calls in flight again: their responses may be lost with the connection."""
         lost, self._sent = [*self._sent], CallsInFlight()
         for call in lost:
             call.may_have_been_applied = True  # a node may have received it
@@ -484,13 +475,13 @@ class Client(Locks):
 
     # results and errors
 
-    def _handle_response(self, answer: Result | Failure) -> None:
-        call = self._sent.pop(answer.number)
+    def _handle_response(self, response: Result | Failure) -> None:
+        call = self._sent.pop(response.number)
         if call is not None and not call.future.done():
-            if isinstance(answer, Failure):
-                self._handle_error(call, error_of(answer))
+            if isinstance(response, Failure):
+                self._handle_error(call, error_of(response))
             else:
-                self._succeed(call, answer.result)
+                self._succeed(call, response.result)
         if self._waiting and not self._is_flush_due:
             self._flush_soon(self._waiting[0])
 
@@ -552,7 +543,7 @@ class Client(Locks):
     def _timeout_error(self, call: PendingCall) -> ConsensualError:
         connection_errors = self._leader_tracker.connection_errors
         if self._may_be_applied(call):
-            reason = f'no answer within {call.timeout:g} s'
+            reason = f'no response within {call.timeout:g} s'
             return outcome_unknown(
                 call, f'{reason}: {connection_errors}' if connection_errors else reason
             )
@@ -560,7 +551,7 @@ class Client(Locks):
         if error is None and call.session is None and self._opening_call is not None:
             error = self._opening_call.error  # the call was waiting for this session
         return error or NoLeader(
-            f'{call.name!r} was not done: no node answered within {call.timeout:g} s: '
+            f'{call.name!r} was not done: no node responded within {call.timeout:g} s: '
             f'{connection_errors or "retry later"}'
         )
 
@@ -569,9 +560,9 @@ class Client(Locks):
 
     def _fail(self, call: PendingCall, error: ConsensualError) -> None:
         """Fail a call: with `OutcomeUnknown` if it is a command that may have been applied."""
-        # Example: an answer was lost with its connection, and the next node reports `NoLeader`. The
-        # command was not applied by the second attempt, but may have been by the first one. Only
-        # `ProcessorFailed` is certain, because it is the outcome of the command itself.
+        # Example: a response was lost with its connection, and the next node reports `NoLeader`.
+        # The command was not applied by the second attempt, but may have been by the first one.
+        # Only `ProcessorFailed` is certain, because it is the outcome of the command itself.
         if self._may_be_applied(call) and not isinstance(error, (OutcomeUnknown, ProcessorFailed)):
             error = outcome_unknown(call, str(error))
         self._forget(call)

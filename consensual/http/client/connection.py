@@ -1,6 +1,6 @@
 """One connection from a client to a node, which carries batches of concurrent calls.
 
-See `client_protocol` for the messages, and `client` for what happens to calls whose connection is
+See `protocol` for the messages, and `client` for what happens to calls whose connection is
 lost.
 """
 
@@ -40,7 +40,7 @@ connect at once. The client tries other nodes meanwhile: see `leader_tracker.PAT
 
 SILENCE_LIMIT, LOSS_LIMIT = 1.5, 7.5
 """Seconds without any data from the node. After `SILENCE_LIMIT`, the client looks for another node.
-After `LOSS_LIMIT`, the connection counts as lost. A busy node may still answer in between."""
+After `LOSS_LIMIT`, the connection counts as lost. A busy node may still respond in between."""
 
 DISCONNECT_TIMEOUT = 0.3
 """Seconds that `disconnect` waits until the node has reported which commands it did not apply."""
@@ -53,7 +53,7 @@ class Unreachable(Exception):
 class ClientConnection:
     """A connection to one node.
 
-    on_response: called with each answer.
+    on_response: called with each response.
     on_update: called when the node reports another leader, when the node is silent, and when the
         connection has ended.
 
@@ -99,7 +99,7 @@ class ClientConnection:
     async def open(self, context: ssl.SSLContext | None, headers: Mapping[str, str]) -> None:
         """Connect, and wait for the first message, which reports the node's cluster.
 
-        context: for an `https` URL; None trusts the default certificate authorities.
+        context: for an `https` URL; None trusts the default CAs.
         headers: sent with the request that opens the connection.
 
         Raises `Unreachable`.
@@ -113,7 +113,7 @@ class ClientConnection:
                 limit.reschedule(self._loop.time() + OPEN_TIMEOUT)
                 try:
                     await http.upgrade(await http.request({**headers, **UPGRADE}), self._connection)
-                    self._send([])  # the node answers with its first message
+                    self._send([])  # the node responds with its first message
                     await self._is_ready.wait()
                 except BaseException:
                     http.abort()
@@ -154,14 +154,14 @@ class ClientConnection:
         """
         try:
             if self.is_open and not self.is_silent:
-                self.put(Disconnect(0, session), size=0)  # no answer will have this number
+                self.put(Disconnect(0, session), size=0)  # no response will have this number
                 self.flush()
                 await wait([self._connection.ended], timeout=DISCONNECT_TIMEOUT)
         finally:
             await self.close()
 
     async def close(self) -> None:
-        """Close the connection without waiting for answers."""
+        """Close the connection without waiting for responses."""
         self._connection.abort()
         await wait([self._connection.ended])
 
@@ -178,8 +178,8 @@ class ClientConnection:
         message = decode_answers(data)
         self.cluster = message.cluster
         self._is_ready.set()
-        for answer in message.answers:
-            self._on_response(answer)
+        for response in message.answers:
+            self._on_response(response)
         if message.leader != self._leader_text:
             self._leader_text = message.leader
             self.leader = _parse_leader(message.leader)

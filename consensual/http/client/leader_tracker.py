@@ -1,7 +1,7 @@
 """Keeps a client connected: to the leader if it is reachable, otherwise to another node.
 
 A seed is a node whose URL the user has given to the client. A connection is silent if it is open,
-but nothing has arrived for a while: see `client_connection`. See `client` for the calls.
+but nothing has arrived for a while: see `connection`. See `client` for the calls.
 """
 
 from asyncio import Event, Task, get_running_loop, timeout, wait
@@ -19,11 +19,11 @@ BACK_OFF, LONGEST_BACK_OFF = 0.03, 1.0
 doubles with each failure, and the longest one."""
 
 PATIENCE = 1.5
-"""Seconds after which the client tries the next node, too, if a node has not answered yet.
+"""Seconds after which the client tries the next node, too, if a node has not responded yet.
 
 The first attempt continues, because a busy node may have nearly completed it. If many clients gave
-up at the same time and began again, none of them would ever be connected. For the same reason, the
-client keeps a silent connection until it has another one.
+up at the same time and started again, none of them would ever be connected. For the same reason,
+the client keeps a silent connection until it has another one.
 """
 
 NO_LEADER_TIMEOUT = 0.7
@@ -170,7 +170,7 @@ class LeaderTracker:
             elif url is None or due > now:
                 await self._wait_for_update(due - now)
             else:
-                self._begin_attempt(url)
+                self._start_attempt(url)
                 self._next_attempt = now + PATIENCE
 
     def _next_node(self) -> URL | None:
@@ -200,7 +200,7 @@ class LeaderTracker:
             default=None,
         )
 
-    def _begin_attempt(self, url: URL) -> None:
+    def _start_attempt(self, url: URL) -> None:
         """Connect to a node in a task; `_take_connection` returns the connection."""
         self._reported_leader, self._skips_last_url = None, False
         if url in self._seeds:
@@ -211,7 +211,7 @@ class LeaderTracker:
         self._attempts[url] = attempt
 
     def _take_connection(self) -> ClientConnection | None:
-        """Return a connection that is open and not in use yet, or None."""
+        """Return a connection that is open and not used yet, or None."""
         for url in [url for url, attempt in self._attempts.items() if attempt.done()]:
             if (connection := self._attempts.pop(url).result()) is not None:
                 return connection
@@ -253,7 +253,7 @@ class LeaderTracker:
     def _report_delay(self, url: URL) -> None:
         """Record that an attempt is slow, so that a call that times out meanwhile can say why."""
         self._nodes[url].last_error = (
-            f'{url}: it has not answered yet: it may be busy; otherwise check that its host runs, '
+            f'{url}: it has not responded yet: it may be busy; otherwise check that its host runs, '
             'and any firewall in between'
         )
 
@@ -309,7 +309,7 @@ class LeaderTracker:
             elif (delay := self._nodes[leader].not_before - get_running_loop().time()) > 0:
                 await self._wait_for_update(delay)  # the leader was unreachable: retry later
             else:
-                self._begin_attempt(leader)
+                self._start_attempt(leader)
 
     async def _leave_node(self) -> None:
         """Disconnect, and remember which node to try first, and which to skip once.

@@ -1,12 +1,12 @@
-"""The protocol between clients and nodes: requests and answers, and the messages that carry them.
+"""The protocol between clients and nodes: requests and responses, and the messages that carry them.
 
-A client's message is a list of requests, and a node's message is an `Answers`; see `connection` for
-how they are sent. Requests that are made in the same iteration of the event loop are batched, up to
-`MESSAGE_LENGTH` in a message. So are answers. An answer has the `number` of its request. Parameters
-and results are JSON text, and timeouts are in seconds.
+A client's message is a list of requests, and a node's message is an `Answers`; see `_net.framing`
+for how they are sent. Requests that are made in the same iteration of the event loop are batched,
+up to `MESSAGE_LENGTH` in a message. So are responses. A response has the `number` of its request.
+Parameters and results are JSON text, and timeouts are in seconds.
 
-Requests and answers are encoded as arrays: the tag of the class, then the fields in their order. So
-tags and the order of fields are part of the protocol.
+Requests and responses are encoded as arrays: the tag of the class, then the fields in their order.
+So tags and the order of fields are part of the protocol.
 """
 
 from collections.abc import Callable
@@ -31,10 +31,10 @@ REQUEST_LIMIT = 8 * COMMAND_SIZE_LIMIT
 `LARGE_TEXT` characters each, and a character takes up to 4 bytes."""
 
 LARGE_TEXT = 14 << 10
-"""A request or answer with more characters is sent alone, so that small messages can overtake."""
+"""A request or response with more characters is sent alone, so that small messages can overtake."""
 
 MESSAGE_LENGTH = 128
-"""A message with this many requests or answers is sent at once, although more may follow.
+"""A message with this many requests or responses is sent at once, although more may follow.
 
 Client and node then work at the same time: 256 concurrent readers do 1.8 times as many queries."""
 
@@ -52,21 +52,21 @@ A client uses at most half of both; see `client`.
 
 
 NAME_LIMIT = 4 << 10
-"""Longest name of an action or a query, in bytes."""
+"""Longest name of a command or a query, in bytes."""
 
 TEXT_LIMIT = 8 << 10
 """Longest text of an error, in characters. Longer ones are truncated."""
 
 
 class OpenSession(Struct, array_like=True, frozen=True, gc=False, tag=1):
-    """Open a client session, in which commands are numbered (thesis §6.3). The answer is its id."""
+    """Open a client session, which numbers commands (thesis §6.3). The response is its id."""
 
     number: int
     timeout: float
 
 
 class Execute(Struct, array_like=True, frozen=True, gc=False, tag=2):
-    """Apply a command; see `ClientSessions.execute`. The answer is its result.
+    """Apply the command named `action`; see `ClientSessions.execute`. The response is its result.
 
     sequence: the number of the command in its session.
     lowest: the lowest sequence number whose outcome the client still needs.
@@ -82,7 +82,7 @@ class Execute(Struct, array_like=True, frozen=True, gc=False, tag=2):
 
 
 class Query(Struct, array_like=True, frozen=True, gc=False, tag=3):
-    """Run a query; see `Node.query`. The answer is its result."""
+    """Run a query; see `Node.query`. The response is its result."""
 
     number: int
     name: str
@@ -113,14 +113,14 @@ Request = OpenSession | Execute | Query | Status | Disconnect
 
 
 class Result(Struct, array_like=True, frozen=True, gc=False, tag=0):
-    """The answer to a request that succeeded. The result is JSON text."""
+    """The response to a request that succeeded. The result is JSON text."""
 
     number: int
     result: str
 
 
 class Failure(Struct, array_like=True, frozen=True, gc=False, tag=1):
-    """The answer to a request that failed.
+    """The response to a request that failed.
 
     kind: the name of the error class in `consensual.raft.errors`.
     text: the error message.
@@ -132,7 +132,7 @@ class Failure(Struct, array_like=True, frozen=True, gc=False, tag=1):
 
 
 class Answers(Struct, array_like=True, frozen=True, gc=False):
-    """A message of a node: the leader, the cluster, and the answers that are ready.
+    """A message of a node: the leader, the cluster, and the responses that are ready.
 
     leader: the URL of the leader, empty if the node knows none.
     cluster: the id of the node's cluster, empty if the node is not in one. It is the same in all

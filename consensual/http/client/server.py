@@ -1,6 +1,6 @@
 """The server side of the connections of clients: handles their requests in batches.
 
-See `client_protocol` for the requests. Commands are numbered in a client session, so that the
+See `protocol` for the requests. Commands are numbered in a client session, so that the
 cluster applies a command once even if the client sends it again: see `ClientSessions`.
 """
 
@@ -20,7 +20,7 @@ from aiohttp import web
 from consensual import raft
 from consensual._host.logs import describe_error
 from consensual._net.access import Access
-from consensual._net.backpressure import PIECE, Backpressure
+from consensual._net.backpressure import CHUNK_SIZE, Backpressure
 from consensual._net.framing import Connection, InvalidFrame, close_all
 from consensual._net.limits import TIMEOUT_LIMIT
 from consensual._net.messages import encode_result, error_response, hide_node_failure
@@ -59,32 +59,30 @@ from consensual.raft.errors import (
 )
 from consensual.raft.parameters import decode
 
-# Shares the time of the event loop between the queries of all clients of a node.
-#
-# A turn is one iteration of the loop, which runs everything that is ready. Without a limit, if 200
-# clients send 50 queries each, the node could send no heartbeat until all queries are done.
-
-
 MAX_LOOP_TIME = 0.005
 """Seconds for which queries may block the event loop at a time."""
 
 TASK_LIMIT = 50
-"""Tasks that queries may start or cancel in one turn. They run later, so they cannot be timed."""
+"""Tasks that queries may start or cancel per loop iteration. They run later, so cannot be timed."""
 
 
-class QueryTurns:
-    """Decides which queries may begin in the present turn of the event loop."""
+class QueryBudget:
+    """Shares the time of the event loop between the queries of all clients of a node.
+
+    It decides which queries may start in the present loop iteration. Without a limit, if 200
+    clients send 50 queries each, the node could send no heartbeat until all queries are done.
+    """
 
     def __init__(self) -> None:
-        self._end: float | None = None  # when the turn's time is up; None until its first query
+        self._end: float | None = None  # when the iteration's time is up; None before any query
         self._tasks = 0
         self._waiting: deque[Future[None]] = deque()
-        # Queries that were woken, but found the turn full. They come first in the next turn.
+        # Queries that were woken, but found the iteration full. They come first in the next one.
         self._again: list[Future[None]] = []
         self._is_scheduled = False
 
     def has_room(self) -> bool:
-        """Return whether another query may begin in this turn. The first one always may."""
+        """Return whether another query may start in this iteration. The first one always may."""
         now = perf_counter()
         if self._end is None:
             self._end = now + MAX_LOOP_TIME
@@ -96,7 +94,7 @@ class QueryTurns:
         self._tasks += 1
 
     async def wait(self) -> None:
-        """Wait until a query may begin. Queries that have waited longer begin first."""
+        """Wait until a query may start. Queries that have waited longer start first."""
         if not self._waiting and self.has_room():
             return
         future: Future[None] = get_running_loop().create_future()
@@ -111,9 +109,9 @@ class QueryTurns:
     def _schedule(self) -> None:
         if not self._is_scheduled:
             self._is_scheduled = True
-            get_running_loop().call_soon(self._begin_turn)
+            get_running_loop().call_soon(self._start_iteration)
 
-    def _begin_turn(self) -> None:
+    def _start_iteration(self) -> None:
         self._end, self._tasks, self._is_scheduled = None, 0, False
         self._waiting.extendleft(reversed(self._again))
         self._again.clear()
@@ -123,9 +121,6 @@ class QueryTurns:
                 future.set_result(None)
         if self._waiting:
             self._schedule()
-
-
-# The server side of the connections of clients: handles their requests in batches.
 
 
 SILENCE_LIMIT = 7.5
@@ -143,7 +138,7 @@ class ClientServer:
     """Serves the clients of one node in an aiohttp application.
 
     access: checks each connection before anything is read from it.
-    unread: counts the answers that clients have not read yet. Other routes of the node share it.
+    unread: backpressure; counts the responses that clients have not read yet. All routes share it.
     """
 
     def __init__(
@@ -151,8 +146,8 @@ class ClientServer:
     ) -> None:
         self._node = node
         self._access = access
-        self._unread = Backpressure() if unread is None else unread
-        self._turns = QueryTurns()
+        self._backpressure = Backpressure() if unread is None else unread
+        self._budget = QueryBudget()
         self._clients: set[_Client] = set()
         self._is_draining = False
         self._watch_task: Task[None] | None = None
@@ -166,9 +161,9 @@ class ClientServer:
         app.on_shutdown.append(self._shut_down)
 
     async def drain(self, timeout: float) -> None:
-        """Refuse new calls, and close each connection when its calls in progress are finished.
+        """Reject new calls, and close each connection when its calls in progress are finished.
 
-        Refused calls have no effect, so the clients can safely send them to another node.
+        Rejected calls have no effect, so the clients can safely send them to another node.
         timeout: seconds to wait until all connections are closed.
         """
         self._is_draining = True
@@ -195,7 +190,7 @@ class ClientServer:
         check_upgrade(request)
         if self._watch_task is None:
             self._watch_task = get_running_loop().create_task(self._watch())
-        client = _Client(self._node, self._unread, self._turns)
+        client = _Client(self._node, self._backpressure, self._budget)
         self._clients.add(client)
         try:
             return await serve_connection(request, client.connection, {})
@@ -225,23 +220,23 @@ class ClientServer:
 
 
 class _Client:
-    """The connection of one client: its open calls, and the answers that wait to be sent.
+    """The connection of one client: its open calls, and the responses that wait to be sent.
 
-    The client sends the first message. The answer to it reports the cluster and the leader.
+    The client sends the first message. The response to it reports the cluster and the leader.
     """
 
-    def __init__(self, node: 'raft.Node', unread: Backpressure, turns: QueryTurns) -> None:
+    def __init__(self, node: 'raft.Node', unread: Backpressure, budget: QueryBudget) -> None:
         self._node = node
         self._sessions = node.client_sessions
-        self._turns = turns
-        self._unread = unread
+        self._budget = budget
+        self._backpressure = unread
         self._loop = get_running_loop()
         self._sent_leader: str | None = None  # None until the first message is sent
         self._cluster = node.client_sessions.cluster_id
-        self._answers: list[Result | Failure] = []  # sent by `_flush`
+        self._responses: list[Result | Failure] = []  # sent by `_flush`
         self._is_draining = False
-        # The requests without an answer, by number. Each value is a pair: the pending command (None
-        # for a query), and the number of characters of the parameters.
+        # The requests without a response, by number. Each value is a pair: the pending command
+        # (None for a query), and the number of characters of the parameters.
         self._in_flight: dict[int, tuple[PendingCommand | None, int]] = {}
         self._size = 0  # characters of all parameters in `_in_flight`
         self._tasks: set[Future[Any]] = set()
@@ -254,14 +249,14 @@ class _Client:
         )
 
     async def cancel(self) -> None:
-        """Cancel all calls, because their answers can no longer be sent."""
+        """Cancel all calls, because their responses can no longer be sent."""
         for call, _ in self._in_flight.values():
             if call is not None:
                 call.abandon()
         for task in [*self._tasks]:
-            await self._turns.wait()
+            await self._budget.wait()
             task.cancel()
-            self._turns.count_task()
+            self._budget.count_task()
         if self._tasks:
             await wait(self._tasks)
 
@@ -285,19 +280,19 @@ class _Client:
         return self._sessions.leader or ''
 
     def _flush(self) -> None:
-        """Send all answers that are ready, and the leader if it has changed."""
-        if self._answers or self._sent_leader != self._leader:
-            answers, self._answers = self._answers, []
-            self._send(answers)
+        """Send all responses that are ready, and the leader if it has changed."""
+        if self._responses or self._sent_leader != self._leader:
+            responses, self._responses = self._responses, []
+            self._send(responses)
 
-    def _send(self, answers: list[Result | Failure]) -> None:
+    def _send(self, responses: list[Result | Failure]) -> None:
         self._sent_leader = self._leader
-        data = encode(Answers(self._sent_leader, self._cluster, answers))
+        data = encode(Answers(self._sent_leader, self._cluster, responses))
         self.connection.send(0, 0, data)
-        self._unread.add(self.connection, len(data))
+        self._backpressure.add(self.connection, len(data))
 
     def close(self, reason: str) -> None:
-        """Close the connection after all answers have been sent."""
+        """Close the connection after all responses have been sent."""
         self._flush()
         self.connection.close(reason)
 
@@ -331,7 +326,7 @@ class _Client:
     def _handle_request(self, request: Request, linearizable: list[Query]) -> None:
         """Start a call. A linearizable query is only appended to `linearizable`.
 
-        Raises `ConsensualError` if the call is refused.
+        Raises `ConsensualError` if the call is rejected.
         """
         number, call = request.number, None
         if type(request) is Execute:
@@ -363,14 +358,14 @@ class _Client:
                 self._sessions.close_session(request.session)
             return self._cancel_all()
         else:  # `Status`
-            return self._answer(number, self._node.status)
+            return self._respond(number, self._node.status)
         self._in_flight[number] = call, size
         self._size += size
         if call is not None:
             call.future.add_done_callback(partial(self._respond_when_done, number, ''))
 
     def _check_limits(self, timeout: float, size: int) -> None:
-        """Raise `ConsensualError` if a call with parameters of that size must be refused."""
+        """Raise `ConsensualError` if a call with parameters of that size must be rejected."""
         if self._is_draining:
             raise NodeStopped(f'{self._node.url} is shutting down: use another node')
         if not 0 < timeout <= TIMEOUT_LIMIT:
@@ -380,7 +375,7 @@ class _Client:
         if len(self._in_flight) >= CALL_LIMIT or self._size + size > SIZE_LIMIT:
             raise Overloaded(
                 f'too many calls on this connection ({len(self._in_flight)} of {CALL_LIMIT}, with '
-                f'{self._size} of {SIZE_LIMIT} characters): nothing was done; wait for answers, '
+                f'{self._size} of {SIZE_LIMIT} characters): nothing was done; wait for responses, '
                 'then retry'
             )
 
@@ -401,7 +396,7 @@ class _Client:
         self.close('the client has disconnected')
 
     def drain(self) -> None:
-        """Refuse new calls, and close the connection when no call is in progress."""
+        """Reject new calls, and close the connection when no call is in progress."""
         self._is_draining = True
         self._close_when_idle()
 
@@ -415,30 +410,30 @@ class _Client:
         task.add_done_callback(self._tasks.discard)
         return task
 
-    # answers
+    # responses
 
     def _respond_when_done(self, number: int, name: str, future: 'Future[Any]') -> None:
-        """Answer a request whose future is done. `name` is the query's name; '' for a command."""
+        """Respond to a request whose future is done. `name` is the query's; '' for a command."""
         if future.cancelled():
-            # A command was cancelled by `abandon`: `_cancel_all` answers it, or the client is gone.
+            # A command was cancelled by `abandon`: `_cancel_all` responds, or the client is gone.
             # For a query, either its function raised `CancelledError`, or the client is gone.
             if name:
                 self._fail(number, _error_of(name, CancelledError()))
             return
         error = future.exception()
         if error is None:
-            self._answer(number, future.result())
+            self._respond(number, future.result())
         elif isinstance(error, Exception):
             self._fail(number, _error_of(name, error))
 
-    def _answer(self, number: int, value: Any) -> None:
+    def _respond(self, number: int, value: Any) -> None:
         """Queue the result of a call for sending, or an error if it cannot be sent."""
         try:
             result = encode_result(value).decode()
-            # Only a query (None in `_in_flight`) may be refused now, because it changed nothing.
+            # Only a query (None in `_in_flight`) may be rejected now, because it changed nothing.
             # The default `(True,)` is for `Status`, which is never in `_in_flight`.
-            if len(result) > PIECE and self._in_flight.get(number, (True,))[0] is None:
-                self._unread.check_room(len(result))
+            if len(result) > CHUNK_SIZE and self._in_flight.get(number, (True,))[0] is None:
+                self._backpressure.check_room(len(result))
         except ConsensualError as error:
             return self._fail(number, error)
         if len(result) > RESULT_LIMIT:
@@ -455,17 +450,17 @@ class _Client:
         failure = failure_of(number, error)
         self._queue(failure, len(failure.text))
 
-    def _queue(self, answer: Result | Failure, size: int) -> None:
-        """Batch an answer of `size` characters with the other answers of this loop iteration."""
-        if (ended := self._in_flight.pop(answer.number, None)) is not None:
+    def _queue(self, response: Result | Failure, size: int) -> None:
+        """Batch a response of `size` characters with the other responses of this loop iteration."""
+        if (ended := self._in_flight.pop(response.number, None)) is not None:
             self._size -= ended[1]
         if size > LARGE_TEXT:
-            self._send([answer])
+            self._send([response])
         else:
-            self._answers.append(answer)
-            if len(self._answers) == 1:
+            self._responses.append(response)
+            if len(self._responses) == 1:
                 self._loop.call_soon(self._flush)
-            elif len(self._answers) == MESSAGE_LENGTH:
+            elif len(self._responses) == MESSAGE_LENGTH:
                 self._flush()
         if self._is_draining:
             self._close_when_idle()
@@ -482,17 +477,17 @@ class _Client:
             remaining = queries[::-1]  # reversed, because `_run_some` takes them from the end
             while remaining:
                 await self.connection.wait_writable()
-                await self._turns.wait()
+                await self._budget.wait()
                 await self._sessions.between_commands(lambda: self._run_some(remaining), resets)
         except ConsensualError as error:
             for query in queries:
-                if query.number in self._in_flight:  # not answered yet
+                if query.number in self._in_flight:  # no response yet
                     self._fail(query.number, error)
 
     def _run_some(self, remaining: list[Query]) -> None:
-        """Run queries from the end of the list, up to the limits for time and unsent answers."""
+        """Run queries from the end of the list, up to the limits for time and unsent responses."""
         is_first, functions = True, self._node.queries
-        while remaining and (is_first or self._turns.has_room()):
+        while remaining and (is_first or self._budget.has_room()):
             if self.connection.unsent > UNSENT_LIMIT:
                 return
             query, is_first = remaining.pop(), False
@@ -503,25 +498,25 @@ class _Client:
             else:
                 if hasattr(type(value), '__await__'):  # the query is an async function
                     self._start_query(query, value)
-                    self._turns.count_task()
+                    self._budget.count_task()
                 else:
-                    self._answer(query.number, value)
+                    self._respond(query.number, value)
 
     async def _run_local(self, query: Query) -> Any:
         """Run a query on the present state of this node, which may be old. Return its result."""
         await self.connection.wait_writable()
-        await self._turns.wait()
+        await self._budget.wait()
         return await self._node.query(
             query.name, _parameters_of(query), consistency='local', timeout=query.timeout
         )
 
     def _start_query(self, query: Query, result: Awaitable[Any]) -> None:
-        """Answer a query when its result is ready."""
-        answer = partial(self._respond_when_done, query.number, query.name)
+        """Respond to a query when its result is ready."""
+        respond = partial(self._respond_when_done, query.number, query.name)
         task = self._start_task(_without_exit(query.name, result))
         if iscoroutine(result):  # never awaited if the task is cancelled before its first step
             task.add_done_callback(lambda _: result.close())
-        task.add_done_callback(answer)
+        task.add_done_callback(respond)
 
 
 async def _without_exit(name: str, result: Awaitable[Any]) -> Any:

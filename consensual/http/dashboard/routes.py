@@ -1,4 +1,7 @@
-"""The routes of the web page. `Rest` checks the requests before they arrive here."""
+"""The routes of the dashboard, with its files and login sessions.
+
+`Rest` checks the requests before they arrive here.
+"""
 
 import re
 import secrets
@@ -15,9 +18,6 @@ from consensual._net.access import Access, reject_foreign_cookie
 from consensual._net.messages import json_response
 from consensual.http.dashboard.view import ClusterView
 from consensual.raft.errors import UnknownQuery
-
-# The files of web pages, and the headers with which they are served.
-
 
 CONTENT_TYPES = {
     'html': 'text/html',
@@ -56,20 +56,14 @@ class PageFile(NamedTuple):
 def load_page(package: str) -> Mapping[str, PageFile]:
     """Return the files of a page by name: those of the package, and those that all pages share.
 
-    package: name of a package with a folder `page`.
+    package: name of a package with a directory `page`.
     """
-    folders = files('consensual.http.dashboard') / 'shared', files(package) / 'page'
+    directories = files('consensual.http.dashboard') / 'shared', files(package) / 'page'
     return {
         path.name: PageFile(path.read_bytes(), CONTENT_TYPES[path.name.rpartition('.')[2]])
-        for folder in folders
-        for path in folder.iterdir()
+        for directory in directories
+        for path in directory.iterdir()
     }
-
-
-# The browsers that have logged in to the web page of a node.
-#
-# A cookie holds a random session id, which this node stores, and deletes at logout. So a copy of
-# the cookie is of no use after the browser has logged out.
 
 
 SESSION_LIMIT = 1000
@@ -77,7 +71,10 @@ SESSION_LIMIT = 1000
 
 
 class Sessions:
-    """The sessions of one node. They end when the node's process ends.
+    """The browsers that have logged in to a node's dashboard. Sessions end with the process.
+
+    A cookie holds a random session id, which this node stores, and deletes at logout. So a copy of
+    the cookie is of no use after the browser has logged out.
 
     cookie: the name of the cookie. Browsers send the cookies of a host to all of its ports, so each
         node has its own name.
@@ -87,8 +84,8 @@ class Sessions:
         self.cookie = 'consensual_session_' + re.sub(r'[^\w.-]', '-', node_id, flags=re.ASCII)
         self._sessions: dict[str, None] = {}  # the oldest one first
 
-    def begin(self, response: web.Response, request: web.Request) -> None:
-        """Begin a session, whose cookie the response sets."""
+    def start(self, response: web.Response, request: web.Request) -> None:
+        """Start a session, whose cookie the response sets."""
         session = secrets.token_urlsafe()
         self._sessions[session] = None
         if len(self._sessions) > SESSION_LIMIT:
@@ -117,9 +114,6 @@ def _path_of(request: web.Request) -> str:
     return request.path.removesuffix('page/session')
 
 
-# The routes of the web page. `Rest` checks the requests before they arrive here.
-
-
 KEYS_SHOWN = 50
 """Number of keys in one response."""
 
@@ -128,7 +122,7 @@ VALUE_LIMIT = 2000
 
 
 class Dashboard:
-    """Handles the requests of the web page of one node."""
+    """Handles the requests of the dashboard of one node."""
 
     def __init__(self, node: 'raft.Node', access: Access) -> None:
         self._node = node
@@ -141,7 +135,7 @@ class Dashboard:
         await self._view.close()
 
     def check(self, request: web.Request) -> None:
-        """Check that the node's own web page makes the request, with a login if a token is set.
+        """Check that the node's own dashboard makes the request, with a login if a token is set.
 
         A session only allows a browser to read what the page shows. Raises `HTTPUnauthorized` or
         `HTTPForbidden`.
@@ -167,13 +161,13 @@ class Dashboard:
 
     async def log_in(self, request: web.Request) -> web.StreamResponse:
         """Set a session cookie, so that the browser does not have to keep the token."""
-        response = _answer(None)
-        self._sessions.begin(response, request)
+        response = _respond(None)
+        self._sessions.start(response, request)
         return response
 
     async def log_out(self, request: web.Request) -> web.StreamResponse:
         """End the session, also for copies of the cookie."""
-        response = _answer(None)
+        response = _respond(None)
         self._sessions.end(response, request)
         return response
 
@@ -182,7 +176,7 @@ class Dashboard:
         state = self._view.read()
         state['has_keys'] = self._has_keys()
         state['needs_token'] = self._access.needs_token
-        return _answer(state)
+        return _respond(state)
 
     async def keys(self, request: web.Request) -> web.StreamResponse:
         """Return some keys of a key-value store, as this node has them, with their values as text.
@@ -202,13 +196,13 @@ class Dashboard:
             text = json.encode(item['value']).decode()  # JavaScript would change large numbers
             shown = text if len(text) <= VALUE_LIMIT else f'{text[:VALUE_LIMIT]}…'
             items.append({**item, 'value': shown})
-        return _answer({'items': items, 'more': found['more']})
+        return _respond({'items': items, 'more': found['more']})
 
     def _has_keys(self) -> bool:
         return {'get', 'range', 'changes'} <= self._node.queries.keys()
 
 
-def _answer(result: Any) -> web.Response:
+def _respond(result: Any) -> web.Response:
     response = json_response(result)
     response.headers.update(SECURITY_HEADERS)
     return response

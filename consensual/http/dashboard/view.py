@@ -1,7 +1,7 @@
-"""What the web page shows of a cluster: its members, problems, events, and recent activity.
+"""What the dashboard shows of a cluster: its members, problems, events, and recent activity.
 
-While a page is open, this node asks all members for reports about once a second, however many pages
-are open. The node's own status is always up to date, so the page shows a new leader at once.
+While a page is open, this node requests reports from all members about once a second, however many
+pages are open. The node's own status is always up to date, so the page shows a new leader at once.
 """
 
 import time
@@ -17,9 +17,6 @@ from consensual import raft
 from consensual._net.limits import MAX_LAG
 from consensual.raft import MemberReport, NodeMetrics, NodeStatus
 from consensual.raft.errors import ConsensualError
-
-# The members of a cluster as the web page shows them, and plain sentences about them.
-
 
 SILENCE = 2.5
 """Seconds without a report after which a member is silent. A busy member may miss one report."""
@@ -185,7 +182,7 @@ def _own_problems(status: NodeStatus) -> list[str]:
     if status.failure is not None:
         problems.append(f'{own} has stopped because of an error: {status.failure}')
     elif status.awaits_readmission:
-        problems.append(f'The data of {own} are out of date. It waits until its cluster adds it.')
+        problems.append(f'The data of {own} is out of date. It waits until its cluster adds it.')
     elif status.role == 'detached':
         problems.append(f'{own} is not in a cluster.')
     elif status.leader is None and not _is_joining(status):
@@ -235,9 +232,6 @@ def _membership_changes(old: NodeStatus, new: NodeStatus) -> Iterator[str]:
             yield f'{name_of(url)} is not a voter any more.'
 
 
-# What the web page shows of a cluster: its members, problems, events, and recent activity.
-
-
 INTERVAL = 1.0
 """Seconds between two collections of reports."""
 
@@ -282,7 +276,7 @@ class ClusterView:
         # For each member's name, its last successful report and the time at which that arrived.
         self._reports: dict[str, tuple[float, MemberReport]] = {}
         self._errors: dict[str, str] = {}  # why members did not report in the last collection
-        self._has_asked = False  # whether `_task` has completed its first collection
+        self._has_collected = False  # whether `_task` has completed its first collection
         self._events: deque[Event] = deque(maxlen=EVENTS_KEPT)
         self._points: deque[Point] = deque(maxlen=POINTS_KEPT)
         # The status and the members at the last update. Events are derived from their changes.
@@ -326,7 +320,7 @@ class ClusterView:
         now = get_running_loop().time()
         members = make_members(status, self._node.metrics(), self._reports, self._errors, now)
         problems = find_problems(status, members)
-        if not self._has_asked:
+        if not self._has_collected:
             return members, problems
         for text in describe_changes(*self._last, status, members):
             self._add_event(text)
@@ -345,16 +339,16 @@ class ClusterView:
         loop = get_running_loop()
         try:
             while loop.time() - self._read_at < IDLE_TIME:
-                began_at = loop.time()
+                started_at = loop.time()
                 try:
                     self._record(await self._node.operations.report_members())
                 except ConsensualError as error:  # the node was stopped: the page says so
                     self._node.logger.debug('no reports of the members: %s', error)
-                self._has_asked = True
+                self._has_collected = True
                 self._update(self._node.status)
-                await sleep(began_at + INTERVAL - loop.time())
+                await sleep(started_at + INTERVAL - loop.time())
         finally:
-            self._task, self._errors, self._has_asked = None, {}, False
+            self._task, self._errors, self._has_collected = None, {}, False
 
     def _record(self, reports: Mapping[URL, MemberReport]) -> None:
         """Keep the reports, and add a point for what has happened since the last collection."""

@@ -131,7 +131,7 @@ def _check_accepted(response: Response, reasons: Mapping[int, str]) -> Response:
 def _unexpected(response: Response) -> HandshakeFailed:
     if response.error or NODE_HEADER in response.headers:
         return HandshakeFailed(
-            f'the other node answered with HTTP status {response.status}: {response.error}'
+            f'the other node responded with HTTP status {response.status}: {response.error}'
         )
     return HandshakeFailed(
         f'the response (HTTP status {response.status}) is not from a node: check the URL, and any '
@@ -143,7 +143,7 @@ class HandshakeServer:
     """The accepting side, B in the module's docstring: checks the proof of each node that connects.
 
     url: the URL of the node that accepts connections.
-    token: the peer token. None accepts nodes that have no token, and refuses all others.
+    token: the peer token. None accepts nodes that have no token, and rejects all others.
     clock: returns the time in seconds, to measure the age of nonces.
     """
 

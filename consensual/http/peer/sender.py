@@ -1,6 +1,6 @@
 """The sender: one permanent connection to each other node, with concurrent calls.
 
-See `connection` for how messages are sent, and `server` for the other side.
+See `_net.framing` for how messages are sent, and `server` for the other side.
 """
 
 import ssl

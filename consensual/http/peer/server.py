@@ -1,6 +1,6 @@
 """The server side of the connections between nodes: receives messages, and sends the replies.
 
-See `connection` for how messages are sent, and `sender` for the other side.
+See `_net.framing` for how messages are sent, and `sender` for the other side.
 """
 
 from asyncio import Task, get_running_loop, wait
@@ -28,7 +28,7 @@ from consensual.raft.validation import address_of
 CALL_LIMIT, CALL_BYTES = 1024, 8 * MESSAGE_LIMIT
 """Limits for the calls in progress on one connection: their number, and their messages in bytes.
 
-Further messages are refused.
+Further messages are rejected.
 """
 
 logger = getLogger('consensual.http')
@@ -114,7 +114,7 @@ class _Calls:
         self._tasks: set[Task[None]] = set()
 
     def _start(self, kind: int, number: int, data: bytes) -> None:
-        """Pass a message to the node, or refuse it if too many calls are in progress."""
+        """Pass a message to the node, or reject it if too many calls are in progress."""
         if self._count >= CALL_LIMIT or self._bytes > CALL_BYTES:
             return self.connection.send(FAILURE, number, b'too many calls on this connection')
         self._count += 1
@@ -125,7 +125,7 @@ class _Calls:
                 return None
         except ConsensualError as error:
             return self._reply(number, len(data), _text_of(error), FAILURE)
-        task = get_running_loop().create_task(self._answer(kind, number, data))
+        task = get_running_loop().create_task(self._receive(kind, number, data))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         return None
@@ -138,19 +138,19 @@ class _Calls:
             kind, data = FAILURE, b'the reply is too large'
         self.connection.send(kind, number, data)
 
-    async def _answer(self, kind: int, number: int, data: bytes) -> None:
+    async def _receive(self, kind: int, number: int, data: bytes) -> None:
         """Decode a message that `receive_directly` did not take, pass it on, and send the reply."""
         reply_kind = FAILURE
         try:
             message = msgspec.to_builtins(_decode(data))  # JSON types: bytes become text
             reply: Any = await self._node.receive(kind=MessageKind(kind), message=message)
-            reply_kind, answer = REPLY, _encode(reply)
+            reply_kind, encoded = REPLY, _encode(reply)
         except (ConsensualError, ValueError, TypeError, RecursionError) as error:
-            answer = _text_of(error)
+            encoded = _text_of(error)
         except Exception:  # a bug: fail this call, and keep the connection
             logger.exception('%s failed to receive a message', self._node.url)
-            answer = b'internal error: see the log of that node'
-        self._reply(number, len(data), answer, reply_kind)
+            encoded = b'internal error: see the log of that node'
+        self._reply(number, len(data), encoded, reply_kind)
 
     async def cancel(self) -> None:
         """Cancel all tasks, because their replies can no longer be sent."""

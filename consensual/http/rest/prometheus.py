@@ -1,6 +1,6 @@
 """Metrics of a node in the text format of Prometheus.
 
-Only this module needs prometheus-client, so `rest` imports it only if that package is installed.
+Only this module needs prometheus-client, so `routes` imports it only if that package is installed.
 """
 
 from bisect import bisect_left

@@ -1,7 +1,7 @@
-"""The REST routes of a node: commands, queries, administration, status, metrics and the web page.
+"""The REST routes of a node: commands, queries, administration, status, metrics and the dashboard.
 
-See `requests` for how requests are read, `responses` for the JSON format, and
-docs/reference/rest.md for the reference.
+See `_net.messages` for how requests are read and for the JSON format, and docs/reference/rest.md
+for the reference.
 """
 
 from asyncio import timeout as time_limit
@@ -62,7 +62,7 @@ class Rest:
     node: the node that handles the requests.
     access: checks a request before its body is read. `GET /health` needs no token.
     streams: the event streams of `GET /events`; None creates them with default settings.
-    unread: counts the answers that clients have not read yet. Other routes of the node share it.
+    unread: backpressure; counts the responses that clients have not read yet. All routes share it.
 
     Use it as `Rest(node, access).install(app)`. See docs/reference/rest.md for the routes.
     """
@@ -80,7 +80,7 @@ class Rest:
         self._node = node
         self._access = access if isinstance(access, Access) else OwnAccess(access)
         self._streams = EventStreams(node) if streams is None else streams
-        self._unread = Backpressure() if unread is None else unread
+        self._backpressure = Backpressure() if unread is None else unread
         self._backups = Backups(node)
         self._dashboard = Dashboard(node, self._access)
         self._prometheus = _prometheus_collector(node)
@@ -108,7 +108,7 @@ class Rest:
             self._prometheus.close()
 
     def routes(self) -> list[web.RouteDef]:
-        """Return the routes. `/{name}` is last, so that an action cannot shadow a fixed path."""
+        """Return the routes. `/{name}` is last, so that a command cannot shadow a fixed path."""
         operator, page = self._access.check_operator, self._dashboard
         return [
             web.get('/health', self._wrap_public(self.health)),
@@ -165,7 +165,7 @@ class Rest:
     def _wrap(
         self, handler: Handler, *, check: Callable[[web.Request], None] | None = None
     ) -> Handler:
-        """Return a handler that checks the request first, and answers errors as JSON.
+        """Return a handler that checks the request first, and reports errors as JSON.
 
         check: raises for requests that are not allowed; by default `Access.check_client`.
         """
@@ -176,7 +176,7 @@ class Rest:
                 check(request)
                 reject_foreign_page(request)
                 check_cluster(request, self._node)
-                return self._unread.send(request, await handler(request))
+                return self._backpressure.send(request, await handler(request))
             except web.HTTPException:  # `json_errors` handles it
                 raise
             except ConsensualError as error:
@@ -218,7 +218,7 @@ class Rest:
     # changes and queries
 
     async def solo_or_attach(self, request: web.Request) -> web.StreamResponse:
-        """Attach the nodes in a list of URLs to the cluster of this node.
+        """Add the nodes in a list of URLs to the cluster of this node.
 
         Without a list, leave the current cluster, if any, and create one with only this node.
         """
@@ -233,7 +233,7 @@ class Rest:
         return json_response(None)
 
     async def detach_or_reset(self, request: web.Request) -> web.StreamResponse:
-        """Detach the nodes in a list of URLs from the cluster, or this node if there is no list.
+        """Remove the nodes in a list of URLs from the cluster, or this node if there is no list.
 
         With `?reset=true`, erase the data of this node instead. Such a request must have no list.
         Raises `InvalidParameters`.
@@ -300,7 +300,7 @@ class Rest:
         return json_response(await self._node.operations.verify(timeout=timeout))
 
     async def upgrade(self, request: web.Request) -> web.StreamResponse:
-        """Enable the features that all members support. Return the new `NodeStatus.in_use`.
+        """Activate the features that all members support. Return the new `NodeStatus.in_use`.
 
         Raises `InvalidParameters` if the request could also be a call of the state machine.
         """
@@ -317,19 +317,19 @@ class Rest:
     async def call(self, request: web.Request) -> web.StreamResponse:
         """Apply a command, or run a query, by the name in the path. Raises `UnknownAction`.
 
-        An action is the name of a command. It takes precedence over a query with the same name.
+        A command takes precedence over a query with the same name.
         """
         name = request.match_info.get('name', 'upgrade')  # see `_route_upgrade`
         timeout = timeout_of(request, CALL_TIMEOUT)
-        is_action = name in self._node.processors
-        if not is_action and name not in self._node.queries:
+        is_command = name in self._node.processors
+        if not is_command and name not in self._node.queries:
             raise UnknownAction(
                 f'unknown action or query {name!r}; this node has the actions '
                 f'{sorted(self._node.processors)} and the queries {sorted(self._node.queries)}'
             )
         body = await read_json(request)
         parameters = None if body is NO_BODY else body
-        if is_action:
+        if is_command:
             return json_response(await self._node.execute(name, parameters, timeout=timeout))
         consistency: Any = request.query.get('consistency', 'linearizable')
         query = self._node.query(name, parameters, consistency=consistency, timeout=timeout)
@@ -340,7 +340,7 @@ class Rest:
         except Exception as error:  # noqa: BLE001 - raised by the user's query
             return error_response(422, f'query {name!r} raised {describe_error(error)}')
         response = json_response(result)
-        self._unread.check_room(response.content_length or 0)
+        self._backpressure.check_room(response.content_length or 0)
         return response
 
 
@@ -356,7 +356,7 @@ def why_not_ready(node: 'raft.Node') -> str | None:
     if status.failure is not None:
         return 'the node has stopped because of an error: see GET /status'
     if status.awaits_readmission:
-        return 'the data of this node are out of date: it waits until its cluster adds it again'
+        return 'the data of this node is out of date: it waits until its cluster adds it again'
     if status.obstacles:
         return f'the cluster does not accept commands yet: {"; ".join(status.obstacles)}'
     if status.role == 'detached':

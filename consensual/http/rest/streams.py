@@ -1,6 +1,9 @@
-"""Status changes of a node as server-sent events, for `GET /events`.
+"""The streamed responses of the REST API: status changes (`GET /events`), and `GET /backup`.
 
-See `Node.watch` for the changes that are reported.
+Status changes are server-sent events; see `Node.watch` for the changes that are reported.
+
+A backup has the state that the cluster replicates. Its body is one line of JSON (a `raft.Stored`
+with empty snapshot data), then the raw snapshot data.
 """
 
 from asyncio import FIRST_COMPLETED, Future, ensure_future, gather, get_running_loop, wait
@@ -15,7 +18,7 @@ from consensual import raft
 from consensual._net.backpressure import reserve_backup
 from consensual._net.connections import detect_loss
 from consensual._net.limits import ATTACH_LIMIT, SEND_TIMEOUT
-from consensual._net.messages import access_denied, encode_result, timeout_of, write_part
+from consensual._net.messages import access_denied, encode_result, timeout_of, write_chunk
 from consensual.raft import Stored
 from consensual.raft.errors import NodeStopped, Overloaded
 
@@ -80,7 +83,7 @@ class EventStreams:
         stopping: 'Future[None]',
     ) -> web.StreamResponse:
         status = await anext(statuses, None)
-        if status is None:  # raise before the response has begun, so that the client gets a 503
+        if status is None:  # raise before the response has started, so that the client gets a 503
             raise NodeStopped('the node was stopped: start() it first')
         response = web.StreamResponse(
             headers={'Content-Type': 'text/event-stream', 'Cache-Control': 'no-store'}
@@ -90,7 +93,7 @@ class EventStreams:
             text = _event_of(status)
             while True:
                 try:
-                    await write_part(request, response, text, self._send_timeout)
+                    await write_chunk(request, response, text, self._send_timeout)
                 except OSError:  # the client is disconnected
                     break
                 await wait(
@@ -113,12 +116,6 @@ class EventStreams:
 
 def _event_of(status: 'raft.NodeStatus') -> bytes:
     return b'event: status\ndata: %b\n\n' % encode_result(status)
-
-
-# `GET /backup`: sends a backup of the state that the cluster replicates.
-#
-# The body is one line of JSON (a `raft.Stored` with empty snapshot data), then the raw snapshot
-# data.
 
 
 READ_TIMEOUT = 30.0
@@ -158,25 +155,25 @@ class Backups:
             response = web.StreamResponse(headers={'Content-Type': 'application/octet-stream'})
             response.content_length = len(head) + len(data)
             with suppress(OSError):  # the client sees that the body is shorter than its length
-                await write_part(request, response, head, self._send_timeout)
+                await write_chunk(request, response, head, self._send_timeout)
                 for start in range(0, len(data), CHUNK_SIZE):
                     chunk = data[start : start + CHUNK_SIZE]
-                    await write_part(request, response, chunk, self._send_timeout)
+                    await write_chunk(request, response, chunk, self._send_timeout)
             return response
         finally:
             release()
 
 
 def reject_other_sites(request: web.Request) -> None:
-    """Raise `HTTPForbidden` unless a program, the user, or a page of this site makes the request.
+    """Raise `HTTPForbidden` unless the request is from an application, the user, or this site.
 
     A page of another site cannot read the backup, but each `<img>` with this URL could make the
-    node copy its state. Browsers send no `Origin` for images, and `Sec-Fetch-Site` only to https
+    node capture its state. Browsers send no `Origin` for images, and `Sec-Fetch-Site` only to https
     URLs and to localhost. So the fallback is `Referer`, which a page can suppress, but not change.
     """
     headers = request.headers
     site = headers.get('Sec-Fetch-Site')
-    # Browsers always send both of these headers. Some other programs send one of them.
+    # Browsers always send both of these headers. Some other clients send one of them.
     is_browser = (
         headers.get('User-Agent', '').startswith('Mozilla/') and 'Accept-Language' in headers
     )
@@ -195,7 +192,7 @@ def reject_other_sites(request: web.Request) -> None:
 async def receive_backup(response: ClientResponse, report: Callable[[int], None]) -> Stored:
     """Return the backup in a response to `GET /backup`. This is the client's side.
 
-    report: called with the number of bytes of each part that has arrived.
+    report: called with the number of bytes of each chunk that has arrived.
 
     Raises `ValueError` if the body is not a backup. The checksum of the data is not checked here;
     `storage.backup.write_backup` does that.

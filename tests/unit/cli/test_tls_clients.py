@@ -79,7 +79,7 @@ async def test_client_is_never_told_to_trust_an_unknown_authority(
     async with served_with(TLS(pem, pem).server_context()) as url:
         assert await consensual('status', '--node', url, '--tls-ca', ca) == FORBIDDEN
         error = capsys.readouterr().err
-        assert 'If the authority of your nodes has signed it' in error
+        assert 'If the CA of your nodes has signed it' in error
         assert 'Otherwise replace the certificate' in error
 
 

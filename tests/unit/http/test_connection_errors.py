@@ -85,7 +85,7 @@ SITUATIONS: Any = [
     (lambda: serving(None), 'does not use TLS .* begins with http://'),
     (lambda: serving(server_context(), 'http'), 'without a response: .* begins with https://'),
     (closed_port, 'connection refused: check that the node runs'),
-    (lambda: another_program(b'SSH-2.0\r\n\r\n'), 'another program answers there, not a node'),
+    (lambda: another_program(b'SSH-2.0\r\n\r\n'), 'another process responds there, not a node'),
     (lambda: another_program(b'HTTP/1.1 404 Not Found\r\n\r\n'), '404.*is not from a node'),
 ]
 

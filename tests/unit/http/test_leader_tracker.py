@@ -147,7 +147,7 @@ async def test_late_node_is_named_before_the_attempt_ends() -> None:
         await asyncio.sleep(PATIENCE / 2)
         assert not tracker.connection_errors
         await asyncio.sleep(PATIENCE)
-        assert f'{A}: it has not answered yet' in tracker.connection_errors
+        assert f'{A}: it has not responded yet' in tracker.connection_errors
 
 
 async def test_silent_connection_is_kept_until_there_is_another_one() -> None:

@@ -1,4 +1,4 @@
-// Shows the keys of a key-value store, as the node that serves the page has them.
+// Shows the keys of a key-value store, as the node that serves the dashboard has them.
 
 const byId = (id) => document.getElementById(id);
 
@@ -19,12 +19,12 @@ export class Keys {
     this.isShown = hasKeys;
   }
 
-  // after: the last key that is shown already; '' begins again.
+  // after: the last key that is shown already; '' starts again.
   async load(after) {
     const query = new URLSearchParams({ prefix: byId('prefix').value, after });
     try {
-      const answer = await fetch(`page/keys?${query}`);
-      const { result, error } = await answer.json();
+      const response = await fetch(`page/keys?${query}`);
+      const { result, error } = await response.json();
       if (error !== null) throw new Error(error);
       this.show(result, after === '');
     } catch (error) {

@@ -1,4 +1,4 @@
-// Asks the node that serves the page for the state of its cluster, and passes it on to the parts of the page.
+// Requests the state of the cluster from the node that serves the dashboard, and passes it to the components.
 
 import { Keys } from './keys.js';
 import { Members, labelsOf, percent } from './members.js';
@@ -7,7 +7,7 @@ import { Ring } from './ring.js';
 import { setText } from './words.js';
 
 const INTERVAL = 800; // milliseconds between two requests
-const TIMEOUT = 5000; // milliseconds to wait for an answer
+const TIMEOUT = 5000; // milliseconds to wait for a response
 
 const byId = (id) => document.getElementById(id);
 const members = new Members(byId('members'));
@@ -24,13 +24,13 @@ async function refresh() {
   clearTimeout(timer);
   timer = null;
   try {
-    const answer = await fetch('page/state', { signal: AbortSignal.timeout(TIMEOUT) });
-    const { result, error } = await answer.json();
-    if (answer.status === 401) return showLogin();
-    setText(byId('connection'), answer.ok ? '' : error);
-    if (answer.ok) draw(result);
+    const response = await fetch('page/state', { signal: AbortSignal.timeout(TIMEOUT) });
+    const { result, error } = await response.json();
+    if (response.status === 401) return showLogin();
+    setText(byId('connection'), response.ok ? '' : error);
+    if (response.ok) draw(result);
   } catch {
-    setText(byId('connection'), 'This node does not answer. Open the page of another member.');
+    setText(byId('connection'), 'This node does not respond. Open the page of another member.');
   }
   if (timer === null && !document.hidden) timer = setTimeout(refresh, INTERVAL);
 }
@@ -106,9 +106,9 @@ byId('login').addEventListener('submit', async (event) => {
   event.preventDefault();
   try {
     const headers = { Authorization: `Bearer ${byId('token').value.trim()}` };
-    const answer = await fetch('page/session', { method: 'POST', headers });
-    setText(byId('login-error'), answer.ok ? '' : 'This is not the client token of this node.');
-    if (!answer.ok) return;
+    const response = await fetch('page/session', { method: 'POST', headers });
+    setText(byId('login-error'), response.ok ? '' : 'This is not the client token of this node.');
+    if (!response.ok) return;
     byId('token').value = '';
     refresh();
   } catch {

@@ -8,7 +8,7 @@ export class Members {
     this.cards = new Map();
   }
 
-  // server: the URL of the node that serves the page. Commands are sent to it, as others may be down.
+  // server: the URL of the node that serves the dashboard. Commands are sent to it, as others may be down.
   draw(nodes, server) {
     for (const [name, card] of this.cards) {
       if (nodes.some((node) => node.name === name)) continue;
@@ -108,9 +108,9 @@ export function labelsOf(nodes) {
   });
   const areUnique = new Set(firsts).size === nodes.length;
   return new Map(
-    parts.map(([name, host, port], place) => [
+    parts.map(([name, host, port], index) => [
       name,
-      isSameHost && port && nodes.length > 1 ? port : areUnique ? firsts[place] : name,
+      isSameHost && port && nodes.length > 1 ? port : areUnique ? firsts[index] : name,
     ]),
   );
 }

@@ -1,4 +1,4 @@
-// Names and colours that all parts of the page use.
+// Names and colours that all components of the page use.
 
 const TERMS = 8; // number of colours
 
