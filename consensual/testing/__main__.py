@@ -48,12 +48,12 @@ def main(arguments: Sequence[str] | None = None) -> int:
         '--traces',
         type=Path,
         default=Path(),
-        metavar='FOLDER',
-        help='folder for the trace of a violation (default: the current folder)',
+        metavar='DIRECTORY',
+        help='directory for the trace of a violation (default: the current directory)',
     )
     options = parser.parse_args(arguments)
     if not options.traces.is_dir():
-        parser.error(f'--traces: {options.traces} is not a folder')
+        parser.error(f'--traces: {options.traces} is not a directory')
     return _run_soak(options.from_seed, options.seeds, options.seconds, options.traces)
 
 
@@ -71,7 +71,7 @@ def _positive(kind: Callable[[str], float]) -> Callable[[str], float]:
     return parse
 
 
-def _run_soak(first: int, count: int, seconds: float, trace_folder: Path) -> int:
+def _run_soak(first: int, count: int, seconds: float, trace_directory: Path) -> int:
     """Run `count` simulations from the seed `first` on, print the results, return the status."""
     total, start = Report(), time.monotonic()
     last_progress, seed = start, first
@@ -83,7 +83,7 @@ def _run_soak(first: int, count: int, seconds: float, trace_folder: Path) -> int
             if report.broken:
                 print(total, *total.broken, sep='\n')
                 # Repeat the simulation for a trace. The first run did not record one, to be faster.
-                path = trace_folder / f'soak-{seed}.trace'
+                path = trace_directory / f'soak-{seed}.trace'
                 simulation = plan.simulate(is_traced=True)
                 run_plan(plan, simulation=simulation)
                 simulation.save_trace(path)

@@ -10,7 +10,7 @@ FIRST_PORT, LAST_PORT = 20_000, 32_767
 """The range of ports. It is below the ports that operating systems choose for outgoing connections.
 Otherwise such a connection could take the port of a server while the server is restarted."""
 
-# Processes with similar ids, such as the workers of a test run, begin at distant ports. Otherwise
+# Processes with similar ids, such as the workers of a test run, start at distant ports. Otherwise
 # two processes could choose the same port before either has opened it. The factor is about the size
 # of the range divided by the golden ratio, which spreads consecutive ids best.
 _numbers = count(os.getpid() * 7891)

@@ -2,11 +2,11 @@
 
 Python hashes strings with a random seed for each process, so real nodes iterate over equal sets in
 different orders. A simulation cannot show that, because all its nodes are in one process. So this
-module applies the commands again in two other processes, and compares the effects; see `copies`.
+module applies the commands again in two other processes, and compares the effects; see
+`determinism`.
 
 With `--consensual-check-commands`, the pytest plugin calls `find_difference` after each test. Only
-simulations with new actions, or with many more commands than those before, are checked. An *action*
-is the name of a command.
+simulations with new command names, or with many more commands than those before, are checked.
 """
 
 from collections.abc import Callable, Mapping
@@ -24,7 +24,7 @@ _waiting: list[Request] = []
 """The simulations to check next. Their logs are never joined: no caller has written such a log."""
 
 _covered: dict[bytes, tuple[frozenset[str], int]] = {}
-"""By `Request.make`: the actions of the simulations that were kept, and their greatest length."""
+"""By `Request.make`: the command names of the simulations that were kept, and their longest log."""
 
 
 def remember(
@@ -43,11 +43,11 @@ def remember(
         Call(*applied[index].key, Context(index, applied[index].term, applied[index].time))
         for index in sorted(applied)[:MOST_COMMANDS]
     ]
-    actions = {call.name for call in calls}
+    names = {call.name for call in calls}
     covered, length = _covered.get(make, (frozenset(), 0))
-    if actions - covered or len(calls) > 2 * length:
+    if names - covered or len(calls) > 2 * length:
         _waiting.append(Request(make, initial_state, calls))
-        _covered[make] = covered | actions, max(length, len(calls))
+        _covered[make] = covered | names, max(length, len(calls))
 
 
 def find_difference() -> str | None:

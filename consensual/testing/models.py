@@ -41,7 +41,7 @@ class Model(ABC, Generic[State]):
 
     @abstractmethod
     def init(self) -> State:
-        """Return the state before the first operation. Each `partition` begins with this state."""
+        """Return the state before the first operation. Each `partition` starts with this state."""
 
     @abstractmethod
     def step(self, state: State, request: Any) -> tuple[State, Any]:
@@ -94,7 +94,7 @@ class Model(ABC, Generic[State]):
         return repr(state)
 
     def refuse(self, request: Any) -> NoReturn:
-        """Raise `ValueError`, because the model does not know this request."""
+        """Reject a request that the model does not know: raise `ValueError`."""
         raise ValueError(
             f'{type(self).__name__} has no operation {request!r}; '
             'see the documentation of the model for valid requests'

@@ -76,7 +76,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Add the hooks that start other processes, if the user has asked for them."""
+    """Add the hooks that start other processes, if the user has requested them."""
     if config.getoption(_CHECK_COMMANDS) or config.getini(_CHECK_COMMANDS):
         config.pluginmanager.register(_CommandCheck(), _CHECK_COMMANDS)
 

@@ -108,9 +108,9 @@ class StoreWithTickets(Store):
 
 
 def draw_request(random: Random) -> ClientRequest:
-    """Draw the next request of a client to the `Store`."""
+    """Generate the next request of a client to the `Store`."""
     # Only ten values, so that a compare-and-set succeeds now and then. Do not shorten this to
-    # `randrange(10)`: that draws other numbers, so no seed would repeat its earlier run.
+    # `randrange(10)`: that generates other numbers, so no seed would repeat its earlier run.
     key, value = random.choice(KEYS), random.randrange(1000) % 10
     match random.choices(('get', 'put', 'cas', 'delete', 'slow'), (8, 6, 4, 1, 1))[0]:
         case 'get':
@@ -221,7 +221,7 @@ class Plan(Struct, frozen=True):
     """Parameters of one run, all of which follow from the seed and the duration.
 
     seconds: how long clients and faults are active, in virtual time.
-    names, spare_nodes: the members at the beginning, and nodes that may be added later.
+    names, spare_nodes: the members at the start, and nodes that may be added later.
     write_time, snapshot_every: see `Simulation`.
     clients, pause: the number of clients, and their average pause between requests in seconds.
     max_value_size: see `schedule_large_values`.
@@ -258,7 +258,7 @@ class Plan(Struct, frozen=True):
 
 
 def draw_plan(seed: int, seconds: float, *, has_stress: bool = True) -> Plan:
-    """Draw the parameters of a run: a cluster of three or five nodes, its clients and faults.
+    """Generate the parameters of a run: a cluster of three or five nodes, its clients and faults.
 
     has_stress: False for the same plan with the limits of production, and without `Stress`.
     """
@@ -295,7 +295,7 @@ def run_plan(plan: Plan, *, simulation: Simulation | None = None) -> Report:
         simulation = plan.simulate()
     try:
         simulation.start_cluster(plan.names)
-        begun = simulation.now  # not 0, because forming the cluster takes time
+        started = simulation.now  # not 0, because forming the cluster takes time
         clients = Clients(simulation, draw_request, count=plan.clients, pause=plan.pause)
         # 'floods' and 'ballast' are parts of the generators' seeds: renaming them changes all runs.
         schedule_bursts(simulation, simulation.world.random('floods'), plan.seconds)
@@ -310,7 +310,7 @@ def run_plan(plan: Plan, *, simulation: Simulation | None = None) -> Report:
         if isinstance(result, Violation):
             simulation.world.checker.report('linearizable', str(result))
         world_history = simulation.world.checker.world_history
-        seconds = simulation.now - begun
+        seconds = simulation.now - started
         return Report(
             seeds=1,
             seconds=seconds,

@@ -133,7 +133,7 @@ def schedules(
     """Return a strategy for fault schedules, sorted by time, for `schedule_faults`.
 
     names, spare_nodes: see `any_faults`.
-    seconds: the latest time at which a fault may begin.
+    seconds: the latest time at which a fault may start.
     most: the maximum number of faults.
     """
     times = st.floats(0.0, seconds).map(lambda at: round(at, 3))

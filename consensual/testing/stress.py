@@ -1,6 +1,6 @@
 """`Stress`: lets a run of the soak test reach the library's internal limits.
 
-A run of twenty seconds never has a thousand sessions or megabytes of results. So each seed draws
+A run of twenty seconds never has a thousand sessions or megabytes of results. So each seed samples
 tiny limits instead, and adds what makes them matter: results that are retained, clients with
 sessions of their own, a watcher, and messages that are late.
 
@@ -42,7 +42,7 @@ TINY_LIMITS: Mapping[str, tuple[int, ...]] = {
     'chunk_limit': (200, 1000),
     'chunks_in_flight': (1, 2),
 }
-"""The values that are drawn for the fields of `Settings`."""
+"""The values that are sampled for the fields of `Settings`."""
 
 TIMEOUT = 10.0
 """Seconds for which a node retries one of its added commands. Several elections fit into them."""
@@ -106,7 +106,7 @@ class Stress(Struct, frozen=True):
 
 
 def draw_stress(seed: int, seconds: float, *, has_large_values: bool) -> Stress:
-    """Draw tiny values for some of the limits. One that is tiny can hide the others.
+    """Sample tiny values for some of the limits. One that is tiny can hide the others.
 
     has_large_values: tiny chunks of a snapshot would then need thousands of messages.
     """
@@ -134,7 +134,7 @@ def draw_stress(seed: int, seconds: float, *, has_large_values: bool) -> Stress:
 class _Load:
     """Submits the command 'issue' on nodes until the time `end`, and reports it to the checker.
 
-    These calls are not in the history: the checker compares their results with the processor's.
+    These calls are not in the history: the checker compares their results with the handler's.
     """
 
     def __init__(self, simulation: Simulation, random: Random, history: int, end: float) -> None:
@@ -149,7 +149,7 @@ class _Load:
         while (at := at + self.random.expovariate(1 / mean_pause)) < self.end:
             self.simulation.timeline.call_at(at, action)
 
-    def draw_node(self) -> SimulatedNode | None:
+    def sample_node(self) -> SimulatedNode | None:
         """Return a running node; None if there is none, or the time is over."""
         running = self.simulation.running
         return self.random.choice(running) if running and self.simulation.now < self.end else None
@@ -162,7 +162,7 @@ class _Load:
 
     def submit_anywhere(self) -> None:
         """Call `submit` with a random node."""
-        if (node := self.draw_node()) is not None:
+        if (node := self.sample_node()) is not None:
             self.submit(node)
 
     def submit_and_fall_behind(self) -> None:
@@ -170,7 +170,7 @@ class _Load:
 
         Meanwhile, clients open sessions. So the snapshot may lack the follower's session.
         """
-        simulation, node = self.simulation, self.draw_node()
+        simulation, node = self.simulation, self.sample_node()
         if node is None or node is simulation.leader or simulation.now + 2.5 > self.end:
             return
         Isolate(node.name, 2.5, 'in').inject(simulation)
@@ -230,7 +230,7 @@ class _RemoteClient:
 
     def _attempt(self, command: _Command) -> None:
         command.attempts += 1
-        if command.attempts > ATTEMPTS or (node := self._load.draw_node()) is None:
+        if command.attempts > ATTEMPTS or (node := self._load.sample_node()) is None:
             return self._give_up(command)
         checker, node_checker = self._load.checker, node.life.checker
 
@@ -290,7 +290,7 @@ class _Watcher:
 
     def poll(self) -> None:
         """Request the changes after those that were seen, unless a request is in progress."""
-        if not self._is_polling and (node := self._load.draw_node()) is not None:
+        if not self._is_polling and (node := self._load.sample_node()) is not None:
             self._is_polling = True
             parameters = {'prefix': '', 'since': self._since, 'wait': 0.5}
             node.call(node.node.query('changes', parameters, timeout=1.0)).on_end(self._end)

@@ -7,7 +7,7 @@ from time import perf_counter
 BLOCKING_LIMIT = 0.025
 """Seconds for which a message or a write may block the event loop: a quarter of a heartbeat.
 
-While the loop is blocked, the node sends no heartbeats and answers no messages.
+While the loop is blocked, the node sends no heartbeats and replies to no messages.
 """
 
 _CALLS = 5
@@ -19,7 +19,7 @@ async def check_blocks_briefly(call: Callable[[], Awaitable[object]], what: str)
 
     A busy computer can delay a call. So the call is repeated, and the shortest block counts.
 
-    call: begins a call, and returns an awaitable that is done when the call is complete.
+    call: starts a call, and returns an awaitable that is done when the call is complete.
     what: names the call in the error message.
     """
     seconds = min([await _longest_block(call) for _ in range(_CALLS)])
@@ -44,7 +44,7 @@ async def _longest_block(call: Callable[[], Awaitable[object]]) -> float:
                 longest = max(longest, perf_counter() - start - _TICK)
 
     measuring = asyncio.ensure_future(measure())
-    await asyncio.sleep(0)  # let it begin
+    await asyncio.sleep(0)  # let it start
     try:
         await call()
     finally:

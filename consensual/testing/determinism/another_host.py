@@ -38,11 +38,11 @@ DIFFERENCES = {
     ),
     'host': 'It uses the name of the host: let the caller pass it as an argument',
     'environment': (
-        'It uses an environment variable, or the home folder: let the caller pass the value as an '
-        'argument'
+        'It uses an environment variable, or the home directory: let the caller pass the value as '
+        'an argument'
     ),
-    'folder': (
-        'It uses files in the current folder: read them before the cluster starts, and let the '
+    'directory': (
+        'It uses files in the current directory: read them before the cluster starts, and let the '
         'caller pass the content as an argument'
     ),
 }
@@ -95,7 +95,7 @@ def differ(differences: frozenset[str]) -> None:
         _set_variable(
             name, 'another' if 'environment' in differences else _usual_variables.get(name)
         )
-    os.chdir(os.sep if 'folder' in differences else _default_directory)
+    os.chdir(os.sep if 'directory' in differences else _default_directory)
     sys.stdout = sys.stderr
 
 

@@ -1,4 +1,4 @@
-"""`check_commands`: finds commands that do not do the same on every copy of an object."""
+"""`check_commands`: finds commands that do not do the same on every replica of an object."""
 
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
@@ -22,7 +22,7 @@ State = TypeVar('State')
 
 
 class CopiesDiffer(AssertionError):
-    """A command does not do the same on every node, or after a restart."""
+    """A command does not do the same on every node, or after a restart: the replicas differ."""
 
     __module__ = 'consensual.testing'
 
@@ -32,9 +32,9 @@ def check_commands(
 ) -> None:
     """Check that the commands of a replicated object do the same on each node, and after a restart.
 
-    The calls are made on two copies of the object. The first copy never stops. The second is
+    The calls are made on two replicas of the object. The first one never stops. The second is
     restored from a snapshot after each call, in a process that seems to run on another host, 20
-    years later. Then both copies get all calls again, to show what the first ones have left in
+    years later. Then both replicas get all calls again, to show what the first ones have left in
     variables and caches outside of the state.
 
     make_object: returns the object that is passed to `Cluster`, such as its class.
@@ -72,7 +72,7 @@ def check_commands(
 def _check_parts(instance: object) -> None:
     """Raise `ValueError` if a part of the object is in another part, too.
 
-    A `Cluster` only warns, and begins with two separate objects. So no later call would show it.
+    A `Cluster` only warns, and starts with two separate objects. So no later call would show it.
     """
     parts = {name: part for name, part in attributes_of(instance).items() if has_methods(part)}
     owners = {id(part): f'{type(instance).__name__}.{name}' for name, part in parts.items()}
@@ -98,7 +98,7 @@ def _make(made: Any, call: Sequence[Any] | Callable[[Any], Any]) -> None:
         name, *arguments = (call,) if isinstance(call, str) else call
         coroutine = attrgetter(name)(made)(*arguments)
     if not iscoroutine(coroutine):
-        raise TypeError(f'{call!r} calls no command or query: mark its method with one of them')
+        raise TypeError(f'{call!r} calls no command or query: decorate its method with one of them')
     # `_Caller` applies the call at once, so the coroutine must end at its first step.
     with suppress(StopIteration):
         coroutine.send(None)
@@ -107,7 +107,7 @@ def _make(made: Any, call: Sequence[Any] | Callable[[Any], Any]) -> None:
 
 
 class _Caller:
-    """Records the calls of commands and queries for the other processes; see `methods.Caller`.
+    """Records the calls of commands and queries for the other processes; see `decorators.Caller`.
 
     It also applies them in this process, so that debuggers and coverage tools see the methods run.
     """

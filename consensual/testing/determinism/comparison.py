@@ -1,4 +1,8 @@
-"""Compares what commands do in two processes: on this host, and as if on another one."""
+"""Compares what commands do in two processes: on this host, and as if on another one.
+
+To find out why a command does something else on another node, `Reasons` tries one difference at a
+time. The reason is a guess, so it is looked for only after a difference was found.
+"""
 
 from collections.abc import Iterable
 from typing import Any
@@ -10,14 +14,9 @@ from consensual.testing.determinism.another_host import DIFFERENCES, TIME
 from consensual.testing.determinism.hosts import Host
 from consensual.testing.determinism.process import Call, Report, Request, Step
 
-# Finds out why a command does something else on another node: tries one difference at a time.
-#
-# The constants are advice for the error message. The reason is a guess, so it is looked for only
-# after a difference was found.
-
-
+# Advice for the error message
 RANDOM = (
-    'It does something else at each call: let the caller draw random values, and pass them as '
+    'It does something else at each call: let the caller generate random values, and pass them as '
     'arguments. `id()`, and the address of an object in its text, are random values, too'
 )
 HIDDEN = (
@@ -47,7 +46,7 @@ class Reasons:
     one, other: the processes on this host, and as if on another one.
     request: has the calls from the first one to the one to repeat.
     before: the state before that call.
-    expected: what the call did on the copy that never stopped.
+    expected: what the call did on the replica that never stopped.
     """
 
     def __init__(
@@ -83,14 +82,14 @@ class Reasons:
     def is_lost_in_copy(self) -> bool:
         """Return whether the call needs data that a snapshot does not contain.
 
-        Then two restored copies on this host agree with each other, but not with `expected`, and
+        Then two restored replicas on this host agree with each other, but not with `expected`, and
         the call uses no outside input, such as a clock.
         """
-        copies = self._repeat(self._one), self._repeat(self._one)
+        replicas = self._repeat(self._one), self._repeat(self._one)
         return (
-            not any(map(self._is_expected, copies))
-            and copies[0].steps[0].effect == copies[1].steps[0].effect
-            and not copies[0].steps[0].inputs
+            not any(map(self._is_expected, replicas))
+            and replicas[0].steps[0].effect == replicas[1].steps[0].effect
+            and not replicas[0].steps[0].inputs
         )
 
     def _find_change(self, copy: Report, another: Report, inputs: str) -> str:
@@ -125,9 +124,6 @@ def _explain(host: Host, request: Request) -> Report:
     return report
 
 
-# Compares what commands do in two processes: on this host, and as if on another one.
-
-
 MOST_SLEEP = 0.1
 """A call is reported if it spends this many seconds in `time.sleep`: the default heartbeat."""
 
@@ -136,7 +132,7 @@ _other = Host(2, 'another host')
 
 
 def find_difference(request: Request) -> str | None:
-    """Return the first difference between the copies of an object, and its reason; None if equal.
+    """Return the first difference between the replicas of an object, and its reason; None if equal.
 
     Raises `ValueError` if another process cannot apply the calls, for example because it cannot
     import the class.
@@ -163,14 +159,14 @@ def _find_problem(call: Call, reasons: Reasons, before: Any, first: Step, second
     """Return what is wrong with a call, as the rest of a sentence; '' if nothing is.
 
     before: the state before the call.
-    first, second: what the call did on the copy that never stops, and on the restarted copy.
+    first, second: what the call did on the replica that never stops, and on the restarted replica.
     """
     if first.problem:
         return f'gives the object a state that a copy would not have: {first.problem}'
     if first.outcome == WaitingInsideProcessor.__name__ and first.has_raised:
         return (
             'calls another command or query, which goes through the cluster: move the code that '
-            'both need to a method without a mark'
+            'both need to a method without a decorator'
         )
     if call.is_query and not _are_equal(before, first.state):
         place, *values = _first_difference(before, first.state)

@@ -101,10 +101,10 @@ class HiddenState:
             self._visit_value(base)
         for attribute in vars(type_).values():
             with suppress(Exception):  # as in `_add`
-                marked = getattr(attribute, MARK, attribute)
+                decorated = getattr(attribute, MARK, attribute)
                 # Where commands, queries, properties and decorators keep the user's function.
                 for name in 'function', 'fget', 'fset', 'func', '__wrapped__':
-                    self._visit_value(getattr(marked, name, None))
+                    self._visit_value(getattr(decorated, name, None))
                 self._visit_value(attribute)
         for field in vars(type_).get('__dataclass_fields__', {}).values():
             where = f'the default of {type_.__name__}.{field.name}'

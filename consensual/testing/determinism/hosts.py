@@ -30,13 +30,13 @@ class Host:
         self._process: subprocess.Popen[bytes] | None = None
         self._owner = 0  # the id of the process that started the child
         self._start_time = 0.0
-        self._is_busy = False  # an answer is unread; stays True if `end` was interrupted
+        self._is_busy = False  # a response is unread; stays True if `end` was interrupted
 
     def __repr__(self) -> str:
         return f'Host({self._hash_seed}, {self._arguments})'
 
     def begin(self, request: Request) -> None:
-        """Send a request. Call `end` for the answer."""
+        """Send a request. Call `end` for the response."""
         # Only `_owner` can use the child. A fork of the owner has to start its own.
         is_alive = self._process is not None and self._process.poll() is None
         if not is_alive or self._is_busy or self._owner != os.getpid() or self._is_outdated():
@@ -49,7 +49,7 @@ class Host:
             self._process.stdin.flush()
 
     def end(self) -> Report:
-        """Wait for the answer. It has an `error` if the process has ended or took too long."""
+        """Wait for the response. It has an `error` if the process has ended or took too long."""
         assert self._process is not None  # noqa: S101 - for mypy
         assert self._process.stdout is not None  # noqa: S101
         timer = Timer(TIMEOUT, self._process.kill)
@@ -105,5 +105,5 @@ class Host:
 
 
 def _absolute_path() -> list[str]:
-    """Return `sys.path` with absolute paths, because the child may change its current folder."""
+    """Return `sys.path` with absolute paths, because the child may change its current directory."""
     return [os.path.abspath(path) for path in sys.path]  # noqa: PTH100 - links must stay

@@ -1,8 +1,8 @@
 """The child process of a `Host`: applies commands with its own hash seed and environment.
 
-The process receives a `Request` on its standard input, and answers with a `Report`. It handles each
-request in a forked copy of itself, so that nothing remains from earlier ones. Where `os.fork` does
-not exist, it ends after the first request.
+The process receives a `Request` on its standard input, and responds with a `Report`. It handles
+each request in a forked copy of itself, so that nothing remains from earlier ones. Where `os.fork`
+does not exist, it ends after the first request.
 """
 
 import asyncio
@@ -61,7 +61,7 @@ class Request(NamedTuple):
 
     make: the function that creates the object or state machine, from `definitions.dumps`.
     initial: the initial state of a replicated object; None to keep the state that `make` gives it.
-    state: a snapshot to begin with; None for the initial state.
+    state: a snapshot to start with; None for the initial state.
     restarts: whether to restore the state from a snapshot after each call, in a new process.
     differences: the names of the `another_host.DIFFERENCES` that are turned on.
     explains: whether to fill in `Step.inputs`, `Report.suspects` and `Report.constants`.
@@ -99,7 +99,7 @@ class Step(NamedTuple):
 
 
 class Report(NamedTuple):
-    """The answer to a request.
+    """The response to a request.
 
     initial: the state before the first call.
     suspects: variables outside of the object that can differ after a restart; see `HiddenState`.
@@ -117,13 +117,13 @@ class Report(NamedTuple):
 
 
 def main() -> None:
-    """Answer requests until standard input ends. With the argument 'another host', imitate one."""
+    """Serve requests until standard input ends. With the argument 'another host', imitate one."""
     definitions.is_other_process = True
     is_another = sys.argv[1:] == ['another host']
     if is_another:
         another_host.imitate()
-    requests, answers = sys.stdin.buffer, os.fdopen(os.dup(1), 'wb')
-    os.dup2(2, 1)  # what the commands print must not get between the answers
+    requests, responses = sys.stdin.buffer, os.fdopen(os.dup(1), 'wb')
+    os.dup2(2, 1)  # what the commands print must not get between the responses
     gc.disable()  # a garbage collection would make each fork copy all memory
     while True:
         try:
@@ -134,11 +134,11 @@ def main() -> None:
             # `loads` imports the user's modules. Do so before the fork: later requests reuse them.
             another_host.differ(another_host.AT_IMPORT if is_another else frozenset())
             make = definitions.loads(request.make)
-            report = _in_fork(partial(_answer, make, request))
+            report = _in_fork(partial(_respond, make, request))
         except BaseException as error:  # noqa: BLE001 - a module may even exit
             report = Report([], error=f'{type(error).__name__}: {error}')
-        pickle.dump(report, answers)
-        answers.flush()
+        pickle.dump(report, responses)
+        responses.flush()
         if not hasattr(os, 'fork'):
             return
 
@@ -173,7 +173,7 @@ def _result_or_error(function: Callable[[], Result]) -> tuple[Result | None, str
         return None, f'{type(error).__name__}: {error}'
 
 
-def _answer(make: Callable[[], Any], request: Request) -> Report:
+def _respond(make: Callable[[], Any], request: Request) -> Report:
     """Apply the calls of a request. The modules of the user have just been imported."""
     made = make()
     another_host.differ(request.differences)
@@ -196,19 +196,19 @@ def _answer(make: Callable[[], Any], request: Request) -> Report:
         return Report(
             steps, state, variables.find_suspects(), variables.constants, is_changed_later
         )
-    # Imitate restarts: each fork begins with the last snapshot, and applies `length` calls.
+    # Imitate restarts: each fork starts with the last snapshot, and applies `length` calls.
     steps, length = [], max(1, ceil(len(request.calls) / MOST_RESTARTS))
     for start in range(0, len(request.calls), length):
         part = request._replace(calls=request.calls[start : start + length])
         last = steps[-1].state if steps else state
 
-        def apply_part(part: Request = part, last: Any = last) -> list[Step]:
+        def apply_chunk(part: Request = part, last: Any = last) -> list[Step]:
             _restore(machine, last)
             # Starting an event loop takes longer than a command. A replicated object needs no loop.
             run = _run if isinstance(machine, MethodMachine) else asyncio.run
             return run(_apply_all(machine, part))
 
-        steps += _in_fork(apply_part)
+        steps += _in_fork(apply_chunk)
         if steps[-1].problem:
             break
     return Report(steps, state)
@@ -249,15 +249,15 @@ async def apply(machine: Any, call: Call) -> tuple[Any, bool]:
     if call.is_query:
         functions = machine.queries
     if call.name not in functions:
-        return None, False  # skip an unknown action, such as one of `SimulatedCluster.lock`
-    processor = handler_of(functions[call.name])
+        return None, False  # skip an unknown command, such as one of `SimulatedCluster.lock`
+    handler = handler_of(functions[call.name])
     running = HandlerCall()  # for `consensual.context`
     running.is_active, running.index = True, call.context.index
     running.entry = Entry(call.context.term, call.context.time, NoOp())
     token = current_handler.set(running)
     try:
-        keywords = {'context': call.context} if processor.takes_context else {}
-        result = processor.function(processor.decode(call.arguments), **keywords)
+        keywords = {'context': call.context} if handler.takes_context else {}
+        result = handler.function(handler.decode(call.arguments), **keywords)
         if isawaitable(result):
             result = await result
         # The methods of an object return JSON types, the same for equal results in all processes.
@@ -269,7 +269,7 @@ async def apply(machine: Any, call: Call) -> tuple[Any, bool]:
 
 
 def _parts_of(machine: Any) -> list[object]:
-    """Return the objects with marked methods; none for a plain state machine."""
+    """Return the objects with decorated methods; none for a plain state machine."""
     return [part.instance for part in machine.parts] if isinstance(machine, MethodMachine) else []
 
 

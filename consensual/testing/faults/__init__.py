@@ -1,12 +1,12 @@
 """Faults and membership changes of a simulated cluster, as records.
 
-Because faults are records, a schedule of faults can be written by hand, drawn from a seed, printed,
-and shrunk by Hypothesis. A fault of a node does nothing if that node is not running. So any part of
-a schedule is a valid schedule, too. See `schedules` for how to inject faults over time.
+Because faults are records, a schedule of faults can be written by hand, generated from a seed,
+printed, and shrunk by Hypothesis. A fault of a node does nothing if that node is not running. So
+any part of a schedule is a valid schedule, too. See `schedules` for how to inject faults over time.
 
 Most faults have two fields:
 
-name: the name of the node; `LEADER` for the node that is the leader when the fault begins.
+name: the name of the node; `LEADER` for the node that is the leader when the fault starts.
 seconds: how long the fault lasts, in virtual time.
 """
 
@@ -38,7 +38,7 @@ class Partition(Fault, frozen=True):
 
     groups: the names of each group's nodes.
     is_refusing: True if the sender of a lost request gets an error, as from a refused connection;
-        False if it gets no answer.
+        False if it gets no reply.
     """
 
     groups: tuple[tuple[str, ...], ...]
@@ -123,7 +123,7 @@ class Pause(Fault, frozen=True):
 
 
 class SlowDown(Fault, frozen=True):
-    """Slow down a process: each turn of its event loop takes `lag` seconds.
+    """Slow down a process: each iteration of its event loop takes `lag` seconds.
 
     If two such faults of a node overlap, the end of the first one ends both.
     """
@@ -239,7 +239,7 @@ class CrashAtWrite(Fault, frozen=True):
 class FailWrite(Fault, frozen=True):
     """Let the next disk write fail. The node then stops.
 
-    is_written: whether the data reach the disk although the write reports an error.
+    is_written: whether the data reaches the disk although the write reports an error.
     seconds: from now until the node is restarted, if a write has failed by then.
     """
 
@@ -326,7 +326,8 @@ class Attach(Fault, frozen=True):
         newcomer = find_running(simulation, self.name)  # None if it was just created
         if newcomer is not None and newcomer.status.role == 'detached':
             # A removed node still has its data, but only an empty node can be attached
-            # (docs/design.md, §4). On a node that is already detached, `detach` erases the data.
+            # (docs/design.md, "Learners"). On a node that is already detached, `detach` erases
+            # the data.
             newcomer.detach()
 
         def attach() -> None:

@@ -28,7 +28,7 @@ LEARNER_TIMEOUT = 3.0
 def keeps_majority(simulation: Simulation, replaced: Mapping[str, Incarnation]) -> bool:
     """Return whether a majority of the voters still have their data after some disks are replaced.
 
-    Otherwise the cluster could never continue, and a correct program would fail its test. In a
+    Otherwise the cluster could never continue, and a correct application would fail its test. In a
     cluster of three, for example, only one node at a time can lose its disk. Always returns True if
     the test has set `Simulation.may_lose_majority`.
 
@@ -48,12 +48,12 @@ def keeps_majority(simulation: Simulation, replaced: Mapping[str, Incarnation]) 
 
 
 def restart_without_disk(simulation: Simulation, node: SimulatedNode) -> None:
-    """Restart a node with an empty disk, or with its old disk if the majority needs those data."""
+    """Restart a node with an empty disk, or with its old disk if the majority needs that data."""
     node.restart(with_disk=not keeps_majority(simulation, {node.name: ''}))
 
 
 class StallDisk(Fault, frozen=True):
-    """Stall a disk for `seconds`: writes that begin in this time complete only after its end."""
+    """Stall a disk for `seconds`: writes that start in this time complete only after its end."""
 
     name: str
     seconds: float
@@ -168,7 +168,7 @@ def _is_learner(simulation: Simulation, name: str) -> bool:
 class LoseEntries(Fault, frozen=True):
     """Restart a node without the last entries of its log, although it had acknowledged them.
 
-    The node must detect the loss and begin a new incarnation. If it receives the entries again
+    The node must detect the loss and start a new incarnation. If it receives the entries again
     without doing so, it violates the invariant `lost_entries_are_detected`.
 
     The node can detect the loss only while a leader remembers the acknowledgements. So the entries
@@ -240,7 +240,7 @@ class LoseEntries(Fault, frozen=True):
             # The loss may now stay undetected: a new leader does not know of the acknowledgements.
             # With this node's vote, a candidate that lacks committed entries could even win.
             node.crash()
-            # The crash may complete a write, with which the node begins a new incarnation.
+            # The crash may complete a write, with which the node starts a new incarnation.
             if disk.incarnation == incarnation:
                 lost = contents.entries[kept + 1 - contents.first_index :]
                 disk.edit(Write(number=0, first_index=kept + 1, entries=lost))

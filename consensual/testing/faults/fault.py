@@ -12,7 +12,7 @@ from consensual.testing.simulation.node import SimulatedNode
 from consensual.testing.simulation.simulation import Simulation
 
 LEADER = 'leader'
-"""Stands for the node that is the leader when the fault begins.
+"""Stands for the node that is the leader when the fault starts.
 
 Use it instead of a node's name in the fields `name`, `by` and `other` of a fault. The only
 exception is `Attach.name`, which must be the name of a node.
@@ -27,7 +27,7 @@ class Fault(Struct, frozen=True, tag=True):
     """
 
     def inject(self, simulation: Simulation) -> None:
-        """Begin the fault now. Does nothing if the node that it names is not running."""
+        """Start the fault now. Does nothing if the node that it names is not running."""
         raise NotImplementedError
 
 

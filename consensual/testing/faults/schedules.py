@@ -1,4 +1,4 @@
-"""Fault schedules: draw random ones from a seed, and inject them as time passes.
+"""Fault schedules: generate random ones from a seed, and inject them as time passes.
 
 A schedule is data: it can be printed, saved, replayed, and shrunk by Hypothesis.
 """
@@ -17,7 +17,7 @@ from consensual.testing.simulation.simulation import Simulation
 
 
 class ScheduledFault(Struct, frozen=True):
-    """Fault and the time at which it begins.
+    """Fault and the time at which it starts.
 
     at: seconds of virtual time since `schedule_faults` was called.
     """
@@ -33,7 +33,7 @@ Schedule = Sequence[ScheduledFault]
 def schedule_faults(simulation: Simulation, schedule: Schedule) -> None:
     """Inject the faults of a schedule at their times, while the simulation runs.
 
-    After a call of `consensual.testing.settle`, no further fault of the schedule begins.
+    After a call of `consensual.testing.settle`, no further fault of the schedule starts.
 
     schedule: see `draw_schedule`; its times count from now.
     """
@@ -52,13 +52,13 @@ def schedule_faults(simulation: Simulation, schedule: Schedule) -> None:
 def draw_schedule(
     random: Random, names: Sequence[str], seconds: float, *, spare_nodes: Sequence[str] = ()
 ) -> list[ScheduledFault]:
-    """Draw a random schedule of faults and membership changes, for `schedule_faults`.
+    """Generate a random schedule of faults and membership changes, for `schedule_faults`.
 
     Most faults come one by one. Some come in bursts: many in quick succession.
 
     random: makes all choices. The same seed gives the same schedule.
     names: the names of the cluster's members, at least two.
-    seconds: the length of the schedule. Faults begin within it, and may end later.
+    seconds: the length of the schedule. Faults start within it, and may end later.
     spare_nodes: names of further nodes, which may be added to the cluster and get faults, too.
     """
     generator = _FaultGenerator(random, names, spare_nodes)
@@ -68,7 +68,9 @@ def draw_schedule(
     at = random.expovariate(1 / mean_pause)
     while at < seconds:
         is_burst = random.random() < burst_probability
-        for pause, fault in generator.draw_burst() if is_burst else [(0.0, generator.draw())]:
+        for pause, fault in (
+            generator.generate_burst() if is_burst else [(0.0, generator.generate())]
+        ):
             at += pause
             schedule.append(ScheduledFault(round(at, 4), fault))
         at += random.expovariate(1 / mean_pause)
@@ -77,10 +79,10 @@ def draw_schedule(
 
 
 class _FaultGenerator:
-    """Draws random faults. Each generator leaves out some kinds, to vary the mixture by seed.
+    """Generates random faults. Each generator leaves out some kinds, to vary the mixture by seed.
 
-    A method such as `_partition` draws one fault of that kind. A method such as `_leader_crashes`
-    draws the faults of a scenario, which begin shortly after each other.
+    A method such as `_partition` generates one fault of that kind. A method such as
+    `_leader_crashes` generates the faults of a scenario, which start shortly after each other.
     """
 
     def __init__(self, random: Random, names: Sequence[str], spare_nodes: Sequence[str]) -> None:
@@ -88,11 +90,11 @@ class _FaultGenerator:
         self._member_names = [*names]
         self._all_names = [*names, *spare_nodes]
         self._leader_probability = random.choice((0.1, 0.3, 0.8))
-        name, duration, outage = self._draw_name, self._draw_duration, self._draw_outage
+        name, duration, outage = self._sample_name, self._sample_duration, self._sample_outage
         member = partial(random.choice, self._member_names)
         any_node = partial(random.choice, self._all_names)
-        # For each kind of fault: its weight, and the function that draws one. Reordering the kinds,
-        # or the random choices within one function, changes the schedules of all seeds.
+        # For each kind of fault: its weight, and the function that generates one. Reordering the
+        # kinds, or the random choices within one function, changes the schedules of all seeds.
         kinds: list[tuple[int, Callable[[], AnyFault]]] = [
             (4, self._partition),
             (3, self._isolate),
@@ -104,7 +106,7 @@ class _FaultGenerator:
             (4, lambda: faults.Crash(name(), duration(), with_disk=random.random() < 0.93)),
             (1, lambda: faults.Stop(name(), duration())),
             (3, self._crash_at_write),
-            (1, lambda: faults.FailWrite(name(), self._draw_bool(), duration())),
+            (1, lambda: faults.FailWrite(name(), self._sample_bool(), duration())),
             (1, lambda: faults.FillDisk(name(), duration())),
             (1, self._slow_disk),
             (1, lambda: faults.StallDisk(name(), random.choice((0.7, 2.0)))),
@@ -118,14 +120,14 @@ class _FaultGenerator:
         ]
         self._kinds = [kind for kind in kinds if random.random() < 0.7] or kinds  # at least one
 
-    def draw(self) -> AnyFault:
-        """Draw one fault."""
-        weights, draws = zip(*self._kinds, strict=True)
-        fault: AnyFault = self._random.choices(draws, weights)[0]()
+    def generate(self) -> AnyFault:
+        """Generate one fault."""
+        weights, generators = zip(*self._kinds, strict=True)
+        fault: AnyFault = self._random.choices(generators, weights)[0]()
         return fault
 
-    def draw_burst(self) -> list[tuple[float, AnyFault]]:
-        """Draw scenarios that follow each other quickly; return their faults.
+    def generate_burst(self) -> list[tuple[float, AnyFault]]:
+        """Generate scenarios that follow each other quickly; return their faults.
 
         Each item is a pair: the seconds since the previous fault, and the fault.
 
@@ -145,48 +147,48 @@ class _FaultGenerator:
             (1, self._disks_stall),
             (3, self._any_single_fault),
         ]
-        weights, draws = zip(*scenarios, strict=True)
+        weights, generators = zip(*scenarios, strict=True)
         mean_pause = self._random.choice((0.05, 0.3, 0.8))
         burst: list[tuple[float, AnyFault]] = []
-        for draw in self._random.choices(draws, weights, k=self._random.randint(4, 16)):
+        for generate in self._random.choices(generators, weights, k=self._random.randint(4, 16)):
             pause = self._random.expovariate(1 / mean_pause)
-            for fault in draw():
+            for fault in generate():
                 burst.append((pause, fault))
                 pause = 0.01 * self._random.random()  # between the faults of one scenario
         return burst
 
-    def _draw_outage(self) -> float:
-        """Draw the seconds of an outage: much shorter than an election timeout, or longer."""
+    def _sample_outage(self) -> float:
+        """Generate the seconds of an outage: much shorter than an election timeout, or longer."""
         return self._random.choice((0.03, 1.0, 2.0)) * self._random.uniform(0.5, 1.5)
 
     def _leader_crashes(self) -> list[AnyFault]:
-        if self._draw_bool():
-            return [faults.Crash(LEADER, self._draw_outage())]
-        number, is_durable = self._random.randint(1, 3), self._draw_bool()
-        return [faults.CrashAtWrite(LEADER, number, is_durable, self._draw_outage())]
+        if self._sample_bool():
+            return [faults.Crash(LEADER, self._sample_outage())]
+        number, is_durable = self._random.randint(1, 3), self._sample_bool()
+        return [faults.CrashAtWrite(LEADER, number, is_durable, self._sample_outage())]
 
     def _leader_is_cut_off(self) -> list[AnyFault]:
         ways = self._random.choice(('both', 'in', 'out'))
-        return [faults.Isolate(LEADER, self._draw_outage(), ways)]
+        return [faults.Isolate(LEADER, self._sample_outage(), ways)]
 
     def _leader_is_frozen(self) -> list[AnyFault]:
         """A leader is paused, and is cut off from newer messages when it resumes (thesis §6.4)."""
         return [
-            faults.Pause(LEADER, self._draw_outage()),
-            faults.Isolate(LEADER, 2.0 + self._draw_outage()),
+            faults.Pause(LEADER, self._sample_outage()),
+            faults.Isolate(LEADER, 2.0 + self._sample_outage()),
         ]
 
     def _successor_is_paused(self) -> list[AnyFault]:
         """The target of a leadership transfer gets the request too late (thesis §3.10)."""
         successor = self._random.choice(self._all_names)
-        return [faults.Pause(successor, self._draw_outage()), faults.Transfer(LEADER, successor)]
+        return [faults.Pause(successor, self._sample_outage()), faults.Transfer(LEADER, successor)]
 
     def _election_is_slow(self) -> list[AnyFault]:
-        """Vote requests and votes arrive after a later term has begun (§5.1)."""
+        """Vote requests and votes arrive after a later term has started (§5.1)."""
         noise = LinkConditions(duplicate=0.3, delay=1.0)
         return [
-            faults.Disturb(noise, 2.0 + self._draw_outage()),
-            faults.Crash(LEADER, self._draw_outage()),
+            faults.Disturb(noise, 2.0 + self._sample_outage()),
+            faults.Crash(LEADER, self._sample_outage()),
         ]
 
     def _new_node_is_down(self) -> list[AnyFault]:
@@ -210,32 +212,32 @@ class _FaultGenerator:
     def _follower_falls_behind(self) -> list[AnyFault]:
         """The leader compacts its log while a node is away. The node may need a snapshot (§7)."""
         name = self._random.choice(self._member_names)
-        if self._draw_bool():
+        if self._sample_bool():
             return [
                 faults.TakeSnapshot(LEADER),
-                faults.Crash(name, self._draw_outage(), with_disk=self._draw_bool()),
+                faults.Crash(name, self._sample_outage(), with_disk=self._sample_bool()),
             ]
-        return [faults.TakeSnapshot(LEADER), faults.Isolate(name, self._draw_outage())]
+        return [faults.TakeSnapshot(LEADER), faults.Isolate(name, self._sample_outage())]
 
     def _any_single_fault(self) -> list[AnyFault]:
         """One fault that does not belong to a longer scenario."""
-        draws = (
+        generators = (
             self._crash_at_write,
             self._transfer,
             self._attach,
             self._detach,
             self._take_snapshot,
         )
-        return [self._random.choice(draws)()]
+        return [self._random.choice(generators)()]
 
-    def _draw_name(self) -> str:
+    def _sample_name(self) -> str:
         is_leader = self._random.random() < self._leader_probability
         return LEADER if is_leader else self._random.choice(self._all_names)
 
-    def _draw_duration(self) -> float:
+    def _sample_duration(self) -> float:
         return self._random.choice((0.05, 0.3, 1.0, 2.5, 5.0)) * self._random.uniform(0.5, 1.5)
 
-    def _draw_bool(self) -> bool:
+    def _sample_bool(self) -> bool:
         return self._random.random() < 0.5
 
     def _partition(self) -> faults.Partition:
@@ -244,29 +246,29 @@ class _FaultGenerator:
         groups = [names[:size], names[size:]]
         if self._random.random() < 0.3:
             groups[0].append(names[size])  # this node is in both groups, and still reaches all
-        seconds = self._draw_duration()
-        return faults.Partition(tuple(map(tuple, groups)), seconds, is_refusing=self._draw_bool())
+        seconds = self._sample_duration()
+        return faults.Partition(tuple(map(tuple, groups)), seconds, is_refusing=self._sample_bool())
 
     def _isolate(self) -> faults.Isolate:
         ways = self._random.choice(('both', 'in', 'out'))
-        name, seconds = self._draw_name(), self._draw_duration()
-        return faults.Isolate(name, seconds, ways, is_refusing=self._draw_bool())
+        name, seconds = self._sample_name(), self._sample_duration()
+        return faults.Isolate(name, seconds, ways, is_refusing=self._sample_bool())
 
     def _cut_one_way(self) -> faults.CutOneWay:
         source, target = self._random.sample(self._all_names, 2)
-        return faults.CutOneWay(source, target, self._draw_duration())
+        return faults.CutOneWay(source, target, self._sample_duration())
 
     def _disturb(self) -> faults.Disturb:
         drop, duplicate = self._random.choices((0.0, 0.05, 0.3), k=2)
         delay = self._random.choice((0.0, 0.02, 0.2, 1.0))
-        return faults.Disturb(LinkConditions(drop, duplicate, delay), self._draw_duration())
+        return faults.Disturb(LinkConditions(drop, duplicate, delay), self._sample_duration())
 
     def _crash_at_write(self) -> faults.CrashAtWrite:
         return faults.CrashAtWrite(
             number=self._random.randint(1, 5),
-            name=self._draw_name(),
-            is_durable=self._draw_bool(),
-            seconds=self._draw_duration(),
+            name=self._sample_name(),
+            is_durable=self._sample_bool(),
+            seconds=self._sample_duration(),
         )
 
     def _slow_disk(self) -> faults.SlowDisk:
@@ -276,18 +278,18 @@ class _FaultGenerator:
     def _lose_disks_in_turn(self) -> faults.LoseDisksInTurn:
         name, other = self._random.sample(self._member_names, 2)
         return faults.LoseDisksInTurn(
-            name, LEADER if self._draw_bool() else other, self._draw_outage()
+            name, LEADER if self._sample_bool() else other, self._sample_outage()
         )
 
     def _attach(self) -> faults.Attach:
-        return faults.Attach(self._draw_name(), self._random.choice(self._all_names))
+        return faults.Attach(self._sample_name(), self._random.choice(self._all_names))
 
     def _detach(self) -> faults.Detach:
-        return faults.Detach(self._draw_name(), self._draw_name())
+        return faults.Detach(self._sample_name(), self._sample_name())
 
     def _transfer(self) -> faults.Transfer:
-        target = None if self._draw_bool() else self._random.choice(self._all_names)
-        return faults.Transfer(self._draw_name(), target)
+        target = None if self._sample_bool() else self._random.choice(self._all_names)
+        return faults.Transfer(self._sample_name(), target)
 
     def _take_snapshot(self) -> faults.TakeSnapshot:
-        return faults.TakeSnapshot(self._draw_name())
+        return faults.TakeSnapshot(self._sample_name())

@@ -1,13 +1,13 @@
 """`InvariantChecker` and `NodeChecker`: check the invariants, and record violations.
 
-A `NodeChecker` observes one life of one node: from a start of its process to the crash. The
+A `NodeChecker` observes one run of one node: from a start of its process to the crash. The
 `InvariantChecker` of the simulation has the history of all clusters. See `raft_invariants` and
 `command_invariants` for the invariants.
 
 A node's *core* is its Raft logic, without I/O. In a *turn*, the core processes events and returns
 their effects. An *incarnation* is the random id of a node's data. A node that loses its data, or
-erases them in a *reset*, gets a new one. A *fingerprint* is a text that is equal for equal values.
-A `CommandKey` is the action (the name) and the parameters of a command.
+erases it in a *reset*, gets a new one. A *fingerprint* is a text that is equal for equal values.
+A `CommandKey` is the name and the parameters of a command.
 """
 
 import json
@@ -78,7 +78,7 @@ class InvariantChecker:
     note: called with a text for the trace at each violation.
     broken: the violations, in the order in which they were detected.
     hints: notes for the error of a failed test, about behaviour that is allowed but often a
-        mistake. The key is the action or the lock that a note is about.
+        mistake. The key is the command name or the lock that a note is about.
     knows_all_submissions: False after `SimulatedNode.spawn`, whose code may submit commands that
         are not counted here. Two invariants are not checked then: see `_check_count`.
     """
@@ -106,7 +106,7 @@ class InvariantChecker:
             self._note(f'BROKEN {invariant}: {text}')
 
     def watch_disk(self, disk: Disk) -> None:
-        """Keep a copy of this disk's data whenever a new incarnation overwrites them."""
+        """Keep a copy of this disk's data whenever a new incarnation overwrites it."""
         disk.on_replaced = self.world_history.record_lost_disk
 
     # calls
@@ -143,7 +143,7 @@ class InvariantChecker:
                 'applied it',
             )
         else:
-            # Commands with the same action and parameters cannot be distinguished here. So the n-th
+            # Commands with the same name and parameters cannot be distinguished here. So the n-th
             # acknowledgement counts for the n-th index at which such a command was applied, and
             # each result must have occurred at least as often as it was reported.
             history = self.world_history.clusters[node_checker.applied_in[key]]
@@ -155,7 +155,7 @@ class InvariantChecker:
                 self.report(
                     'result_is_from_the_processor',
                     f'{node_checker.name} reported the result {result} for {_command_text(key)}, '
-                    f'but the processor returned {outcomes}',
+                    f'but the handler returned {outcomes}',
                 )
 
     def check_error_type(self, call: Call[Any]) -> None:
@@ -169,7 +169,7 @@ class InvariantChecker:
 
     def check_rejection(self, key: CommandKey, error: BaseException) -> None:
         """Record that a command was reported as not done, and check that it was not applied."""
-        self.world_history.refused[key] += 1
+        self.world_history.rejected[key] += 1
         self._check_count(key, f'{type(error).__name__}: {error}')
 
     def _check_count(self, key: CommandKey, reason: str) -> None:
@@ -177,14 +177,14 @@ class InvariantChecker:
 
         Each submission may be applied once, or never if it was reported as not done.
 
-        reason: the end of the violation's text: why, or by which call, the command was refused.
+        reason: the end of the violation's text: why, or by which call, the command was rejected.
         """
         # A leader submits the command `EXPIRE` by itself, so its submissions are not counted.
         if not self.knows_all_submissions or key[0] == EXPIRE:
             return
         past = self.world_history
-        allowed = past.submitted[key] - past.refused[key]
-        # Clusters are compared one by one: a cluster that a node formed by `solo` begins with the
+        allowed = past.submitted[key] - past.rejected[key]
+        # Clusters are compared one by one: a cluster that a node formed by `solo` starts with the
         # node's old log, so the same command counts in both.
         indices = [cluster.key_indices.get(key, ()) for cluster in past.clusters.values()]
         times_applied = max(map(len, indices), default=0)
@@ -202,7 +202,7 @@ class InvariantChecker:
 
 
 class NodeChecker:
-    """Observer of one life of a node: of each turn of its core, and of each command it applies.
+    """Observer of one run of a node: of each turn of its core, and of each command it applies.
 
     It is the `Recorder` of the node's core: `begin` is called when the core is created, `step`
     before each event, and `take` after each turn.
@@ -301,7 +301,7 @@ class NodeChecker:
             past.disks[state.incarnation] = self._disk
         is_first = state.incarnation != self._previous.incarnation
         if is_first:
-            if effects.reset:  # the state machine begins again at index 0
+            if effects.reset:  # the state machine starts again at index 0
                 self._last_applied_at = 0, 0.0
                 self._applying = self._restoring = None
             self._previous = PreviousTurn(state.incarnation)
@@ -319,7 +319,7 @@ class NodeChecker:
         clusters = past.clusters
         if state.cluster_id not in clusters:
             # `Node.solo` makes a node leave its cluster and form a new one. The history of the new
-            # cluster begins with what the node had committed in the old one.
+            # cluster starts with what the node had committed in the old one.
             old_id = previous.cluster_id
             if not old_id and self._disk.incarnation == state.incarnation:
                 old_id = self._disk.cluster_id  # no turn since the start: the disk has the old id

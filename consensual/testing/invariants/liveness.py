@@ -207,7 +207,8 @@ def _can_progress(simulation: Simulation, cluster_id: str) -> bool:
     """Return whether enough voters are running, with their data, for the cluster to make progress.
 
     That takes a majority in each configuration that may be in force. Nodes may know different
-    configurations. So this asks the node with the most complete log, and each voter that it knows.
+    configurations. So this consults the node with the most complete log, and each voter that it
+    knows.
     """
     attached = _attached_nodes(simulation, cluster_id)
     # `me` includes the random id of the node's data, so a voter that lost its data is not `alive`.
@@ -242,7 +243,7 @@ def _removed_but_attached(simulation: Simulation, cluster_id: str) -> list[Simul
     """Return the removed nodes that have not detached.
 
     Leaves out nodes whose configuration has none of the present members as a voter: they have no
-    member to ask, and cannot detach.
+    member to query, and cannot detach.
     """
     members = _running_members(simulation, cluster_id)
     present = {state_of(node).me for node in members}

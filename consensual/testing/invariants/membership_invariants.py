@@ -6,7 +6,7 @@ A *configuration* lists the members. A change of voters goes from C_old to C_new
 configuration C_old,new, in which the old (*outgoing*) and the new voters each need a majority.
 
 A *learner* receives the log and does not vote yet. An *incarnation* is the random id of a node's
-data. A node that loses its data, or erases them in a *reset*, gets a new one.
+data. A node that loses its data, or erases it in a *reset*, gets a new one.
 """
 
 from collections.abc import Callable
@@ -83,7 +83,7 @@ def voters_change_by_joint_consensus(turn: Turn) -> str | None:
     for before, index in pairwise(turn.configurations):
         change, old = _change_at(turn, index), _change_at(turn, before).configuration
         new = change.configuration
-        # The configuration of `Node.solo` has one member, and no request has asked for it.
+        # The configuration of `Node.solo` has one member, and no request belongs to it.
         is_solo = not change.request and len(new.members) == 1
         if index < turn.changed_from or is_solo:
             continue

@@ -103,7 +103,7 @@ def _advice(function: Any) -> str:
     if (owner is time and name in CLOCKS) or (is_date and name in ('now', 'utcnow', 'today')):
         return 'use the time of the context'
     if owner is _SHARED_RANDOM or function == os.urandom:
-        return 'let the caller draw the random value, and pass it as an argument'
+        return 'let the caller generate the random value, and pass it as an argument'
     return ''
 
 

@@ -2,7 +2,7 @@
 
 A node's *core* is its Raft logic, without I/O. In a *turn*, the core processes events and returns
 their effects; see `records.Turn`. An *incarnation* is the random id of a node's data. A node that
-loses its data, or erases them in a *reset*, gets a new one. A log's `base_index` is the last index
+loses its data, or erases it in a *reset*, gets a new one. A log's `base_index` is the last index
 that compaction has removed. Sections and figures are those of the Raft paper.
 
 Each function returns None, or a text that describes the violation. The checker puts the node's name
@@ -249,7 +249,7 @@ def _check_request(turn: Turn, request: Request) -> str | None:
 def _check_promise(turn: Turn, incoming: Request, reply: Reply) -> str | None:
     """Check that what a reply promises is durable: a vote, entries or a snapshot."""
     if incoming.route.receiver_incarnation != turn.state.incarnation:
-        return None  # the request was for an earlier incarnation, whose data were erased
+        return None  # the request was for an earlier incarnation, whose data was erased
     match incoming, reply:
         case RequestVote(), VoteReply(granted=True):
             if not _is_vote_durable(turn, incoming, incoming.route.sender):
@@ -359,7 +359,7 @@ def recovered_is_what_was_stored(state: State, disk: Disk) -> str | None:
     log, contents = state.log, disk.contents
     if state.snapshot != contents.snapshot:
         return f'recovered {state.snapshot}, but {contents.snapshot} was stored'
-    # If the snapshot covers the first stored entry, the log may begin after that entry, and keep
+    # If the snapshot covers the first stored entry, the log may start after that entry, and keep
     # only its term (see `Log`). So one entry may be missing in the log.
     missing = log.first_index - contents.first_index
     stored = contents.entries[missing:] if missing in (0, 1) else None

@@ -30,7 +30,7 @@ from consensual.storage.memory import StoredState
 from consensual.testing.simulation.disk import Disk, holds
 
 CommandKey = tuple[str, str]
-"""A command as its caller knows it: the action (its name), and the parameters as JSON text."""
+"""A command as its caller knows it: its name, and the parameters as JSON text."""
 
 
 class Applied(Struct, frozen=True):
@@ -58,7 +58,7 @@ class ClusterHistory:
     of a command is its `Context.index`.
 
     leaders: the incarnation that was the leader, by term.
-    leader_logs: the leader's log at its election, by term: the index after which the log begins,
+    leader_logs: the leader's log at its election, by term: the index after which the log starts,
         and its entries.
     entries: all entries that were ever in a log, by index and term, each with the term of the
         entry before it.
@@ -69,9 +69,9 @@ class ClusterHistory:
         of the client sessions in it.
     commands: the index at which a command was first applied, by session and sequence number. These
         two numbers identify a command, also when it is retried.
-    key_indices: the indexes at which a command was applied, by its action and parameters. There can
+    key_indices: the indexes at which a command was applied, by its name and parameters. There can
         be several, because callers can submit equal commands.
-    reported_results: the results that callers received, by action and parameters.
+    reported_results: the results that callers received, by command name and parameters.
     acknowledged: the indexes of commands that were reported to their callers as applied. If
         several commands are equal, each report adds the lowest of their indexes that is missing.
     last_restored: the last node that was restored from a snapshot; '' if none was.
@@ -164,7 +164,7 @@ class ClusterHistory:
         """Copy the history of an older cluster, up to and including the entry at index `to`.
 
         `Node.solo` makes a node leave its cluster and form a new one. The node keeps its log and
-        its state, so they are the beginning of the new cluster's history.
+        its state, so they are the start of the new cluster's history.
         """
         for index in range(1, to + 1):
             if index in older.committed:
@@ -199,9 +199,9 @@ class WorldHistory:
     revealed_terms: the highest term that an incarnation has sent in a message.
     reported_empty: the incarnations that have replied to a leader that they have no data.
     disks: the disk that has, or had, the data of an incarnation.
-    lost: copies of an incarnation's data, each made just before the data were lost or replaced.
+    lost: copies of an incarnation's data, each made just before the data was lost or replaced.
         There can be several, because a lost disk can come back and be lost again.
-    submitted, refused: how often a command was submitted, and how often it was reported as not
+    submitted, rejected: how often a command was submitted, and how often it was reported as not
         done.
     snapshots_taken, snapshots_installed: how many snapshots the nodes took themselves, and how many
         they received from a leader.
@@ -215,7 +215,7 @@ class WorldHistory:
         self.disks: dict[Incarnation, Disk] = {}
         self.lost: defaultdict[Incarnation, list[StoredState]] = defaultdict(list)
         self.submitted: Counter[CommandKey] = Counter()
-        self.refused: Counter[CommandKey] = Counter()
+        self.rejected: Counter[CommandKey] = Counter()
         self.snapshots_taken = self.snapshots_installed = 0
 
     def is_durable_at(self, incarnation: Incarnation, index: int, term: int) -> bool:
@@ -229,7 +229,7 @@ class WorldHistory:
         return any(holds(lost, index, term) for lost in self.lost.get(incarnation, ()))
 
     def record_lost_disk(self, incarnation: Incarnation, contents: StoredState) -> None:
-        """Record the data of an incarnation that are being lost or replaced."""
+        """Record the data of an incarnation that is being lost or replaced."""
         self.lost[incarnation].append(contents)
 
 
@@ -241,7 +241,7 @@ class PreviousTurn(Struct):
     durable_index: the index up to which the log was on the disk, as far as the core knew.
     emitted: the last index that the core has passed to the state machine, to be applied.
     electorate: the groups of voters that each needed a majority; two during joint consensus (§6).
-    base_index, log: the index after which the node's log began, and its entries.
+    base_index, log: the index after which the node's log started, and its entries.
     configurations: the indexes of the configurations in the log, in ascending order.
     """
 
@@ -283,8 +283,8 @@ class Turn(Struct):
     is_new_cluster: whether the node was in another cluster, or in none, before this turn.
     changed_from: the first index at which the log was changed in this turn; None if it was not.
     configurations: the indexes of the configurations in the log, in ascending order.
-    requests: the received requests that the node had not answered before this turn. The key is the
-        number by which `Effects.replies` refers to a request.
+    requests: the received requests that the node had not replied to before this turn. The key is
+        the number by which `Effects.replies` refers to a request.
     last_replies: when each incarnation last replied to this node, by this node's clock.
     """
 
@@ -322,7 +322,7 @@ def first_change(base_index: int, known: list[Entry], log: Log) -> int | None:
     if entries 4 and 5 of 5 were replaced, entry 3 is the same object, and the result is 4.
     Compaction does not count as a change.
 
-    base_index: the index after which the known entries begin.
+    base_index: the index after which the known entries start.
     known: the entries of the log after the previous turn.
     """
     known_last, last = base_index + len(known), log.last_index

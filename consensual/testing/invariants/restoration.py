@@ -2,7 +2,7 @@
 
 The simulator sees a state only through `snapshot`, so its check after a restore cannot notice what
 that method leaves out. Often only a certain command shows the loss, for example a duplicate that
-should be refused. So this module repeats the commands on a restored state machine and on one that
+should be rejected. So this module repeats the commands on a restored state machine and on one that
 was not restored, and compares the results.
 """
 
@@ -67,14 +67,14 @@ def _apply(machine: Any, key: CommandKey, context: Context) -> object:
     action, parameters = key
     if action not in machine.processors:
         return None
-    processor = handler_of(machine.processors[action])
+    handler = handler_of(machine.processors[action])
     call = HandlerCall()  # so that the command can call `consensual.context`
     call.is_active, call.index = True, context.index
     call.entry = Entry(context.term, context.time, NoOp())
     token = current_handler.set(call)
     try:
-        keywords = {'context': context} if processor.takes_context else {}
-        result = processor.function(processor.decode(parameters), **keywords)
+        keywords = {'context': context} if handler.takes_context else {}
+        result = handler.function(handler.decode(parameters), **keywords)
     except (Exception, CancelledError, SystemExit) as error:  # noqa: BLE001 - counts as the result
         return fingerprint(error)
     finally:

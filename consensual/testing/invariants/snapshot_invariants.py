@@ -53,7 +53,7 @@ def _check_data(snapshot: Snapshot, history: ClusterHistory) -> str | None:
             f'has a snapshot up to index {index} with checksum {snapshot.checksum}, not {checksum}'
         )
     if history.snapshots.get(index, (None, None))[0] == checksum:
-        return None  # the same data were already checked on another node
+        return None  # the same data was already checked on another node
     try:
         data = json.loads(snapshot.data)
         state, sessions = fingerprint(data['state']), fingerprint(data['sessions'])

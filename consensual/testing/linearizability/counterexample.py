@@ -1,4 +1,9 @@
-"""`explain`: the text of a counter-example, for a history that is not linearizable."""
+"""`explain`: the text of a counter-example, for a history that is not linearizable.
+
+A checker can only say that a result is wrong. But a few mistakes in an application are typical, and
+each of them leads to a certain wrong result. `probable_cause` tries three: a command that took
+effect but was recorded as not done, a stale read, and a command that was executed too often.
+"""
 
 from collections.abc import Callable, Hashable, Sequence
 from itertools import chain
@@ -8,13 +13,6 @@ from typing import Any
 
 from consensual.testing.linearizability.history import Operation, Unknown
 from consensual.testing.models import Model
-
-# `probable_cause`: names the mistake in a program that would explain a wrong result.
-#
-# A checker can only say that a result is wrong. But a few mistakes are typical, and each of them
-# leads to a certain wrong result. This module tries three: a command that took effect but was
-# recorded as not done, a stale read, and a command that was executed too often.
-
 
 MOST_REPETITIONS = 5
 """Maximum number of extra executions of one command that are tried to explain a result."""
@@ -48,9 +46,9 @@ def probable_cause(
             if state != states[-1] and is_right_in(state):
                 return (
                     f'{call(operation)} took effect, but was recorded as not done. Does the '
-                    'program take OutcomeUnknown for a failure? Only ClusterError and CallerError '
-                    'mean that nothing was done, and only if no earlier attempt had an unknown '
-                    'outcome'
+                    'application take OutcomeUnknown for a failure? Only ClusterError and '
+                    'CallerError mean that nothing was done, and only if no earlier attempt had an '
+                    'unknown outcome'
                 )
     for operation, state in zip(reversed(order), reversed(states[:-1]), strict=True):
         is_read = model.step(state, wrong.request)[0] == state
@@ -64,7 +62,7 @@ def probable_cause(
     if superfluous is not None:
         request, number = superfluous
         return (
-            f'{model.describe(request)} took effect too often, by {number}. Does the program '
+            f'{model.describe(request)} took effect too often, by {number}. Does the application '
             'repeat a command after OutcomeUnknown? Then give each command an id, by which the '
             'object recognises the repetition'
         )
@@ -95,9 +93,6 @@ def _superfluous(
     return None
 
 
-# `explain`: the text of a counter-example, for a history that is not linearizable.
-
-
 MAX_SHOWN = 8
 """The maximum number of operations in each section of the text."""
 
@@ -117,7 +112,7 @@ def explain(
 
     The parameters are those of `Violation`.
 
-    In the text, each operation has a mark: its number in `order`, a letter if it is stuck, or a
+    In the text, each operation has a label: its number in `order`, a letter if it is stuck, or a
     question mark and a number if its outcome is unknown and it is not in `order`.
     """
     states = [model.init()]  # before, between and after the operations of `order`
@@ -138,10 +133,10 @@ def explain(
         for number, operation in enumerate(order[start:], start + 1)
     ]
     candidates = []
-    for mark, operation in zip(ascii_uppercase, stuck[:MAX_SHOWN], strict=False):
+    for label, operation in zip(ascii_uppercase, stuck[:MAX_SHOWN], strict=False):
         _, expected = model.step(states[-1], operation.request)
         note = f'but the model allows {model.describe_output(expected)}'
-        candidates.append((mark, operation, note))
+        candidates.append((label, operation, note))
     unplaced = [
         (f'?{number}', operation, 'may have taken effect, but that would not help')
         for number, operation in enumerate(unknown[-MAX_SHOWN:], 1)
@@ -163,7 +158,9 @@ def explain(
             _table(model, candidates),
             _table(model, unplaced),
             ['', 'Timeline (one column per event; > means: has not returned):'],
-            _timeline([(mark, operation) for mark, operation, _ in shown + candidates + unplaced]),
+            _timeline(
+                [(label, operation) for label, operation, _ in shown + candidates + unplaced]
+            ),
         )
     )
 
@@ -175,19 +172,19 @@ def _call_text(model: Model[Any], operation: Operation) -> str:
     return f'{request} -> {model.describe_output(operation.output)}'
 
 
-def _table(model: Model[Any], marked: Sequence[tuple[str, Operation, str]]) -> list[str]:
-    """Return aligned lines, one for each operation: mark, client, call, times and note.
+def _table(model: Model[Any], labelled: Sequence[tuple[str, Operation, str]]) -> list[str]:
+    """Return aligned lines, one for each operation: label, client, call, times and note.
 
-    marked: for each line, the mark (see `explain`), the operation, and the note.
+    labelled: for each line, the label (see `explain`), the operation, and the note.
     """
     rows = [
         (
-            f'{mark:>6}  client {operation.client}',
+            f'{label:>6}  client {operation.client}',
             _call_text(model, operation),
             _times(operation),
             note,
         )
-        for mark, operation, note in marked
+        for label, operation, note in labelled
     ]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     return [
@@ -202,23 +199,23 @@ def _times(operation: Operation) -> str:
     return f'[{operation.called:.6f}, {operation.returned:.6f}]'
 
 
-def _timeline(marked: Sequence[tuple[str, Operation]]) -> list[str]:
+def _timeline(labelled: Sequence[tuple[str, Operation]]) -> list[str]:
     """Return the lines of the timeline, in which each operation is a bar from call to return.
 
     A client has one line, or several if its operations overlap.
 
-    marked: pairs of a mark (see `explain`) and an operation.
+    labelled: pairs of a label (see `explain`) and an operation.
     """
     instants = sorted(
-        {instant for _, each in marked for instant in (each.called, each.returned)} - {inf}
+        {instant for _, each in labelled for instant in (each.called, each.returned)} - {inf}
     )
-    column = max(MIN_COLUMN_WIDTH, *(len(mark) + 1 for mark, _ in marked))
+    column = max(MIN_COLUMN_WIDTH, *(len(label) + 1 for label, _ in labelled))
     columns = {instant: column * rank for rank, instant in enumerate(instants)}
     rows: dict[str, list[str]] = {}
-    for mark, operation in sorted(marked, key=lambda pair: pair[1].called):
+    for label, operation in sorted(labelled, key=lambda pair: pair[1].called):
         start = columns[operation.called]
         end = columns.get(operation.returned, column * len(columns))
-        bar = f'|{mark}'.ljust(end - start, '-') + ('>' if operation.returned == inf else '|')
+        bar = f'|{label}'.ljust(end - start, '-') + ('>' if operation.returned == inf else '|')
         # A lane is one line of a client. Use the first lane that ends before the bar, or a new one.
         lanes = rows.setdefault(str(operation.client), [])
         # `free` is the index of that lane. The slice replaces the lane, or adds it at the end.

@@ -1,4 +1,7 @@
-"""`History`: records the calls of all clients, as input for `check`."""
+"""`History`: records the calls of all clients, as input for `check`.
+
+An `Operation` is one call, with its request, its outcome, and when it started and ended.
+"""
 
 import json
 from asyncio import Future
@@ -11,8 +14,6 @@ from time import monotonic
 from typing import Any, TypeVar
 
 from consensual.raft.errors import ConsensualError, OutcomeUnknown, ProcessorFailed
-
-# `Operation`: one call of a client, with its request, its outcome, and when it began and ended.
 
 
 class FrozenDict(dict[str, Any]):
@@ -75,8 +76,8 @@ class Operation:
     client: the client's number or name.
     request: the request in the form that the model understands, such as ('put', 'key', 'value').
     outcome: the result of the call.
-    called, returned: when the call began and ended, in seconds of a clock that all clients share.
-        If one operation ends at the same instant at which another begins, they are concurrent.
+    called, returned: when the call started and ended, in seconds of a clock that all clients share.
+        If one operation ends at the same instant at which another starts, they are concurrent.
         For an operation with an `Unknown` outcome, `returned` is infinite.
 
     Raises `ValueError` when `returned` is before `called`.
@@ -94,7 +95,7 @@ class Operation:
             object.__setattr__(self, 'returned', inf)
         if not self.called <= self.returned:  # also if one of them is not a number
             raise ValueError(
-                f'{self.request!r} of client {self.client!r} began at {self.called} but ended at '
+                f'{self.request!r} of client {self.client!r} started at {self.called} but ended at '
                 f'{self.returned}: all clients must share one clock'
             )
 
@@ -105,9 +106,6 @@ class Operation:
         Has no meaning for an operation that was not done, or whose outcome is unknown.
         """
         return self.outcome.value if isinstance(self.outcome, Returned) else self.outcome
-
-
-# `History`: records the calls of all clients, as input for `check`.
 
 
 Result = TypeVar('Result')
@@ -134,7 +132,7 @@ def outcome_of(error: BaseException) -> Outcome:
 
 
 class History:
-    """Recorded operations, ordered by the beginning of their calls. Iterate over it to get them.
+    """Recorded operations, ordered by the start of their calls. Iterate over it to get them.
 
     All clients must share one history, because their times are compared. Not thread-safe.
 
@@ -168,7 +166,7 @@ class History:
         return iter(tuple(self._operations))
 
     def begin(self, client: int | str, request: Any) -> int:
-        """Record that a call begins now; return its number, for `end`.
+        """Record that a call starts now; return its number, for `end`.
 
         client: the client's number or name. It may have several calls at the same time.
         request: the request in the form that the model understands. A copy is recorded.
@@ -187,11 +185,11 @@ class History:
 
         Raises `ValueError` when the call has already ended, or the number is unknown.
         """
-        begun = self._open.pop(number, None)
-        if begun is None:
-            raise ValueError(f'operation {number} has already ended, or never began')
+        started = self._open.pop(number, None)
+        if started is None:
+            raise ValueError(f'operation {number} has already ended, or never started')
         self._operations[number] = Operation(
-            begun.client, begun.request, outcome, begun.called, self._now()
+            started.client, started.request, outcome, started.called, self._now()
         )
 
     async def record(
@@ -202,7 +200,7 @@ class History:
         *,
         output: Callable[[Result], Any] | None = None,
     ) -> Result:
-        """Await a call, and record when it began and ended, and its outcome.
+        """Await a call, and record when it started and ended, and its outcome.
 
         client, request: see `begin`.
         call: a coroutine that has not started, such as `node.execute(...)` or `node.query(...)`.
@@ -275,7 +273,7 @@ def _to_json(operation: Operation) -> dict[str, Any]:
             record |= {'outcome': 'not done', 'reason': reason}
         case Unknown(reason):
             record |= {'outcome': 'unknown', 'reason': reason}
-    # Refuse a record that JSON would change. For example, the key 1 of a dict would become '1'.
+    # Reject a record that JSON would change. For example, the key 1 of a dict would become '1'.
     try:
         is_equal = frozen(json.loads(json.dumps(record, allow_nan=False))) == frozen(record)
     except (TypeError, ValueError):

@@ -112,7 +112,7 @@ class Call(Generic[Result]):
                 self._end(None, error)
             raise
         except (KeyboardInterrupt, SystemExit):
-            raise  # the user or the test runner ends the whole program
+            raise  # the user or the test runner ends the whole process
         except BaseException as error:  # noqa: BLE001 - `result` raises it
             self._end(None, error)
         else:
@@ -120,7 +120,7 @@ class Call(Generic[Result]):
 
     def end_by_crash(self) -> None:
         """End the call with `ProcessCrashed`, because its process was killed."""
-        # The process may have been killed before the coroutine began. Close the coroutine, or
+        # The process may have been killed before the coroutine started. Close the coroutine, or
         # Python warns that it was never awaited.
         with suppress(Exception):  # errors of `finally` blocks do not matter after a crash
             self._coroutine.close()

@@ -32,7 +32,7 @@ class Clients:
     Each request goes to a random running node. All of them are recorded in the simulation's
     history.
 
-    draw: returns the next request, and makes all random choices with the given `Random`.
+    draw: generates the next request, and makes all random choices with the given `Random`.
     count: the number of clients.
     pause: the average time between a reply and the next request, in seconds of virtual time.
     timeout: the timeout of each request, in seconds of virtual time.

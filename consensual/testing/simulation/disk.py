@@ -41,7 +41,7 @@ class Disk:
         self._random = random
         self._user: MountedDisk | None = None  # the holder of the disk's lock
         self._unfinished: Write | None = None  # at most one: a node makes one write at a time
-        # One item for each write that will fail, the next one first: whether its data are written.
+        # One item for each write that will fail, the next one first: whether its data is written.
         self._planned_failures: list[bool] = []
         self._writes_until_crash = 0  # 0 if no crash is planned
         # `is_durable` and `on_crash` of `crash_at_write`.
@@ -63,12 +63,12 @@ class Disk:
 
     @property
     def incarnation(self) -> str:
-        """The incarnation whose data are on the disk; '' on a new disk."""
+        """The incarnation whose data is on the disk; '' on a new disk."""
         return self.hard_state.incarnation if self.hard_state is not None else ''
 
     @property
     def cluster_id(self) -> str:
-        """The id of the cluster that the data belong to; '' if there is none."""
+        """The id of the cluster that the data belongs to; '' if there is none."""
         return self.hard_state.cluster_id if self.hard_state is not None else ''
 
     @property
@@ -88,7 +88,7 @@ class Disk:
     def fail_next_write(self, *, is_written: bool) -> None:
         """Let the next write fail with EIO. Each further call lets one more write fail.
 
-        is_written: whether the data reach the disk although the write fails.
+        is_written: whether the data reaches the disk although the write fails.
         """
         self._planned_failures.append(is_written)
 
@@ -99,12 +99,12 @@ class Disk:
 
         number: which write; 1 is the next one.
         on_crash: called at that moment; must kill the process.
-        is_durable: whether the data of that write reach the disk.
+        is_durable: whether the data of that write reaches the disk.
         """
         self._writes_until_crash, self._planned_crash = number, (is_durable, on_crash)
 
     def stall(self, seconds: float) -> None:
-        """Delay all writes that begin in the next `seconds` until that time is over."""
+        """Delay all writes that start in the next `seconds` until that time is over."""
         self._stalled_until = max(self._stalled_until, self._timeline.now + seconds)
 
     def heal(self) -> None:
@@ -118,7 +118,7 @@ class Disk:
     def unmount(self) -> None:
         """Release the disk after a crash.
 
-        At random, the data of an unfinished write are either all on the disk or all lost.
+        At random, the data of an unfinished write is either all on the disk or all lost.
         """
         write, self._unfinished, self._user = self._unfinished, None, None
         self.has_failed, self._writes_until_crash = False, 0
@@ -176,7 +176,7 @@ class Disk:
             self._apply(write)
             return None
         written = process.create_future()
-        # The data of a write that fails are on the disk by now, or never will be.
+        # The data of a write that fails is on the disk by now, or never will be.
         self._unfinished = write if error is None else None
         seconds = stalled + self.write_time * (1 + self._random.random()) / 2
         self._timeline.call_later(seconds, self._complete, write, written, process, error)
@@ -217,7 +217,7 @@ class Disk:
 
 
 def holds(contents: StoredState, index: int, term: int) -> bool:
-    """Return whether stored data contain the entry with this index and term.
+    """Return whether stored data contains the entry with this index and term.
 
     An entry that is covered by a snapshot counts, too. The snapshot has only the term of its last
     entry, so an earlier entry counts if its term is not greater than that. For example, a snapshot

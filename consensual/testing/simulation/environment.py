@@ -28,7 +28,7 @@ class Environment:
     lock_holders: for each lock name, the nodes that are inside `SimulatedCluster.lock` now: a dict
         from fencing token to node name.
     initial_state: the state of the first replicated object that was created; None if there is none.
-        The objects of all nodes begin with this state; see `SimulatedObject`.
+        The objects of all nodes start with this state; see `SimulatedObject`.
     make_disk: creates the disk of a new node, with the parameters of `Disk`. Replace it to test
         other disks.
     limits: replace those in the `Settings` of each node, by field name. Set them before the first
@@ -71,8 +71,8 @@ class Environment:
     def random(self, purpose: str) -> Random:
         """Return a new random generator for one purpose, such as 'client 1'.
 
-        Its numbers depend only on the seed and the purpose. So a change of one part of a simulation
-        does not change the random choices of the other parts.
+        Its numbers depend only on the seed and the purpose. So a change of one component of a
+        simulation does not change the random choices of the other components.
         """
         return Random(f'{self.seed} {purpose}')  # noqa: S311 - reproducible
 

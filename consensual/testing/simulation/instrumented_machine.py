@@ -2,7 +2,7 @@
 
 The wrapper does not change what the state machine does. See `NodeChecker` for the checks.
 
-A *processor* is the function that applies a command, and an *action* is the command's name.
+A `Processor` is a command handler, and `action` is the command's name.
 Results and states are reported as *fingerprints*: texts that are equal for equal values.
 """
 
@@ -25,7 +25,7 @@ from consensual.testing.invariants.fingerprint import fingerprint
 from consensual.testing.invariants.outside_inputs import OutsideInputs
 
 Machine = StateMachine | Mapping[str, Processor]
-"""A state machine, or a dict of processors by name."""
+"""A state machine, or a dict of handlers by name."""
 
 
 TIME_ZONES = 'UTC+12', 'UTC-14'
@@ -101,7 +101,7 @@ class InstrumentedMachine:
         return expiry
 
     def reset(self) -> None:
-        """Reset the state machine. A dict of processors has no `reset`, so it keeps its state."""
+        """Reset the state machine. A dict of handlers has no `reset`, so it keeps its state."""
         if not isinstance(self.machine, Mapping):
             self.machine.reset()
 
@@ -130,7 +130,7 @@ class InstrumentedMachine:
         self._report_state(self._checker.check_unchanged_state)
 
     def _instrument(self, action: str, processor: Processor) -> Processor:
-        """Return a processor that calls the given one, and reports the command."""
+        """Return a handler that calls the given one, and reports the command."""
         if not self._checker.is_watching:
             return processor
         handler = handler_of(processor)
@@ -144,14 +144,14 @@ class InstrumentedMachine:
             except (Exception, CancelledError, SystemExit) as error:
                 self._report(fingerprint(error), has_raised=True)
                 raise
-            if inspect.isawaitable(result):  # an async processor has no result yet
+            if inspect.isawaitable(result):  # an async handler has no result yet
                 reporting = self._await_and_report(result)
                 self._last_awaitables = result, reporting
                 return reporting
             self._report(fingerprint(result))
             return result
 
-        # `complete` and `narrow` would rewrite the parameters for the program in use, but the
+        # `complete` and `narrow` would rewrite the parameters for the active version, but the
         # checker recognises a command by the text that `encode` has returned for it.
         return replace(handler, function=call, complete=None, narrow=None)
 
@@ -159,8 +159,8 @@ class InstrumentedMachine:
         try:
             value = await result
         except (Exception, CancelledError, SystemExit) as error:
-            # If the node cancels the processor at its shutdown, the command has no result. A
-            # processor may also raise CancelledError by itself, which is a result like any other.
+            # If the node cancels the handler at its shutdown, the command has no result. A
+            # handler may also raise CancelledError by itself, which is a result like any other.
             if not (isinstance(error, CancelledError) and is_being_cancelled()):
                 self._report(fingerprint(error), has_raised=True)
             raise

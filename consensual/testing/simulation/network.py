@@ -23,8 +23,8 @@ from consensual.testing.simulation.virtual_clock import VirtualClock
 LATENCY = 0.004
 """The longest latency of an undisturbed link, in seconds."""
 
-PART_SIZE = 28 << 10
-"""The largest part of a message that a slow link sends at once, in bytes; see `_Queue`."""
+CHUNK_SIZE = 28 << 10
+"""The largest chunk of a message that a slow link sends at once, in bytes; see `_Queue`."""
 
 Link = tuple[str, str]
 """The names of the sending and the receiving node. The opposite direction is another link."""
@@ -38,10 +38,10 @@ class LinkConditions(Struct, frozen=True):
 
     drop: the probability that a message is lost, from 0 to 1.
     duplicate: the probability that a request is sent twice.
-    delay: the maximum additional latency in seconds. The actual one is drawn for each message, so
+    delay: the maximum additional latency in seconds. The actual one is sampled for each message, so
         messages can arrive in another order.
     bandwidth: bytes per second; None for no limit. Above this rate, messages wait in a queue.
-        Messages of up to `PART_SIZE` bytes overtake larger ones, as with `consensual.http`.
+        Messages of up to `CHUNK_SIZE` bytes overtake larger ones, as with `consensual.http`.
     """
 
     drop: float = 0.0
@@ -100,7 +100,7 @@ class Network:
         """Lose all messages on these links. The opposite directions are other links.
 
         is_refusing: True if the sender of a request gets an error, as from a refused connection;
-            False if it gets no answer.
+            False if it gets no reply.
         """
         for link in links:
             self._cuts.setdefault(link, []).append(is_refusing)
@@ -199,13 +199,13 @@ class Network:
         else:
             self.carried += 1
             self.carried_bytes += len(exchange.text)
-            # The target's own event loop begins the answer, so a paused process answers later.
-            target.process.call_soon(self._start_response, target, exchange)
+            # The target's own event loop starts the reply, so a paused process replies later.
+            target.process.call_soon(self._start_reply, target, exchange)
 
-    def _start_response(self, target: Endpoint, exchange: 'Exchange') -> None:
-        target.process.create_task(self._answer(target, exchange))
+    def _start_reply(self, target: Endpoint, exchange: 'Exchange') -> None:
+        target.process.create_task(self._reply(target, exchange))
 
-    async def _answer(self, target: Endpoint, exchange: 'Exchange') -> None:
+    async def _reply(self, target: Endpoint, exchange: 'Exchange') -> None:
         reply: bytes | ReceiverUnavailable
         try:
             reply = _encode(
@@ -286,7 +286,7 @@ class Network:
 class _Queue:
     """The messages that wait for a slow link.
 
-    Large messages are sent one after another, in parts. Small ones are sent between these parts, so
+    Large messages are sent one after another, in chunks. Small ones are sent between these, so
     they do not wait for a large message.
 
     bandwidth: returns the link's present bandwidth in bytes per second; None for no limit.
@@ -302,34 +302,34 @@ class _Queue:
     def add(self, size: int, depart: Callable[[], None], is_cancelled: Callable[[], bool]) -> None:
         """Queue a message of `size` bytes, and call `depart` when all of them were sent.
 
-        A large message is dropped if `is_cancelled()` is true before its first part is sent.
+        A large message is dropped if `is_cancelled()` is true before its first chunk is sent.
         """
-        (self._small if size <= PART_SIZE else self._large).append(
+        (self._small if size <= CHUNK_SIZE else self._large).append(
             _Waiting(size, depart, is_cancelled)
         )
         if not self._is_sending:
-            self._send_part()
+            self._send_chunk()
 
-    def _send_part(self) -> None:
-        while self._large and not self._large[0].is_begun and self._large[0].is_cancelled():
+    def _send_chunk(self) -> None:
+        while self._large and not self._large[0].is_started and self._large[0].is_cancelled():
             self._large.popleft()
         waiting = self._small or self._large
         self._is_sending = bool(waiting)
         if waiting:
             message = waiting[0]
-            size = min(message.unsent, PART_SIZE)
+            size = min(message.unsent, CHUNK_SIZE)
             message.unsent -= size
-            message.is_begun = True
+            message.is_started = True
             if not message.unsent:
                 waiting.popleft()
             bandwidth = self._bandwidth()
             seconds = size / bandwidth if bandwidth is not None else 0.0
-            self._timeline.call_later(seconds, self._end_part, message)
+            self._timeline.call_later(seconds, self._end_chunk, message)
 
-    def _end_part(self, message: '_Waiting') -> None:
+    def _end_chunk(self, message: '_Waiting') -> None:
         if not message.unsent:
             message.depart()
-        self._send_part()
+        self._send_chunk()
 
 
 class _Waiting(Struct, eq=False):
@@ -338,7 +338,7 @@ class _Waiting(Struct, eq=False):
     unsent: int
     depart: Callable[[], None]
     is_cancelled: Callable[[], bool]
-    is_begun: bool = False
+    is_started: bool = False
 
 
 @dataclass(slots=True, eq=False)

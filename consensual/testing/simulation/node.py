@@ -1,6 +1,8 @@
 """`SimulatedNode`: a real node on a simulated process and disk, with methods that inject faults.
 
-The name and the disk outlive a crash. Each start is a new *life*: a new `Node` in a new process.
+The name and the disk outlive a crash. Each start is a new run of the node, called a `Life`: a new
+`Node` in a new process. `SimulatedCluster` stands in for `Cluster`, to run an application's own
+code in a simulation.
 """
 
 from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Mapping
@@ -29,22 +31,19 @@ from consensual.testing.simulation.process import Process
 from consensual.testing.simulation.simulated_object import SimulatedObject, is_replicated_object
 from consensual.testing.traces.recorder import RecorderPair
 
-if TYPE_CHECKING:
-    from consensual.testing.simulation.environment import Environment
-
-
-# `Life`: one run of a simulated node's process, from its start to a crash.
-
 
 @dataclass(slots=True, eq=False)
 class Life:
-    """Everything that a crash destroys: the node, its process, its state machine, open calls."""
+    """One run of a node's process, from its start to a crash.
+
+    It has all that a crash destroys: the node, its process, its state machine, open calls.
+    """
 
     node: Node
     process: Process
     machine: InstrumentedMachine
     checker: NodeChecker
-    # An ordered set: the calls that have not ended yet, in the order in which they began.
+    # An ordered set: the calls that have not ended yet, in the order in which they started.
     calls: dict[Call[Any], None] = field(default_factory=dict)
     paused_until: float = 0.0  # the virtual time at which `SimulatedNode.pause` ends
 
@@ -75,9 +74,6 @@ def description_of(context: dict[str, Any]) -> str:
     return f'unhandled exception {context.get("exception")!r}: {context.get("message")}'
 
 
-# `SimulatedCluster`: a stand-in for `Cluster`, to run a program's own code in a simulation.
-
-
 class SimulatedCluster(Locks):
     """Stand-in for a `Cluster` on one simulated node, with its `state`, its `node` and its locks.
 
@@ -92,7 +88,7 @@ class SimulatedCluster(Locks):
         self.state: Any = machine.instance
         self.node = node
         self._world = world
-        # The program may submit commands directly to `node`, where the checker cannot count them.
+        # The application may submit commands directly to `node`, where the checker misses them.
         world.checker.knows_all_submissions = False
         random = world.random(f'locks of {node.url} at {world.timeline.now}')
 
@@ -121,16 +117,13 @@ class SimulatedCluster(Locks):
                 self._world.checker.hints[f'lock {name}'] = (
                     f'{node} still worked with the lock {name!r} and the token {earlier} when '
                     f'{self.node.url.host} got the lock with the token {token}: it had been paused '
-                    'or cut off. So what the lock protects must refuse a lower token than the last'
+                    'or cut off. So what the lock protects must reject a lower token than the last'
                 )
             holders[token] = self.node.url.host or ''
             try:
                 yield token
             finally:
                 del holders[token]
-
-
-# `SimulatedNode`: a real node on a simulated process and disk, with methods that inject faults.
 
 
 if TYPE_CHECKING:  # `SimulatedNode` without a parameter means `SimulatedNode[Any]`
@@ -184,7 +177,7 @@ class SimulatedNode(Generic[Made]):
         self._time_zone = next(world.time_zones)
         self._life: Life | None = None
         self.disk = self._new_disk(world.write_time)
-        self._begin_life()
+        self._start_life()
 
     def __repr__(self) -> str:
         what = self._life.node if self._life is not None else 'crashed'
@@ -216,7 +209,7 @@ class SimulatedNode(Generic[Made]):
 
     @property
     def machine(self) -> Made:
-        """What `make_machine` returned for this life: the state machine, or the object."""
+        """What `make_machine` returned for this run: the state machine, or the object."""
         made: Made = self.life.made
         return made
 
@@ -317,7 +310,7 @@ class SimulatedNode(Generic[Made]):
             if is_comparable and status.applied_index < acknowledged_index:
                 self._world.checker.report(
                     'read_sees_what_was_acknowledged',
-                    f'{self.name} answered a read with the state at index {status.applied_index}, '
+                    f'{self.name} served a read with the state at index {status.applied_index}, '
                     f'although index {acknowledged_index} was acknowledged before the read',
                 )
 
@@ -362,7 +355,7 @@ class SimulatedNode(Generic[Made]):
             is_in_log = any(
                 voters.issuperset(attached) and voters.isdisjoint(detached) for voters in voter_sets
             )
-            # After a reset, the log is erased, and the data have a new random id (`incarnation`).
+            # After a reset, the log is erased, and the data has a new random id (`incarnation`).
             if state.incarnation == incarnation and not is_in_log:
                 self._world.checker.report(
                     'change_reported_done_is_in_the_log', f'missing in the log: {call.what}'
@@ -435,12 +428,12 @@ class SimulatedNode(Generic[Made]):
         """
         self.crash()
         if not with_disk or disk is not None:
-            # The checker must know that the lost data existed: the node may have acknowledged them.
+            # The checker must know that the lost data existed: the node may have acknowledged it.
             self._world.checker.world_history.record_lost_disk(
                 self.disk.incarnation, self.disk.contents
             )
             self.disk = disk or self._new_disk(self.disk.write_time)
-        self._begin_life()
+        self._start_life()
 
     def crash_at_write(
         self,
@@ -492,7 +485,7 @@ class SimulatedNode(Generic[Made]):
         self.life.process.resume()
 
     def slow_down(self, lag: float) -> None:
-        """Let each turn of the event loop take `lag` seconds, also after restarts; 0 for none."""
+        """Let each loop iteration take `lag` seconds, also after restarts; 0 for none."""
         self._lag = lag
         if self._life is not None:
             self._life.process.slow_down(lag)
@@ -512,7 +505,7 @@ class SimulatedNode(Generic[Made]):
         world.checker.watch_disk(disk)
         return disk
 
-    def _begin_life(self) -> None:
+    def _start_life(self) -> None:
         world, name = self._world, self.name
         self.lives += 1
         random = world.random(f'node {name} {self.lives}')
@@ -567,7 +560,7 @@ class SimulatedNode(Generic[Made]):
         *,
         is_query: bool = False,
     ) -> Call[Result]:
-        """Begin a call and record it in the history. Only a query may raise undocumented errors."""
+        """Start a call and record it in the history. Only a query may raise undocumented errors."""
         history = self._world.history
         number = history.begin(client or self.name, request)
 
@@ -575,13 +568,13 @@ class SimulatedNode(Generic[Made]):
             error = call.error
             history.end(number, Returned(call.result()) if error is None else outcome_of(error))
 
-        begin_call = self._call_unchecked if is_query else self._call_checked
-        call = begin_call(what, coroutine)
+        start_call = self._call_unchecked if is_query else self._call_checked
+        call = start_call(what, coroutine)
         call.on_end(record_end)
         return call
 
     def _call_checked(self, what: str, coroutine: Coroutine[Any, Any, Result]) -> Call[Result]:
-        """Begin a call of a method of `Node`, and check that it raises only documented errors."""
+        """Start a call of a method of `Node`, and check that it raises only documented errors."""
         call = self._call_unchecked(what, coroutine)
         if self._world.is_watched:
             call.on_end(self._world.checker.check_error_type)

@@ -3,8 +3,8 @@
 A test can pause it, slow it down, change its clock, and kill it. The code that runs in it sees an
 ordinary event loop.
 
-A *turn* of an event loop runs all callbacks that are ready at its beginning. Callbacks that they
-schedule run in the next turn.
+An *iteration* of an event loop runs all callbacks that are ready at its start. Callbacks that they
+schedule run in the next iteration.
 """
 
 import asyncio
@@ -28,8 +28,8 @@ Arguments = TypeVarTuple('Arguments')
 _ROUNDING_TOLERANCE = 1e-7
 """Tolerance in seconds for rounding errors of computed times."""
 
-_MOST_TURNS_AFTER_KILL = 10_000
-"""How many turns the tasks of a killed process may take to end. Then they are abandoned."""
+_MOST_ITERATIONS_AFTER_KILL = 10_000
+"""How many iterations the tasks of a killed process may take to end. Then they are abandoned."""
 
 THREAD_TIME = 0.3
 """The longest duration of a call in an executor, in seconds. Half take less than 0.02 s."""
@@ -39,7 +39,7 @@ class Process(AbstractEventLoop):
     """Event loop of a simulated process, with its own clock.
 
     Supports callbacks, timers, tasks and `run_in_executor`, but no sockets and no signals. There
-    are no threads: a call in an executor runs between two callbacks of a later turn.
+    are no threads: a call in an executor runs between two callbacks of a later iteration.
 
     name: the name of the process, for messages.
     origin: what the process's clock shows at first, in seconds.
@@ -63,10 +63,12 @@ class Process(AbstractEventLoop):
         self._random = random or Random(name)  # noqa: S311 - reproducible
         self._on_error = on_error
         self._ready: deque[Handle] = deque()
-        self._is_turn_scheduled = False
+        self._is_iteration_scheduled = False
         self._is_paused = False
         self._lag = 0.0
-        self._next_turn_at = 0.0  # the next turn begins at this virtual time or later: see `run`
+        self._next_iteration_at = (
+            0.0  # the next iteration starts at this virtual time or later: see `run`
+        )
         self._rate = 1.0
         # The process's clock showed `_shown` at the virtual time `_shown_at`.
         self._shown, self._shown_at = origin, timeline.now
@@ -85,10 +87,10 @@ class Process(AbstractEventLoop):
     def resume(self) -> None:
         """Run callbacks again, first those that came due during the pause."""
         self._is_paused = False
-        self._schedule_turn()
+        self._schedule_iteration()
 
     def slow_down(self, lag: float) -> None:
-        """Let each turn of the event loop take `lag` seconds from now on; 0 for none."""
+        """Let each iteration of the event loop take `lag` seconds from now on; 0 for none."""
         self._lag = lag
 
     def set_clock_rate(self, rate: float) -> None:
@@ -116,7 +118,7 @@ class Process(AbstractEventLoop):
         """
         self.is_alive = False
         if _get_running_loop() is self:
-            self._is_paused = True  # so that this turn ends with the present callback
+            self._is_paused = True  # so that this iteration ends with the present callback
             return self._timeline.call_later(0.0, self.kill, then)
         self._is_paused, self._lag = False, 0.0
         self._timers.clear()
@@ -129,7 +131,7 @@ class Process(AbstractEventLoop):
                     handle.cancel()
             for task in sorted(asyncio.all_tasks(self), key=_creation_order):
                 task.cancel()
-            for _ in range(_MOST_TURNS_AFTER_KILL):
+            for _ in range(_MOST_ITERATIONS_AFTER_KILL):
                 if not self._ready:
                     break
                 self._run_ready()
@@ -147,7 +149,7 @@ class Process(AbstractEventLoop):
         self._timeline.call_later(delay, self._run_timer, timer)
 
     def _run_timer(self, timer: TimerHandle) -> None:
-        """Run a timer in the next turn, if it is due."""
+        """Run a timer in the next iteration, if it is due."""
         if id(timer) not in self._timers or self.time() < timer.when() - _ROUNDING_TOLERANCE:
             return  # cancelled, or scheduled again because the clock's rate changed
         del self._timers[id(timer)]
@@ -156,29 +158,29 @@ class Process(AbstractEventLoop):
         if self.time() < timer.when():
             self._shown, self._shown_at = timer.when(), self._timeline.now
         self._ready.append(timer)
-        self._schedule_turn()
+        self._schedule_iteration()
 
-    # turns
+    # iterations
 
-    def _schedule_turn(self) -> None:
-        """Let the virtual clock call `run`, if callbacks are ready and no turn is scheduled."""
-        if self._is_turn_scheduled or self._is_paused or not self._ready:
+    def _schedule_iteration(self) -> None:
+        """Let the virtual clock call `run`, if callbacks are ready and no call is scheduled."""
+        if self._is_iteration_scheduled or self._is_paused or not self._ready:
             return
-        self._is_turn_scheduled = True
-        if self._next_turn_at > self._timeline.now:
-            self._timeline.call_at(self._next_turn_at, self._timeline.make_ready, self)
+        self._is_iteration_scheduled = True
+        if self._next_iteration_at > self._timeline.now:
+            self._timeline.call_at(self._next_iteration_at, self._timeline.make_ready, self)
         else:
             self._timeline.make_ready(self)
 
     def run(self) -> None:
-        """Run one turn of the event loop. The virtual clock calls this."""
-        self._is_turn_scheduled = False
+        """Run one iteration of the event loop. The virtual clock calls this."""
+        self._is_iteration_scheduled = False
         if self._is_paused or not self.is_alive:
             return
         if self._lag:
-            self._next_turn_at = self._timeline.now + self._lag
+            self._next_iteration_at = self._timeline.now + self._lag
         self._run_ready()
-        self._schedule_turn()
+        self._schedule_iteration()
 
     def _run_ready(self) -> None:
         """Run the callbacks that are ready now, with this loop as the running event loop."""
@@ -222,11 +224,11 @@ class Process(AbstractEventLoop):
         *args: *Arguments,
         context: Context | None = None,
     ) -> Handle:
-        """Run a callback in the next turn."""
+        """Run a callback in the next iteration."""
         handle = Handle(callback, args, self, context)
         self._ready.append(handle)
-        if not self._is_turn_scheduled and self.is_alive:
-            self._schedule_turn()
+        if not self._is_iteration_scheduled and self.is_alive:
+            self._schedule_iteration()
         return handle
 
     def call_soon_threadsafe(
@@ -235,7 +237,7 @@ class Process(AbstractEventLoop):
         *args: *Arguments,
         context: Context | None = None,
     ) -> Handle:
-        """Run a callback in the next turn. The same as `call_soon`: there are no threads."""
+        """Run a callback in the next iteration. The same as `call_soon`: there are no threads."""
         return self.call_soon(callback, *args, context=context)
 
     def call_later(
@@ -281,10 +283,12 @@ class Process(AbstractEventLoop):
         """Call a function after a random time of at most `THREAD_TIME`, as a thread might."""
         future: Future[Result] = self.create_future()
         seconds = THREAD_TIME * self._random.random() ** 4
-        self._timeline.call_later(seconds, self._call_in_next_turn, future, partial(func, *args))
+        self._timeline.call_later(
+            seconds, self._call_in_next_iteration, future, partial(func, *args)
+        )
         return future
 
-    def _call_in_next_turn(self, future: 'Future[Result]', call: Callable[[], Result]) -> None:
+    def _call_in_next_iteration(self, future: 'Future[Result]', call: Callable[[], Result]) -> None:
         self.call_soon(_run_call, future, call)
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:

@@ -1,6 +1,6 @@
 """`SimulatedObject`: runs a replicated object as the state machine of a simulated node.
 
-A *replicated object* has methods that are *marked* with `@command` or `@query`, or it has *parts*:
+A *replicated object* has methods that are decorated with `@command` or `@query`, or it has *parts*:
 attributes with such methods. As in a `Cluster`, calls of these methods go through the node.
 """
 
@@ -31,8 +31,8 @@ _contexts: WeakKeyDictionary['Environment', str] = WeakKeyDictionary()
 def is_replicated_object(made: object) -> bool:
     """Return whether the result of a test's `make_machine` is to be run as a replicated object.
 
-    True for an object with marked methods, and for anything else that is not a state machine or a
-    dict of processors. If the marks were forgotten, `SimulatedObject` then raises a clear error.
+    True for an object with decorated methods, and for anything else that is not a state machine or
+    a dict of handlers. If the decorators were forgotten, `SimulatedObject` raises a clear error.
     """
     return has_methods(made) or not (isinstance(made, Mapping) or hasattr(made, 'processors'))
 
@@ -58,18 +58,18 @@ def object_machine(instance: object, initial_state: Any = None) -> MethodMachine
 class SimulatedObject(MethodMachine):
     """State machine of a replicated object, from one start of a simulated node to its crash.
 
-    All nodes begin with the state of the first object that was created, as in a `Cluster`.
+    All nodes start with the state of the first object that was created, as in a `Cluster`.
 
     instance: the object, whose methods can be called while the node runs.
-    locks: the state machine behind `SimulatedCluster.lock`. Its commands begin with `PREFIX`.
+    locks: the state machine behind `SimulatedCluster.lock`. Its commands start with `PREFIX`.
     """
 
     def __init__(self, instance: object, node: 'SimulatedNode', world: 'Environment') -> None:
         super().__init__(instance)
         self.instance = instance
         self.locks = Lock()
-        for action, processor in self.locks.processors.items():
-            self.processors[PREFIX + action] = processor
+        for action, function in self.locks.processors.items():
+            self.processors[PREFIX + action] = function
         self._node = node
         self._timeout = world.timeout
         if world.initial_state is None:
@@ -114,9 +114,9 @@ class SimulatedObject(MethodMachine):
             part.disconnect()
 
     def call(self, action: str, method: Method, packed: Any) -> Coroutine[Any, Any, Any]:
-        """Run a marked method through the node, and record it in the simulation's history.
+        """Run a decorated method through the node, and record it in the simulation's history.
 
-        See `objects.methods.Caller` for the parameters.
+        See `objects.decorators.Caller` for the parameters.
         """
         coroutine = self._call(action, method, packed)
         # `SimulatedNode.call` shows the name in messages.
@@ -125,9 +125,9 @@ class SimulatedObject(MethodMachine):
 
     async def _call(self, action: str, method: Method, packed: Any) -> Any:
         arguments = msgspec.json.decode(packed)
-        begin = self._node.execute if method.is_command else self._node.query
+        submit = self._node.execute if method.is_command else self._node.query
         return method.unpack_result(
-            await begin(
+            await submit(
                 action,
                 arguments,
                 request=(action, *arguments.values()),

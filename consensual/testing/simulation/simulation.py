@@ -1,7 +1,7 @@
 """`Simulation`: runs whole clusters of real nodes in virtual time, and checks Raft's invariants.
 
-Tests start here. See `simulated_node` for what a test can do to a single node, and `faults` for
-faults as records, which can be drawn at random and injected on a schedule.
+Tests start here. See `node` for what a test can do to a single node, and `faults` for
+faults as records, which can be generated at random and injected on a schedule.
 """
 
 import os
@@ -65,8 +65,8 @@ class Simulation(Generic[Made]):
     Minutes take milliseconds. The same seed and the same calls give the same run, byte for byte.
     Raft's invariants are checked each time a node has processed events.
 
-    make_machine: called at each start of a node; returns a new state machine, a dict of processors
-        by name, or an object with methods that are marked with `command` and `query`.
+    make_machine: called at each start of a node; returns a new state machine, a dict of handlers
+        by name, or an object with methods that are decorated with `command` and `query`.
     seed: determines all random choices.
     heartbeat, election_timeout: seconds; see `Node.from_url`.
     snapshot_every: commands between snapshots; see `Node.from_url`. A state machine without
@@ -241,7 +241,7 @@ class Simulation(Generic[Made]):
 
     @property
     def now(self) -> float:
-        """Virtual time, in seconds since the simulation began."""
+        """Virtual time, in seconds since the simulation started."""
         return self._world.timeline.now
 
     def run(self, seconds: float) -> None:
@@ -318,8 +318,8 @@ class Simulation(Generic[Made]):
     def leave_trace(self, name: str = '') -> str:
         """Save the trace after a failure; return a line with the seed and the replay command.
 
-        The file goes to the folder named by the environment variable CONSENSUAL_TRACES, or to
-        the system's folder for temporary files.
+        The file goes to the directory named by the environment variable CONSENSUAL_TRACES, or to
+        the system's directory for temporary files.
 
         name: the name of the file, without its suffix. The default is the name of the test that
             pytest runs, and the seed. The seed alone is not enough: several tests may use it.
@@ -372,10 +372,10 @@ class Simulation(Generic[Made]):
             node.crash()
 
     def _report_failure(self, name: str, error: BaseException) -> None:
-        """Report a node that raised an unexpected error instead of answering another node."""
+        """Report a node that raised an unexpected error instead of replying to another node."""
         if self._nodes[name].disk.has_failed or not self._world.is_watched:
-            return  # a node stops after a failed write, and cannot answer: that is not a bug
-        self._world.checker.report('no_node_fails', f'{name} failed to answer: {error!r}')
+            return  # a node stops after a failed write, and cannot reply: that is not a bug
+        self._world.checker.report('no_node_fails', f'{name} failed to reply: {error!r}')
 
 
 def _names_of(nodes: int | Iterable[str]) -> list[str]:

@@ -30,7 +30,7 @@ class VirtualClock:
 
     If no callback is due, time jumps to the next scheduled one, so minutes take milliseconds.
 
-    now: seconds since the simulation began.
+    now: seconds since the simulation started.
     steps: how many scheduled callbacks and ready `Runnable` objects were run.
     is_inside: whether code of a simulated process is running at this moment. Set by `Process`.
     """
@@ -44,7 +44,7 @@ class VirtualClock:
         self._scheduled: list[tuple[float, int, Callable[..., object], tuple[Any, ...]]] = []
         self._last_number = 0
         self._ready: deque[Runnable] = deque()
-        self._steps_before = 0  # `steps` when time last passed, or the present `run` began
+        self._steps_before = 0  # `steps` when time last passed, or the present `run` started
 
     def __repr__(self) -> str:
         return f'VirtualClock(now={self.now:.4f}, {len(self._scheduled)} callbacks scheduled)'

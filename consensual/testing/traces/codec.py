@@ -1,7 +1,8 @@
 """The file format of traces: one JSON record per line, after a header.
 
 A trace contains the starts and all inputs of the Raft cores of one or more nodes. A core is the
-deterministic part of a node; see `raft.core`. Each start creates a new core, and begins a *life*.
+deterministic part of a node; see `raft.core`. Each start creates a new core, and starts a run,
+which traces call a *life*.
 
 See `recorder` for when records are written, and `replay` for how they are used.
 """
@@ -221,7 +222,7 @@ class _Reader:
     def __init__(self, path: FilePath) -> None:
         self.records: list[Record] = []
         self._path = path
-        self._begun: set[tuple[str, int]] = set()  # pairs of a node's name and a life's number
+        self._started: set[tuple[str, int]] = set()  # pairs of a node's name and a life's number
 
     def add(self, line: bytes) -> None:
         """Decode the next line. Raises `InvalidTrace` if it is not valid there."""
@@ -231,12 +232,12 @@ class _Reader:
             raise self._invalid(f'invalid record ({error})') from error
         if not isinstance(record, Note):
             life = record.node, record.life
-            has_begun = life in self._begun
-            if isinstance(record, Begin) and has_begun:
-                raise self._invalid(f'life {record.life} of {record.node} begins again')
-            if not isinstance(record, Begin) and not has_begun:
-                raise self._invalid(f'life {record.life} of {record.node} never began')
-            self._begun.add(life)
+            has_started = life in self._started
+            if isinstance(record, Begin) and has_started:
+                raise self._invalid(f'life {record.life} of {record.node} starts again')
+            if not isinstance(record, Begin) and not has_started:
+                raise self._invalid(f'life {record.life} of {record.node} never started')
+            self._started.add(life)
         self.records.append(record)
 
     def _invalid(self, problem: str) -> InvalidTrace:

@@ -1,7 +1,7 @@
 """`Trace` and `TraceRecorder`: record the inputs and effects of cores, in memory or in a file.
 
 A core is the deterministic part of a node, and its effects are its outputs; see `raft.core`. Each
-start of a node creates a new core, and begins a new *life* in the trace.
+start of a node creates a new core, and starts a new run, which the trace calls a *life*.
 
 See `codec` for the file format, and `replay` for replaying a trace.
 """
@@ -119,15 +119,15 @@ class Trace:
 def save_failure_trace(trace: Trace, name: str) -> str:
     """Save the trace of a failed test, and return the command that replays it.
 
-    The file goes to the folder named by the environment variable CONSENSUAL_TRACES, or to the
-    system's folder for temporary files. Never raises, so that the original failure is shown: if the
-    trace cannot be saved, the returned text says why.
+    The file goes to the directory named by the environment variable CONSENSUAL_TRACES, or to the
+    system's directory for temporary files. Never raises, so that the original failure is shown: if
+    the trace cannot be saved, the returned text says why.
 
     name: the file's name without extension, such as a test's id. Unsafe characters are replaced.
     """
     name = re.sub(r'[^\w.]+', '-', name)[-150:].strip('-')
-    folder = os.environ.get('CONSENSUAL_TRACES') or f'{gettempdir()}/consensual-traces'
-    path = Path(folder) / f'{name}.trace'
+    directory = os.environ.get('CONSENSUAL_TRACES') or f'{gettempdir()}/consensual-traces'
+    path = Path(directory) / f'{name}.trace'
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
         trace.save(path)

@@ -1,7 +1,8 @@
 """`replay`: feeds the inputs of a trace to new cores, and compares their effects.
 
 A core is the deterministic part of a node. Its effects are its outputs. Each start of a node
-creates a new core, and begins a new *life* in the trace. See `codec` for the records of a trace.
+creates a new core, and starts a new run, which the trace calls a *life*. See `codec` for the
+records of a trace.
 """
 
 from collections.abc import Iterable, Iterator
@@ -80,7 +81,7 @@ class Replay:
     inputs: how many inputs were replayed so far.
 
     Iterating raises `Divergence` when a core behaves differently from the recorded one, and
-    `InvalidTrace` for a record of a life that never began. If a core raises an error at an input,
+    `InvalidTrace` for a record of a life that never started. If a core raises an error at an input,
     the replay goes on: see `ReplayedRecord.error`.
 
     If the recorded core raised an error while the node took its effects, the trace has no record of
@@ -161,7 +162,9 @@ class Replay:
             return self.cores[record.node, record.life]
         except KeyError:
             raise InvalidTrace(
-                '', line, f'life {record.life} of {record.node} never began: replay the whole trace'
+                '',
+                line,
+                f'life {record.life} of {record.node} never started: replay the whole trace',
             ) from None
 
 

@@ -474,7 +474,7 @@ MISTAKES: list[tuple[Any, str, str]] = [
     (
         LocksForOtherProcessesOnly,
         'storage_in_use_cannot_be_loaded_again',
-        'load must raise StorageLocked while the data are in use',
+        'load must raise StorageLocked while the data is in use',
     ),
     (StopsAtADamagedLine, 'damaged_record_is_not_skipped', 'load returned only 0 of 8 entries'),
     (HasNoChecksums, 'damaged_record_is_not_skipped', 'needs a checksum of its own'),

@@ -47,7 +47,7 @@ async def test_suite_names_the_mistake(
     broken: Any, rule: str, message: str, tmp_path: Path
 ) -> None:
     if rule == 'completed_write_is_on_the_disk' and not killed_writes.can_tell(tmp_path):
-        pytest.skip('this system does not tell whether data are on the disk')
+        pytest.skip('this system does not tell whether data is on the disk')
     suite = TestFileStorage()
     suite.setup_method()
     suite.directory, suite.make = tmp_path, broken

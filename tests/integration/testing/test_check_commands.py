@@ -221,7 +221,7 @@ def test_wrong_calls_raise_at_once() -> None:
         check_commands(Shop, [('sell', 'tea')])
     with pytest.raises(ValueError, match='Expected `int`'):
         check_commands(Shop, [('buy', 'ann', 'tea', 'two')])
-    with pytest.raises(TypeError, match='mark its method'):
+    with pytest.raises(TypeError, match='decorate its method'):
         check_commands(Shop, [('__repr__',)])
 
 
@@ -282,7 +282,7 @@ check_commands(Ledger, ['book'])
 def test_commands_run_in_the_decimal_context_that_their_module_sets(tmp_path: Path) -> None:
     """In the default context, both copies would raise before the fault, and so be equal."""
     (tmp_path / 'script.py').write_text(HIGH_PRECISION, encoding='utf-8')
-    assert 'let the caller draw' in run_python('script.py', folder=tmp_path).stderr
+    assert 'let the caller generate' in run_python('script.py', folder=tmp_path).stderr
 
 
 @pytest.mark.more

@@ -126,11 +126,15 @@ FAULTS = [
     (sell, shop.GlobalVariable, r'not deterministic.* uses the global variable [\w.]*\.SOLD'),
     (sell, shop.ForgottenField, r'does snapshot\(\) return the whole state'),
     (sell, shop.HalfChange, r'raised ValueError: sold out, but has changed the state'),
-    (sell, shop.Unprotected, r'took effect too often, by \d\. Does the program repeat'),
-    (sell, shop.UnknownIsFailure, r'recorded as not done\. Does the program take OutcomeUnknown'),
+    (sell, shop.Unprotected, r'took effect too often, by \d\. Does the application repeat'),
+    (
+        sell,
+        shop.UnknownIsFailure,
+        r'recorded as not done\. Does the application take OutcomeUnknown',
+    ),
     (sell, shop.StaleRead, r'a stale read: .* Attributes of a replicated object'),
     (sell, shop.LocalRead, r"a stale read: .* queries with consistency='local'"),
-    (print_lists, shop.NoToken, r"n2 still .* lock 'printer' .* must refuse a lower token"),
+    (print_lists, shop.NoToken, r"n2 still .* lock 'printer' .* must reject a lower token"),
     (follow_orders, shop.MissedChange, r"the board missed \['order 1'"),
     (find_order_of_set, shop.OrderOfSet, r'Does it use the order of a set\?'),
 ]

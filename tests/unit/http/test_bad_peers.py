@@ -104,10 +104,10 @@ async def test_too_large_message_fails_and_keeps_the_connection() -> None:
     async with listening() as fake_node, sending_to(fake_node.url) as send:
         with pytest.raises(ReceiverUnavailable, match='bytes'):
             await send({'text': 'x' * MESSAGE_LIMIT})
-        fake_node.answer = lambda _: echo({'text': 'x' * MESSAGE_LIMIT})
+        fake_node.respond = lambda _: echo({'text': 'x' * MESSAGE_LIMIT})
         with pytest.raises(ReceiverUnavailable, match='too large'):
             await send({})
-        fake_node.answer = echo
+        fake_node.respond = echo
         assert await send({'a': 1}) == {'a': 1}
 
 

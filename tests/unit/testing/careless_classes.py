@@ -122,7 +122,7 @@ class FileBesideTheProgram:
         self.length = len(Path('pyproject.toml').read_text(encoding='utf-8'))
 
 
-@found('let the caller draw', ('login', 'ann'))
+@found('let the caller generate', ('login', 'ann'))
 @dataclass
 class Sessions:
     tokens: dict[str, str] = field(default_factory=dict)

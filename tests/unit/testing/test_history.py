@@ -132,7 +132,7 @@ def test_operation_cannot_end_twice():
     history.end(number, Returned(0))
     with pytest.raises(ValueError, match='already ended'):
         history.end(number, Returned(1))
-    with pytest.raises(ValueError, match='never began'):
+    with pytest.raises(ValueError, match='never started'):
         history.end(9, Returned(1))
 
 

@@ -329,7 +329,7 @@ def test_replay_diverges_if_the_core_fails(monkeypatch: pytest.MonkeyPatch) -> N
 def test_trace_without_its_beginning_is_refused() -> None:
     """The replay needs the initial state of each node."""
     for record in list(lone_leader())[1:3]:
-        with pytest.raises(InvalidTrace, match=r'^line 2: life 1 of a never began'):
+        with pytest.raises(InvalidTrace, match=r'^line 2: life 1 of a never started'):
             list(replay([record]))
 
 

@@ -79,7 +79,7 @@ def test_error_names_the_invalid_line(line: bytes, tmp_path: Path) -> None:
 def test_life_that_begins_twice_is_invalid(tmp_path: Path) -> None:
     path = tmp_path / 'twice.trace'
     path.write_bytes(_trace_with_line(3, lone_leader().text().encode().splitlines()[1]))
-    with pytest.raises(InvalidTrace, match='line 4: life 1 of a begins again'):
+    with pytest.raises(InvalidTrace, match='line 4: life 1 of a starts again'):
         load(path)
 
 

@@ -146,13 +146,13 @@ def _describe(damage: Damage, stored: Stored | None, count: int) -> str:
     outcome = (
         f'only {loaded} of {count} entries, so the node would forget what it has acknowledged'
         if loaded < count
-        else 'other data than were written'
+        else 'other data than was written'
     )
     return (
         f'after a disk error, load returned {outcome}. It must raise StorageCorrupted. (In '
         f'{damage.path.name}, byte {damage.offset} was changed from {damage.old:#04x} to '
         f'{damage.new:#04x}.) Each record needs a checksum of its own, also in a database. If a '
-        'record begins with its length, check the length by itself: a wrong one makes the record '
+        'record starts with its length, check the length by itself: a wrong one makes the record '
         'look cut off. In a database, also store the number of records: a damaged page can hide '
         'some of them'
     )

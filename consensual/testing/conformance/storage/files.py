@@ -95,8 +95,8 @@ class FileStorageConformance:
         """
         if not killed_writes.can_tell(self.directory):
             pytest.skip(
-                'this system does not tell whether data are on the disk. This test needs Linux 6.5 '
-                'or later, and a temporary folder on a disk: pytest --basetemp=FOLDER'
+                'this system does not tell whether data is on the disk. This test needs Linux 6.5 '
+                'or later, and a temporary directory on a disk: pytest --basetemp=DIRECTORY'
             )
         random = Random(1)  # noqa: S311 - reproducible
         async with _storage_of(self) as storage:
@@ -118,7 +118,7 @@ class FileStorageConformance:
                 )
 
     async def test_write_that_was_cut_off_does_not_prevent_a_start(self) -> None:
-        """`kill -9` or a power failure can leave the beginning of a record at the end of a file.
+        """`kill -9` or a power failure can leave the start of a record at the end of a file.
 
         The write was not complete, so ignore that part, and remove it before the next write.
         """

@@ -38,7 +38,7 @@ Result = TypeVar('Result')
 TEXT = 'naïve «日本語» \U0001f5f3\ufe0f "quoted" \\ back\nslash \u2028 \t end'
 """Text that is easily damaged by wrong encodings, line splitting or quoting."""
 
-# Two members. An incarnation identifies a node's stored data: if the node loses them, it gets a new
+# Two members. An incarnation identifies a node's stored data: if the node loses it, it gets a new
 # incarnation.
 ALICE = Member('alice:1', 'memory://alice:1', incarnation='incarnation of alice')
 BOB = Member('[::1]:6000', f'http://[::1]:6000/{TEXT}', incarnation=TEXT)
@@ -211,18 +211,20 @@ class StorageUnderTest:
         self._settle(unfinished)
         self.check_same(self.loaded, situation)
 
-    async def crash_during_and_check(self, write: Write, turns: int, situation: str = '') -> None:
-        """Begin a write, crash, and load the storage; fail if only a part of the write is stored.
+    async def crash_during_and_check(
+        self, write: Write, iterations: int, situation: str = ''
+    ) -> None:
+        """Start a write, crash, and load the storage; fail if only a part of the write is stored.
 
-        turns: how many times the event loop runs its callbacks between the write and the crash.
-        situation: the beginning of the error message.
+        iterations: how many times the event loop runs between the write and the crash.
+        situation: the start of the error message.
         """
         writing = self.opened.write(self._numbered(write))
         is_complete = writing is None
         if writing is not None:
             future = asyncio.ensure_future(writing)
             self._unfinished_writes.append(future)
-            for _ in range(1 + turns):  # the first turn only starts the coroutine
+            for _ in range(1 + iterations):  # the first iteration only starts the coroutine
                 await asyncio.sleep(0)
             if is_complete := future.done():
                 future.result()
@@ -248,7 +250,7 @@ class StorageUnderTest:
             self.loaded = await result_of(storage.load())
         except StorageLocked as error:
             raise AssertionError(
-                f'load after close or a crash must not raise {error!r}: the data are not in use'
+                f'load after close or a crash must not raise {error!r}: the data is not in use'
             ) from error
         self._storage = storage
         self._number = 0
@@ -328,7 +330,7 @@ async def check_locked(storage: Storage) -> None:
     with suppress(Exception):
         await result_of(storage.close())
     raise AssertionError(
-        f'load must raise StorageLocked while the data are in use; it returned {stored!r:.80}'
+        f'load must raise StorageLocked while the data is in use; it returned {stored!r:.80}'
     )
 
 

@@ -4,6 +4,9 @@ A step is a call of a function that can change a file, such as `write`, `fsync` 
 reports these calls to a profiling function, also those of other threads.
 
 `suite` is the `StorageConformance` under test, and `name` the argument for its method `open`.
+
+`is_on_disk` finds out whether the system has written a part of a file to the disk, or keeps it in
+memory. It uses the system call `cachestat` of Linux 6.5 or later. Other systems do not tell.
 """
 
 import asyncio
@@ -95,7 +98,7 @@ def _write_until(suite: Any, name: str, step: int) -> str:
         steps_left = 0
         return 'complete'
 
-    threading.setprofile(count)  # for threads that begin later
+    threading.setprofile(count)  # for threads that start later
     sys.setprofile(count)
     return asyncio.run(write())
 
@@ -137,9 +140,7 @@ def run_in_fork(call: Callable[[], str]) -> str:
     return result or 'killed'
 
 
-# Finds out whether the system has written a part of a file to the disk, or keeps it in memory.
-#
-# It asks Linux 6.5 or later, by the system call `cachestat`. Other systems do not tell.
+# The page cache
 
 
 _NUMBER = 451
@@ -167,18 +168,18 @@ class _Pages(ctypes.Structure):
 def is_on_disk(path: Path, offset: int, length: int) -> bool:
     """Return whether these bytes of a file would survive a power failure.
 
-    The answer is right only if `can_tell` returns True for the folder.
+    The result is right only if `can_tell` returns True for the directory.
     """
     with path.open('rb') as file:
         return not _is_only_in_memory(file, offset, length)
 
 
-def can_tell(folder: Path) -> bool:
-    """Return whether `is_on_disk` works for the files in this folder.
+def can_tell(directory: Path) -> bool:
+    """Return whether `is_on_disk` works for the files in this directory.
 
     It does not work without `cachestat`, or on a file system in memory, such as tmpfs.
     """
-    with TemporaryFile(dir=folder) as file:
+    with TemporaryFile(dir=directory) as file:
         file.write(b'only in memory')
         file.flush()
         was_in_memory = _is_only_in_memory(file, 0, 1)
@@ -190,8 +191,8 @@ def _is_only_in_memory(file: Any, offset: int, length: int) -> bool:
     """Return whether some of the bytes must still be written to the disk. False if unknown."""
     if os.name != 'posix':
         return False
-    pages, asked = _Pages(), _Range(offset, length)
+    pages, requested = _Pages(), _Range(offset, length)
     call = ctypes.CDLL(None).syscall
-    if call(_NUMBER, file.fileno(), ctypes.byref(asked), ctypes.byref(pages), 0) != 0:
+    if call(_NUMBER, file.fileno(), ctypes.byref(requested), ctypes.byref(pages), 0) != 0:
         return False
     return bool(pages.dirty + pages.in_writeback)

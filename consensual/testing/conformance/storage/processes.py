@@ -20,7 +20,7 @@ from consensual.testing.conformance.storage.killed_writes import kill_at_each_st
 TIMEOUT = 60.0
 """Seconds for the start of the process, and for what it does."""
 
-_PROGRAM = """
+_SCRIPT = """
 import pickle, sys
 sys.path[:] = pickle.load(sys.stdin.buffer)
 function, suite, arguments = (pickle.load(sys.stdin.buffer) for _ in range(3))
@@ -62,13 +62,13 @@ class OtherProcess:
         return await asyncio.to_thread(self._run, kill_at_each_step, name)
 
     async def load_damaged(self, name: str) -> str:
-        """Return 'correct' or what is wrong; see `damaged_files.load_damaged`."""
+        """Return 'correct' or what is wrong; see `damage.load_damaged`."""
         return await asyncio.to_thread(self._run, load_damaged, name)
 
     def _run(self, function: Callable[..., str], *arguments: Any) -> str:
         try:
-            process = subprocess.run(  # noqa: S603 - the program above
-                [sys.executable, '-c', _PROGRAM],
+            process = subprocess.run(  # noqa: S603 - the script above
+                [sys.executable, '-c', _SCRIPT],
                 input=b''.join(map(pickle.dumps, (sys.path, function, self._suite, arguments))),
                 capture_output=True,
                 timeout=TIMEOUT,

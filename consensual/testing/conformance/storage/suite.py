@@ -4,6 +4,10 @@ They use a storage only through the methods of this interface, as a node does.
 
 A *hard state* is a node's term, vote and identity. An *incarnation* is the random id of a node's
 data. A node that loses or erases its data gets a new one.
+
+`SnapshotStagingConformance` tests `SnapshotStaging.stage`, which is optional: its tests are skipped
+for a storage without this method. To *stage* means to store the data of a large snapshot ahead of
+the write that contains it.
 """
 
 import asyncio
@@ -36,14 +40,8 @@ from consensual.testing.conformance.storage.harness import (
     snapshot_of,
 )
 
-# `SnapshotStagingConformance`: tests of `SnapshotStaging.stage`, an optional part of a storage.
-#
-# To *stage* means to store the data of a large snapshot ahead of the write that contains it.
-# The tests are part of `StorageConformance`, and are skipped for a storage without this method.
-
-
 SIZE = 3_000_000
-"""Bytes of the staged data: enough for a storage that stores them in pieces."""
+"""Bytes of the staged data: enough for a storage that stores them in chunks."""
 
 
 class SnapshotStagingConformance:
@@ -57,7 +55,7 @@ class SnapshotStagingConformance:
                     _stage(storage, content), storage.append(entry_of('meanwhile'))
                 )
                 await storage.write(snapshot=snapshot_of(1, content))
-                await storage.reopen_and_check('a snapshot whose data were staged')
+                await storage.reopen_and_check('a snapshot whose data was staged')
 
     async def test_staged_data_do_not_replace_another_snapshot(self) -> None:
         """The write that refers to staged data may never come, or have other data."""
@@ -68,7 +66,7 @@ class SnapshotStagingConformance:
             await storage.reopen_and_check('a snapshot, then staged data without a write')
             await _stage(storage, staged)
             await storage.write(snapshot=snapshot_of(4, other))
-            await storage.reopen_and_check('a snapshot with other data than the staged ones')
+            await storage.reopen_and_check('a snapshot with other data than was staged')
             staging = asyncio.ensure_future(_stage(storage, staged))
             await asyncio.sleep(0)
             staging.cancel()
@@ -76,12 +74,12 @@ class SnapshotStagingConformance:
             await storage.reopen_and_check('a snapshot, then a call of stage that was cancelled')
 
     async def test_staged_snapshot_survives_a_crash(self) -> None:
-        """Staged data must be durable when the write that refers to them is."""
+        """Staged data must be durable when the write that refers to it is."""
         async with _staging_storage(self) as storage:
             await storage.write(HARD_STATE, 1, entries_of(5), snapshot_of(3))
             content = bytes(SIZE)
             await _stage(storage, content)
-            await storage.crash_and_check('a crash after data were staged')
+            await storage.crash_and_check('a crash after data was staged')
             await _stage(storage, content)
             await storage.write(snapshot=snapshot_of(4, content), log_start=5)
             await storage.crash_and_check('a crash after a staged snapshot was written')
@@ -99,9 +97,6 @@ async def _staging_storage(suite: Any) -> AsyncIterator[StorageUnderTest]:
 async def _stage(storage: StorageUnderTest, data: bytes) -> None:
     assert isinstance(storage.opened, SnapshotStaging)
     await storage.opened.stage(data)
-
-
-# `StorageConformance`: tests that any implementation of the `Storage` interface must pass.
 
 
 class StorageConformance(FileStorageConformance, SnapshotStagingConformance):
@@ -134,14 +129,14 @@ class StorageConformance(FileStorageConformance, SnapshotStagingConformance):
         name: which data the storage contains. The same name always stands for the same data, and
             different names for separate data.
 
-        The suite calls `load` on the object next. It also calls `open` while the data are in use,
-        to test that a second `load` fails. If the data are in a file, return a new object for that
-        file. If they exist only in the object, return the same object.
+        The suite calls `load` on the object next. It also calls `open` while the data is in use,
+        to test that a second `load` fails. If the data is in a file, return a new object for that
+        file. If it exists only in the object, return the same object.
         """
         raise NotImplementedError('open() is missing: implement open(self, name)')
 
     def crash(self, storage: Storage, name: str) -> Awaitable[None] | None:  # noqa: ARG002
-        """Simulate `kill -9`: from now on, `open` returns the data as they are at this moment.
+        """Simulate `kill -9`: from now on, `open` returns the data as it is at this moment.
 
         storage: the storage that is in use, perhaps during a write. The suite closes it at the
             end of the test, and ignores errors of `close`.
@@ -310,9 +305,9 @@ class StorageConformance(FileStorageConformance, SnapshotStagingConformance):
             await storage.reopen_and_check('a snapshot, then writes without one')
 
     async def test_log_start_removes_the_entries_before_it(self) -> None:
-        """The log then begins at `log_start`, which is loaded as `Stored.first_index`.
+        """The log then starts at `log_start`, which is loaded as `Stored.first_index`.
 
-        A `log_start` before the beginning of the log changes nothing.
+        A `log_start` before the start of the log changes nothing.
         """
         for start in range(1, 8):
             async with StorageUnderTest(self) as storage:
@@ -334,7 +329,7 @@ class StorageConformance(FileStorageConformance, SnapshotStagingConformance):
             async with StorageUnderTest(self) as storage:
                 await storage.write(HARD_STATE, 1, entries_of(5))
                 await storage.write(snapshot=snapshot_of(start - 1), log_start=start)
-                await storage.reopen_and_check(f'a log that begins at {start}')
+                await storage.reopen_and_check(f'a log that starts at {start}')
                 for size in (1, 0, 3):
                     await storage.append(*entries_of(size, 'more'))
                     await storage.reopen_and_check(f'entries appended to a log from {start} on')
@@ -391,7 +386,7 @@ class StorageConformance(FileStorageConformance, SnapshotStagingConformance):
     # durability
 
     async def test_write_returns_none_or_an_awaitable(self) -> None:
-        """`write` returns None if the data are already durable, else an awaitable."""
+        """`write` returns None if the data is already durable, else an awaitable."""
         async with StorageUnderTest(self) as storage:
             returned = storage.opened.write(Write(1, HARD_STATE, 1, entries_of(3)))
             assert returned is None or isawaitable(returned), (
@@ -420,22 +415,22 @@ class StorageConformance(FileStorageConformance, SnapshotStagingConformance):
 
     async def test_write_is_atomic_in_a_crash(self) -> None:
         """A write is atomic. For example, a new term without its vote would be an invalid state."""
-        for turns in (*range(10), 20, 50):  # turns of the event loop before the crash
+        for iterations in (*range(10), 20, 50):  # iterations of the event loop before the crash
             async with StorageUnderTest(self) as storage:
                 await storage.write(HARD_STATE, 1, entries_of(50))
                 change = Write(2, HardState(incarnation='another'), 20, entries_of(200, 'new'))
-                await storage.crash_during_and_check(change, turns)
+                await storage.crash_during_and_check(change, iterations)
                 await storage.append(entry_of('after the crash'))
                 await storage.reopen_and_check('a write after a crash during a write')
 
     async def test_compaction_is_atomic_in_a_crash(self) -> None:
         """A write is atomic. Entries must not be removed without a snapshot that covers them."""
-        for turns in (*range(10), 20, 50):  # turns of the event loop before the crash
+        for iterations in (*range(10), 20, 50):  # iterations of the event loop before the crash
             async with StorageUnderTest(self) as storage:
                 await storage.write(HARD_STATE, 1, entries_of(100))
                 await storage.write(snapshot=snapshot_of(10), log_start=11)
                 change = Write(2, None, 101, entries_of(9), snapshot_of(90, bytes(50_000)), 91)
-                await storage.crash_during_and_check(change, turns)
+                await storage.crash_during_and_check(change, iterations)
                 await storage.append(entry_of('after the crash'))
                 await storage.reopen_and_check('a write after a crash during a compaction')
 
@@ -449,7 +444,7 @@ class StorageConformance(FileStorageConformance, SnapshotStagingConformance):
             await storage.append(entry_of('1'))
             await check_locked(await result_of(self.open(storage.name)))
             await storage.reopen_and_check(
-                'a write by the first node, after a second node was refused'
+                'a write by the first node, after a second node was rejected'
             )
 
     async def test_closed_storage_can_be_loaded_again(self) -> None:
@@ -552,7 +547,7 @@ class StorageConformance(FileStorageConformance, SnapshotStagingConformance):
                 await crashed_cluster.execute(command)
                 acknowledged.append(command)
             pending = asyncio.ensure_future(crashed_cluster.execute('pending'))
-            await asyncio.sleep(0)  # let the command begin
+            await asyncio.sleep(0)  # let the command start
             try:
                 await result_of(self.crash(storage, name))
             finally:

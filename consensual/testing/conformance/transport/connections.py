@@ -1,6 +1,7 @@
 """`ConnectionConformance`: tests of connections that fail, of large messages, and of blocking.
 
-They are part of `TransportConformance`.
+They are part of `TransportConformance`. `ForwardedConnections` gives them TCP connections that can
+be lost as in a power failure, or reset.
 """
 
 import asyncio
@@ -25,9 +26,6 @@ from consensual.testing.conformance.transport.harness import (
     difference,
 )
 
-# `ForwardedConnections`: TCP connections that can be lost as in a power failure, or reset.
-
-
 Address = str | bytes | tuple[Any, ...]
 
 _connect = socket.socket.connect
@@ -46,7 +44,7 @@ class ForwardedConnections:
         self._fillers: list[socket.socket] = []  # fill the queues; see `make_unreachable`
         # For each connection, the proxy's sockets to the client and to the destination.
         self._connections: list[tuple[socket.socket, socket.socket]] = []
-        self._silent: set[socket.socket] = set()  # data that arrive on these are dropped
+        self._silent: set[socket.socket] = set()  # data that arrives on these is dropped
         self._stack = ExitStack()
 
     def __enter__(self) -> Self:
@@ -124,7 +122,7 @@ class ForwardedConnections:
                     Thread(target=self._copy, args=(source, target), daemon=True).start()
 
     def _copy(self, source: socket.socket, target: socket.socket) -> None:
-        """Copy the data from `source` to `target` until they end. After `silence`, drop them."""
+        """Copy the data from `source` to `target` until it ends. After `silence`, drop it."""
         with suppress(OSError):
             while data := source.recv(1 << 16):
                 if source not in self._silent:
@@ -137,9 +135,6 @@ def _close(opened: socket.socket) -> None:
     with suppress(OSError):
         opened.shutdown(socket.SHUT_RDWR)  # ends the threads that wait for data
     opened.close()
-
-
-# `ConnectionConformance`: tests of connections that fail, of large messages, and of blocking.
 
 
 NO_CONNECTION = (
@@ -217,11 +212,11 @@ class ConnectionConformance:
         async with _transport_of(self) as transport:
             seconds = 4 * transport.heartbeat  # an election timeout has at least 5 heartbeats
 
-            async def answer(message: Any) -> Any:
+            async def respond(message: Any) -> Any:
                 await asyncio.sleep(seconds)
                 return message
 
-            sender, _ = await transport.pair(answer)
+            sender, _ = await transport.pair(respond)
             try:
                 reply = await transport.attempt(sender, 'a', {'is': 'slow'})
             except Exception as error:
@@ -232,7 +227,7 @@ class ConnectionConformance:
             assert reply == {'is': 'slow'}, f'a late reply was replaced by {reply!r:.80}'
 
     async def test_messages_do_not_block_the_event_loop(self) -> None:
-        """Sender, receiver and node share an event loop with the rest of the program."""
+        """Sender, receiver and node share an event loop with the rest of the application."""
         async with _transport_of(self) as transport:
             sender, _ = await transport.pair()
             await transport.send(sender, 'a', {})
@@ -264,7 +259,7 @@ class ConnectionConformance:
                 await transport.check_recovers(
                     sender,
                     'a',
-                    f'a send was cancelled {steps} steps of the event loop after its begin, '
+                    f'a send was cancelled {steps} steps of the event loop after its start, '
                     'perhaps as its reply arrived',
                 )
                 if was_complete:
@@ -278,13 +273,13 @@ class ConnectionConformance:
         count = 40
         has_arrived, test_ended = asyncio.Event(), asyncio.Event()
 
-        async def answer(message: Any) -> Any:
+        async def respond(message: Any) -> Any:
             has_arrived.set()
             await test_ended.wait()
             return message
 
         async with _transport_of(self) as transport:
-            sender, fake_node = await transport.pair(answer)
+            sender, fake_node = await transport.pair(respond)
             for _ in range(count):
                 has_arrived.clear()
                 sending = asyncio.ensure_future(
@@ -373,8 +368,8 @@ class ConnectionConformance:
 
 def _count_open_files() -> int | None:
     """Return the number of files and sockets that this process has open; None if unknown."""
-    folder = Path('/dev/fd')
-    return len([*folder.iterdir()]) if folder.is_dir() else None
+    directory = Path('/dev/fd')
+    return len([*directory.iterdir()]) if directory.is_dir() else None
 
 
 def _transport_of(suite: Any) -> TransportUnderTest:

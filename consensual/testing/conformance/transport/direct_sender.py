@@ -14,8 +14,8 @@ from consensual.raft.interfaces import DirectSender, MessageKind
 from consensual.testing.conformance.transport.harness import (
     KIND,
     LARGEST_MESSAGE,
-    Answer,
     FakeNode,
+    Responder,
     TransportUnderTest,
     always,
     difference,
@@ -85,7 +85,7 @@ class DirectSenderConformance:
             reply = await _post(transport, sender, 'a', message).reply()
             text = difference(message, reply)
             assert text is None, f'a large posted message or its reply was changed: {text}'
-            fake_node.answer = always({})
+            fake_node.respond = always({})
             reply = await _post(transport, sender, 'a', LARGEST_MESSAGE).reply()
             assert reply == {}, f'the largest message of a node did not arrive: {reply!r:.200}'
             text = difference(LARGEST_MESSAGE, fake_node.arrived[-1][1])
@@ -106,14 +106,14 @@ class DirectSenderConformance:
         """`on_reply` is not called after `cancel`, not even with an error. Later calls work."""
         has_arrived, may_reply = asyncio.Event(), asyncio.Event()
 
-        async def answer(message: Any) -> Any:
+        async def respond(message: Any) -> Any:
             if message == 'wait':
                 has_arrived.set()
                 await may_reply.wait()
             return message
 
         async with _transport_of(self) as transport:
-            sender, _ = await _direct_pair(transport, answer)
+            sender, _ = await _direct_pair(transport, respond)
             cancelled = [
                 _post(transport, sender, name, 'x') for name in ('a', 'missing', 'unknown')
             ]
@@ -143,7 +143,7 @@ class DirectSenderConformance:
                 replies = [*cancelled.replies]
                 cancelled.cancel()
                 reply = await _post(transport, sender, 'a', {}).reply()
-                situation = f'a call was cancelled {steps} steps of the event loop after its begin'
+                situation = f'a call was cancelled {steps} steps of the event loop after its start'
                 assert reply == {}, f'{situation}. The next one got {reply!r:.200}'
                 assert cancelled.replies == replies, f'{situation}. It got a reply after that'
                 if replies:
@@ -153,13 +153,13 @@ class DirectSenderConformance:
         """`on_reply` gets a `ConsensualError` if there is no reply, or the URL is not in `urls`."""
         async with _transport_of(self) as transport:
             sender, fake_node = await _direct_pair(transport)
-            fake_node.answer = failing(InvalidMessage('version?'))
+            fake_node.respond = failing(InvalidMessage('version?'))
             for name in ('a', 'missing', 'unknown'):
                 reply = await _post(transport, sender, name, {}).reply()
                 assert isinstance(reply, ConsensualError), (
                     f'on_reply must get a ConsensualError if there is no reply, not {reply!r:.200}'
                 )
-            fake_node.answer = echo
+            fake_node.respond = echo
             assert await _post(transport, sender, 'a', {'a': 1}).reply() == {'a': 1}
 
     async def test_unanswered_posts_do_not_delay_others(self) -> None:
@@ -174,13 +174,13 @@ class DirectSenderConformance:
         async with _transport_of(self) as transport:
             await transport.running_receiver('silent', respond_late)
             sender, _ = await _direct_pair(transport)
-            unanswered = [_post(transport, sender, 'silent', {'wait': True}) for _ in range(20)]
+            pending = [_post(transport, sender, 'silent', {'wait': True}) for _ in range(20)]
             try:
                 for name in ('a', 'silent'):
                     assert await _post(transport, sender, name, {'a': 1}).reply() == {'a': 1}
             finally:
                 test_ended.set()
-                for one in unanswered:
+                for one in pending:
                     one.cancel()
 
 
@@ -194,7 +194,7 @@ def _post(transport: TransportUnderTest, sender: Any, name: str, message: Any) -
 
 
 async def _direct_pair(
-    transport: TransportUnderTest, answer: Answer = echo
+    transport: TransportUnderTest, respond: Responder = echo
 ) -> tuple[DirectSender, FakeNode]:
     """Start the fake node 'a'; return a sender that may send to it, and the fake node.
 
@@ -205,5 +205,5 @@ async def _direct_pair(
     if not isinstance(sender, DirectSender):
         pytest.skip('the Sender has no method post, which is optional')
     await transport.running_receiver('unknown')
-    _, fake_node = await transport.running_receiver('a', answer)
+    _, fake_node = await transport.running_receiver('a', respond)
     return sender, fake_node

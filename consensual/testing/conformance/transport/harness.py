@@ -1,7 +1,8 @@
 """`TransportUnderTest`: creates senders and receivers of a transport, with fake or real nodes.
 
-A `Sender` sends a node's messages, and a `Receiver` passes messages to a node; see `interfaces`.
-Used by `TransportConformance`, which contains the tests. To *fail* means to raise `AssertionError`.
+A `Sender` sends a node's messages, and a `Receiver` passes messages to a node; see
+`raft.interfaces`. Used by `TransportConformance`, which contains the tests. To *fail* means to
+raise `AssertionError`.
 """
 
 import asyncio
@@ -16,7 +17,7 @@ from consensual.raft.interfaces import Endpoint, MessageKind, Receiver, Sender, 
 from consensual.raft.node import Node
 
 Result = TypeVar('Result')
-Answer = Callable[[Any], Awaitable[Any]]
+Responder = Callable[[Any], Awaitable[Any]]
 """Called with a message that arrived; returns the reply, or raises an error."""
 
 KIND = MessageKind.APPEND_ENTRIES
@@ -55,17 +56,17 @@ async def echo(message: Any) -> Any:
     return message
 
 
-def always(reply: Any) -> Answer:
-    """Return an `Answer` that returns this reply."""
+def always(reply: Any) -> Responder:
+    """Return a `Responder` that returns this reply."""
 
-    async def answer(_: Any) -> Any:
+    async def respond(_: Any) -> Any:
         return reply
 
-    return answer
+    return respond
 
 
-def failing(error: Exception) -> Answer:
-    """Return an `Answer` that raises this error."""
+def failing(error: Exception) -> Responder:
+    """Return a `Responder` that raises this error."""
 
     async def fail(_: Any) -> Any:
         raise error
@@ -81,16 +82,16 @@ def get_running_loop_or_none() -> asyncio.AbstractEventLoop | None:
 
 
 class FakeNode:
-    """Fake node: records the messages that arrive, and replies with what `answer` returns.
+    """Fake node: records the messages that arrive, and replies with what `respond` returns.
 
-    answer: called with each message. A test may replace it at any time.
+    respond: called with each message. A test may replace it at any time.
     arrived: the kind and content of each message, in the order of arrival.
     wrong_loops: how many times `receive` was called on another event loop than the test's.
     """
 
-    def __init__(self, url: URL, answer: Answer) -> None:
+    def __init__(self, url: URL, respond: Responder) -> None:
         self.url = url
-        self.answer = answer
+        self.respond = respond
         self.arrived: list[tuple[MessageKind, Any]] = []
         self.wrong_loops = 0
         self._loop = get_running_loop_or_none()  # None if it is made outside of an event loop
@@ -101,7 +102,7 @@ class FakeNode:
             self.wrong_loops += 1
             raise WrongLoop(f'{self.url} runs on another event loop')
         self.arrived.append((kind, message))
-        return await self.answer(message)
+        return await self.respond(message)
 
     def connection_lost(self, url: URL) -> None:
         """Do nothing: reports of lost connections are optional, so the suite ignores them."""
@@ -174,21 +175,23 @@ class TransportUnderTest:
         sender.urls = frozenset(map(self.url, names))
         return sender
 
-    async def receiver(self, name: str, answer: Answer = echo) -> tuple[Receiver, FakeNode]:
+    async def receiver(self, name: str, respond: Responder = echo) -> tuple[Receiver, FakeNode]:
         """Return a `Receiver` that was not started, and the fake node that gets its messages."""
-        fake_node = FakeNode(self.url(name), answer)
+        fake_node = FakeNode(self.url(name), respond)
         self._fake_nodes.append(fake_node)
         return await self._make_receiver(fake_node), fake_node
 
-    async def running_receiver(self, name: str, answer: Answer = echo) -> tuple[Receiver, FakeNode]:
+    async def running_receiver(
+        self, name: str, respond: Responder = echo
+    ) -> tuple[Receiver, FakeNode]:
         """Return a `Receiver` that was started, and the fake node that gets its messages."""
-        receiver, fake_node = await self.receiver(name, answer)
+        receiver, fake_node = await self.receiver(name, respond)
         await self.start(receiver)
         return receiver, fake_node
 
-    async def pair(self, answer: Answer = echo) -> tuple[Sender, FakeNode]:
+    async def pair(self, respond: Responder = echo) -> tuple[Sender, FakeNode]:
         """Start the fake node 'a'; return a `Sender` that may send to it, and the fake node."""
-        _, fake_node = await self.running_receiver('a', answer)
+        _, fake_node = await self.running_receiver('a', respond)
         return await self.sender('a'), fake_node
 
     async def start(self, receiver: Receiver) -> None:

@@ -114,7 +114,7 @@ class TransportConformance(ConnectionConformance, DirectSenderConformance):
         async with TransportUnderTest(self) as transport:
             sender, fake_node = await transport.pair()
             for given in MESSAGES:
-                fake_node.answer = always(given)
+                fake_node.respond = always(given)
                 reply = await transport.send(sender, 'a', {'any': 'message'})
                 text = difference(given, reply)
                 assert text is None, f'the reply was changed: {text}'
@@ -136,14 +136,14 @@ class TransportConformance(ConnectionConformance, DirectSenderConformance):
         """Each of 200 concurrent calls to two nodes gets its own reply. The order may change."""
         random = Random(1)  # noqa: S311 - reproducible
 
-        async def answer(message: Any) -> Any:
+        async def respond(message: Any) -> Any:
             for _ in range(random.randrange(20)):
                 await asyncio.sleep(0)
             return {'answer': message['number']}
 
         async with TransportUnderTest(self) as transport:
             for name in 'ab':
-                await transport.running_receiver(name, answer)
+                await transport.running_receiver(name, respond)
             sender = await transport.sender('a', 'b')
             replies = await asyncio.gather(
                 *(transport.send(sender, 'ab'[n % 2], {'number': n}) for n in range(200))
@@ -295,13 +295,13 @@ class TransportConformance(ConnectionConformance, DirectSenderConformance):
         """If the receiving node raises a `ConsensualError`, `send` raises a `ConsensualError`, too.
 
         It may be the same error or `ReceiverUnavailable`. The error must not be returned as a
-        reply, because the sending node would process it as an answer. The receiver goes on
+        reply, because the sending node would process it as one. The receiver goes on
         accepting messages.
         """
         async with TransportUnderTest(self) as transport:
             sender, fake_node = await transport.pair()
             for error in (InvalidMessage('version?'), ConsensualError('the disk is full')):
-                fake_node.answer = failing(error)
+                fake_node.respond = failing(error)
                 situation = f'to a node that raises {error!r}'
                 await transport.check_fails(sender, 'a', situation, ConsensualError)
                 await _check_still_accepts(transport, sender, fake_node)
@@ -314,7 +314,7 @@ class TransportConformance(ConnectionConformance, DirectSenderConformance):
         async with TransportUnderTest(self) as transport:
             sender, fake_node = await transport.pair()
             for error in (ValueError('boom'), KeyError('boom'), OSError('boom'), TimeoutError()):
-                fake_node.answer = failing(error)
+                fake_node.respond = failing(error)
                 situation = f'to a node that raises {error!r}'
                 await transport.check_fails(sender, 'a', situation, Exception)
                 await _check_still_accepts(transport, sender, fake_node)
@@ -329,14 +329,14 @@ class TransportConformance(ConnectionConformance, DirectSenderConformance):
         may_reply = asyncio.Event()
         message_arrived = asyncio.Event()
 
-        async def answer(message: Any) -> Any:
+        async def respond(message: Any) -> Any:
             if message.get('wait'):
                 message_arrived.set()
                 await may_reply.wait()
             return message
 
         async with TransportUnderTest(self) as transport:
-            sender, fake_node = await transport.pair(answer)
+            sender, fake_node = await transport.pair(respond)
             try:
                 for number in range(3):
                     message_arrived.clear()
@@ -373,7 +373,7 @@ class TransportConformance(ConnectionConformance, DirectSenderConformance):
             await transport.running_receiver('a')
             sender = await transport.sender('silent', 'a')
             url = transport.url('silent')
-            unanswered = [
+            pending = [
                 asyncio.ensure_future(
                     sender.send(kind=MessageKind.APPEND_ENTRIES, message={'wait': True}, url=url)
                 )
@@ -384,13 +384,13 @@ class TransportConformance(ConnectionConformance, DirectSenderConformance):
                     name = ('a', 'silent')[number % 2]
                     reply = await transport.send(sender, name, {'number': number})
                     assert reply == {'number': number}, (
-                        f'a send next to unanswered ones got the reply {reply!r:.80}'
+                        f'a send next to pending ones got the reply {reply!r:.80}'
                     )
             finally:
                 test_ended.set()
-                for sending in unanswered:
+                for sending in pending:
                     sending.cancel()
-                await asyncio.gather(*unanswered, return_exceptions=True)
+                await asyncio.gather(*pending, return_exceptions=True)
 
     # real nodes
 
@@ -483,7 +483,7 @@ async def _check_still_accepts(
     transport: TransportUnderTest, sender: Sender, fake_node: FakeNode
 ) -> None:
     """Fail unless the receiver still accepts messages after an error of its node."""
-    fake_node.answer = always({'still': 'works'})
+    fake_node.respond = always({'still': 'works'})
     reply = await transport.send(sender, 'a', {'after': 'an error of the node'})
     assert reply == {'still': 'works'}, (
         f'the send after an error of the receiving node got the reply {reply!r:.80}'
