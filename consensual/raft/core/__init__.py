@@ -5,7 +5,7 @@ passes the time and a `Random`, so the same inputs always give the same outputs.
 
 The table shows where each rule is. "§" is a section of the extended Raft paper, "thesis" is
 Ongaro's dissertation, and "design" is docs/design.md. An "incarnation" is the random id of a node's
-data; it changes if the data are lost. A test checks that every function in the table exists.
+data; it changes if the data is lost. A test checks that every function in the table exists.
 
 ========================================  ========================================  ================
 rule                                      function                                  source
@@ -17,7 +17,7 @@ no votes while the leader is alive        election.has_live_leader              
 campaign soon after a lost connection     election.handle_connection_lost           §5.2
 a majority of votes elects a leader       election.become_leader_if_elected         §5.2
 a new leader appends a no-op              replication.append_no_op                  §8
-randomised election timeouts              state.State.sample_election_deadline        §5.2
+randomised election timeouts              state.State.sample_election_deadline      §5.2
 a pre-vote changes no term and no vote    prevote.handle_request_pre_vote           thesis §9.6
 pre-votes come before an election         prevote.handle_election_timeout           thesis §9.6
 a leader without a quorum steps down      replication.send_heartbeats               thesis §6.2
@@ -55,8 +55,8 @@ a follower installs a leader's snapshot   snapshots.install                     
 a snapshot is sent in chunks              snapshots.send_chunks                     §7, Figure 13
 the cluster's clock never goes backwards  replication.cluster_time                  design §4
 a node starts a cluster of its own        solo.go_solo                              design §2
-empty nodes found a cluster together      bootstrap.bootstrap_cluster                   design §4
-a new cluster opens once all have joined  bootstrap.advance_bootstrap                design §4
-restart founding if a majority lost data  bootstrap.has_lost_majority               design §4
+empty nodes bootstrap a cluster           bootstrap.bootstrap_cluster               design §4
+a new cluster opens once all have joined  bootstrap.advance_bootstrap               design §4
+bootstrap again if a majority lost data   bootstrap.has_lost_majority               design §4
 ========================================  ========================================  ================
 """

@@ -1,30 +1,31 @@
-"""Founding: how empty nodes that have the same list of peers form a cluster (docs/design.md §4).
+"""Bootstrap: how empty nodes that have the same list of peers form a cluster (docs/design.md §4).
 
-Example: a, b and c run the same program, which lists all three. Each line is a configuration in the
-log::
+Example: a, b and c run the same application, which lists all three. Each line is a configuration in
+the log::
 
     voters a            forming              a, b and c were empty and had the same list
     voters a            forming  learners b, c
     voters a, b, c      forming  outgoing a
     voters a, b, c      forming
-    voters a, b, c      founded              all voters have stored the line before
+    voters a, b, c      bootstrapped         all voters have stored the line before
     voters a, b, c      (no mark: open)      all voters have stored the line before
 
 The node with the smallest id writes the first line. The leader at that time writes each of the
-others. Only an open cluster accepts commands and reads.
+others. Only an open cluster accepts commands and reads. The mark is stored as `log.Founding`.
 
 A node that may have an accepted command must never erase its data. So a cluster opens only after
-every voter has stored the line "founded". A node without that line has no commands. It erases its
-data and starts again in two cases: its cluster can never have a majority again (see
-`has_lost_majority`), or a node that it waits for is a member of another cluster, which is founded
-or has a smaller id. The ids decide between two clusters that wait for each other's nodes.
+every voter has stored the line "bootstrapped". A node without that line has no commands. It erases
+its data and starts again in two cases: its cluster can never have a majority again (see
+`has_lost_majority`), or a node that it waits for is a member of another cluster, which is
+bootstrapped or has a smaller id. The ids decide between two clusters that wait for each other's
+nodes.
 
 A node that lost its data replies with a new incarnation, the random id of its data. A node that
 does not reply may still have its data, so it does not count as lost.
 
 A node can also lose only the end of its log, in a power cut for example. Of two nodes, neither can
-then go on without an operator. The obstacles, texts that tell an operator what a node waits for,
-then name the node that has all data: see `_way_out`.
+then go on without an operator. The obstacles, messages that tell an operator what a node waits for,
+then name the node that has all data: see `_recovery_advice`.
 """
 
 from math import inf
@@ -57,28 +58,28 @@ from consensual.raft.errors import NotMember
 
 
 def reject_while_forming(state: State, request: Request) -> Refused | None:
-    """Return the refusal of a command or a read that a cluster does not accept yet, or None."""
+    """Return the rejection of a command or a read that a cluster does not accept yet, or None."""
     if state.is_open or not isinstance(request, (Propose, ReadIndex)):
         return None
     return Refused(Reason.FORMING, '; '.join(find_obstacles(state)))
 
 
-# Ask the other nodes for their clusters and incarnations.
+# Query the other nodes for their clusters and incarnations.
 
 
 def is_discovering(state: State) -> bool:
-    """Return whether this node asks the other nodes for their clusters and incarnations.
+    """Return whether this node queries the other nodes for their clusters and incarnations.
 
-    An empty node asks if it has a list of peers. A member asks until its cluster is founded.
+    An empty node does so if it has a list of peers, and a member until its cluster is bootstrapped.
     """
     if not state.is_attached:
         return bool(state.settings.peers) and is_empty(state)
-    founding = state.latest_configuration.change.founding
-    return founding is not None and not founding.is_founded
+    mark = state.latest_configuration.change.founding
+    return mark is not None and not mark.is_founded
 
 
-def ask_others(state: State) -> None:
-    """End a round of Discover requests and begin the next one. Called every election timeout."""
+def start_discovery_round(state: State) -> None:
+    """End a round of Discover requests and start the next one. Called every election timeout."""
     if state.discovery.round:
         # Keep the obstacles that the round has shown, and warn if they have changed.
         found = _obstacles_of_cluster(state) if state.is_attached else _obstacles_of_round(state)
@@ -86,14 +87,14 @@ def ask_others(state: State) -> None:
             state.warn(f'{state.id} waits for the other nodes: {"; ".join(found)}')
         state.obstacles = found
         if not state.is_attached and len(state.discovery.replies) < len(_others(state)):
-            # Not all nodes replied. That is enough to join a cluster, but not to found one.
+            # Not all nodes replied. That is enough to join a cluster, but not to bootstrap one.
             _bootstrap_or_join(state)
     last = state.discovery
     state.discovery = Discovery(last.round + 1, refusal=last.refusal)
     if state.is_attached:  # only `_obstacles_of_cluster` uses the replies
         state.discovery.replies = last.replies
     state.discovery_deadline = state.now + state.settings.election_timeout
-    # Each node to ask, with its incarnation in this node's configuration; '' if it has none.
+    # Each node to query, with its incarnation in this node's configuration; '' if it has none.
     if state.is_attached:
         configuration = state.configuration
         others = [(member.id, member.incarnation) for member in configuration.members]
@@ -126,13 +127,13 @@ def handle_discover(state: State, call: RequestId, request: Discover) -> None:
     reply_route = Route(
         route.cluster_id, state.id, state.incarnation, route.sender, route.sender_incarnation
     )
-    is_founded = state.latest_configuration.index > 0 and not is_discovering(state)
+    is_bootstrapped = state.latest_configuration.index > 0 and not is_discovering(state)
     peers = _listed(state) if is_empty(state) else []
     reply = DiscoverReply(
         reply_route,
         state.cluster_id,
         state.is_attached,
-        is_founded,
+        is_bootstrapped,
         peers,
         state.settings.program,
     )
@@ -140,7 +141,7 @@ def handle_discover(state: State, call: RequestId, request: Discover) -> None:
 
 
 def handle_reply(state: State, request: Discover | ChangeMembership, reply: Reply | None) -> None:
-    """Record the reply of another node. Then found or join a cluster, or leave one that failed.
+    """Record another node's reply. Then bootstrap or join a cluster, or leave one that failed.
 
     A reply to a request that this node sent before it erased its data does not count.
     """
@@ -161,7 +162,7 @@ def handle_reply(state: State, request: Discover | ChangeMembership, reply: Repl
 
 
 def _leave_lost_cluster(state: State, request: Discover, reply: DiscoverReply) -> None:
-    """Erase the data of this node if the reply shows that its cluster can never be founded."""
+    """Erase this node's data if the reply shows that its cluster can never be bootstrapped."""
     node_id, is_other = request.route.receiver, reply.cluster_id not in ('', state.cluster_id)
     # The configuration may have changed since the request was sent. So compare the reply with the
     # incarnation that the request named, not with the one in the configuration now.
@@ -176,8 +177,8 @@ def _leave_lost_cluster(state: State, request: Discover, reply: DiscoverReply) -
         and node_id in missing
         and (reply.is_founded or reply.cluster_id < state.cluster_id)
     ):
-        # Example: a began to form a cluster and crashed. Then b and c were restarted with a list
-        # without a, and founded their own cluster. If c has joined a's cluster meanwhile, a's
+        # Example: a started to form a cluster and crashed. Then b and c were restarted with a list
+        # without a, and bootstrapped their own cluster. If c has joined a's cluster meanwhile, a's
         # cluster waits for b and b's cluster waits for c, so one of the clusters must give up.
         reason = f'it needs {node_id}, which is a member of another cluster'
     else:
@@ -201,13 +202,13 @@ def has_lost_majority(state: State) -> bool:
 
 
 def _bootstrap_or_join(state: State) -> None:
-    """Join the cluster of the other nodes. If all of them are empty, found one (design §4)."""
+    """Join the cluster of the other nodes. If all are empty, bootstrap one (design §4)."""
     clusters = _clusters(state)
     if len(clusters) == 1:
         for reply in state.discovery.replies.values():
             if reply.is_member:
                 _request_attachment(state, reply)
-    elif not _obstacles_of_round(state):  # every node but the founder has an obstacle
+    elif not _obstacles_of_round(state):  # all but the smallest id have an obstacle
         bootstrap_cluster(state)
 
 
@@ -222,20 +223,21 @@ def bootstrap_cluster(state: State) -> None:
 
 
 def _first_version(state: State) -> Program | None:
-    """Return the program that all listed nodes understand; see the module `program`.
+    """Return the version that all listed nodes understand; see `versions`.
 
-    Return None if a node runs release 1, or if no node's program is contained in all the others.
+    Return None if a node runs protocol version 1, or if no node's version is contained in all the
+    others.
     """
-    programs = _programs(state)
-    return smallest(programs, None, programs[0].environment) if programs else None
+    versions = _versions(state)
+    return smallest(versions, None, versions[0].environment) if versions else None
 
 
-def _programs(state: State) -> list[Program]:
-    """Return the program of each listed node, this one first; [] if a node runs release 1."""
-    programs = [state.settings.program]
-    programs += [reply.program for reply in state.discovery.replies.values()]
-    known = [program for program in programs if program is not None]
-    return known if len(known) == len(programs) else []
+def _versions(state: State) -> list[Program]:
+    """Return each listed node's version, this one first; [] if one runs protocol version 1."""
+    versions = [state.settings.program]
+    versions += [reply.program for reply in state.discovery.replies.values()]
+    known = [version for version in versions if version is not None]
+    return known if len(known) == len(versions) else []
 
 
 def _clusters(state: State) -> list[str]:
@@ -246,24 +248,25 @@ def _clusters(state: State) -> list[str]:
 
 
 def _request_attachment(state: State, reply: DiscoverReply) -> None:
-    """Ask a member to attach this node. Only the leader can, so all members are asked.
+    """Request that a member add this node. Only the leader can, so all members get the request.
 
-    If this node is a member that lost its data, the leader refuses, and adds it again by itself.
+    If this node is a member that lost its data, the leader rejects the request, and adds it again
+    by itself.
     """
     member = reply.route
     route = Route(
         reply.cluster_id, state.id, state.incarnation, member.sender, member.sender_incarnation
     )
-    # The name differs in each round, because a leader refuses a name whose change has failed.
+    # The name differs in each round, because a leader rejects a name whose change has failed.
     name = f'{state.id} joins as {state.incarnation}, request {state.discovery.round}'
     state.durability.send_when_durable(ChangeMembership(route, name, [state.address]))
 
 
-# The leader of a cluster that is being founded.
+# The leader of a cluster that is being bootstrapped.
 
 
 def attach_missing(state: State, leader: Leader) -> None:
-    """Ask the listed nodes that have not joined yet for their incarnations.
+    """Query the listed nodes that have not joined yet for their incarnations.
 
     They are attached when all have replied.
     """
@@ -276,7 +279,7 @@ def attach_missing(state: State, leader: Leader) -> None:
 
 
 def advance_bootstrap(state: State, leader: Leader) -> bool:
-    """Mark the cluster as founded, then as open; return whether a mark was appended (design §4).
+    """Mark the cluster as bootstrapped, then as open; return whether it was marked (design §4).
 
     Before each mark, every voter must have the latest configuration on disk.
     """
@@ -305,7 +308,7 @@ def _voters_behind(state: State, leader: Leader) -> list[NodeId]:
 
 
 def find_obstacles(state: State) -> list[str]:
-    """Return what this node waits for until its cluster is open, as short texts.
+    """Return what this node waits for until its cluster is open, as short messages.
 
     The list is empty if the cluster is open, or if this node is not a member of a cluster and does
     not join one automatically.
@@ -319,7 +322,7 @@ def find_obstacles(state: State) -> list[str]:
 
 
 def _obstacles_of_round(state: State) -> list[str]:
-    """Return why an empty node has neither founded nor joined a cluster yet."""
+    """Return why an empty node has neither bootstrapped nor joined a cluster yet."""
     clusters = _clusters(state)
     if len(clusters) > 1:
         owners = ', '.join(
@@ -332,21 +335,21 @@ def _obstacles_of_round(state: State) -> list[str]:
             'of one cluster'
         ]
     if clusters:
-        refusal = state.discovery.refusal
-        return [refusal or f'the cluster {clusters[0]} has not attached {state.id} yet']
-    founder = _listed(state)[0]
+        rejection = state.discovery.refusal
+        return [rejection or f'the cluster {clusters[0]} has not attached {state.id} yet']
+    first_id = _listed(state)[0]
     texts = [text for node_id in _others(state) if (text := _obstacle(state, node_id))]
     if texts:
         return texts
-    if founder == state.id:
-        if _programs(state) and _first_version(state) is None:
+    if first_id == state.id:
+        if _versions(state) and _first_version(state) is None:
             return ['the nodes run different programs, none of which has all that the others need']
         return []
-    return [f'{founder} has not founded the cluster yet']
+    return [f'{first_id} has not founded the cluster yet']
 
 
 def _obstacle(state: State, node_id: NodeId) -> str:
-    """Return why an empty node cannot found a cluster with that node yet; '' if it can."""
+    """Return why an empty node cannot bootstrap a cluster with that node yet; '' if it can."""
     reply = state.discovery.replies.get(node_id)
     if other := state.discovery.wrong_ids.get(node_id):
         url = next(address.url for address in state.settings.peers if address.id == node_id)
@@ -383,7 +386,7 @@ def _obstacles_of_cluster(state: State) -> list[str]:
         other = next(member for member in state.configuration.members if member.id != state.id)
         text += (
             f'. If {other.id} runs, and says that its data are out of date, it has lost the end of '
-            f'its log: {_way_out(state.me.url, other.id)}'
+            f'its log: {_recovery_advice(state.me.url, other.id)}'
         )
     return [text]
 
@@ -394,7 +397,7 @@ def _obstacle_of_missing(state: State, address: Address) -> str:
     if reply is not None and reply.is_founded and reply.cluster_id == state.cluster_id:
         # The other node has a later configuration of the same cluster, perhaps also commands. As a
         # voter, this node must have stored that configuration, too. So it has lost entries.
-        advice = _way_out(address.url, state.id)
+        advice = _recovery_advice(address.url, state.id)
         if len(state.latest_configuration.change.peers_to_join) > 1:  # a third may have more data
             advice = f'stop {state.id}, keep all files, and see "Quorum lost" in the manual'
         return (
@@ -404,7 +407,7 @@ def _obstacle_of_missing(state: State, address: Address) -> str:
     return f'{address.id} has not joined yet{reason_for_silence(state, address.id)}'
 
 
-def _way_out(sound: str, damaged: NodeId) -> str:
+def _recovery_advice(sound: str, damaged: NodeId) -> str:
     """Return what an operator can do if one of two nodes has lost the end of its log.
 
     Every accepted command was written to both disks, so the undamaged node has all of them.

@@ -10,10 +10,11 @@ and a retry can be in another batch, or in none. Example: commands 7 and 8 of se
         {"key":"b"}
     )
 
-The first line has the actions, and each further line the parameters of one command. No JSON text
-begins with `BATCH_MARK`, so no command of a user is taken for a batch, whatever its action is.
+The first line has the command names, and each further line the parameters of one command. No JSON
+text starts with `BATCH_MARK`, so no command of a user is taken for a batch, whatever its name is.
 
-Nodes write batches only once the cluster uses release 2 (`consensual 2`) or later; see `program`.
+Nodes write batches only once the cluster uses protocol version 2 (`consensual 2`) or later; see
+`versions`.
 """
 
 from collections.abc import Iterable
@@ -23,7 +24,7 @@ from msgspec import json
 from consensual.raft.core.log import BATCH_MARK, Command, OpenSession
 
 ACTION = '@batch'
-"""The action of a batch, for people who read a log."""
+"""The command name of a batch, for people who read a log."""
 
 MAX_LENGTH, MAX_SIZE = 256, 24 << 10
 """Maximum number of commands in a batch, and maximum number of characters in all their parameters.
@@ -34,13 +35,13 @@ An entry is never split: even a slow link must carry it in one message, over HTT
 Proposal = Command | OpenSession
 
 _encode = json.Encoder().encode
-_decode_actions = json.Decoder(list[str]).decode
+_decode_names = json.Decoder(list[str]).decode
 
 
 def pack(
     payloads: Iterable[Proposal], max_length: int = MAX_LENGTH, max_size: int = MAX_SIZE
 ) -> list[Proposal]:
-    """Return the payloads in the same order, with batches in the place of consecutive commands."""
+    """Return the payloads in the same order, with batches instead of consecutive commands."""
     groups: list[list[Command] | Proposal] = []
     group: list[Command] = []
     size, expected = 0, None
@@ -73,18 +74,16 @@ def _join(commands: list[Command]) -> Command:
 
 
 def split(command: Command) -> tuple[list[str], list[str]]:
-    """Return the actions and the parameters of the commands in an entry, which may be a batch."""
+    """Return the names and the parameters of the commands in an entry, which may be a batch."""
     if not command.parameters.startswith(BATCH_MARK):
         return [command.action], [command.parameters]
     first_line, *texts = command.parameters.split('\n')
-    return _decode_actions(first_line.removeprefix(BATCH_MARK)), texts
+    return _decode_names(first_line.removeprefix(BATCH_MARK)), texts
 
 
 def unpack(command: Command) -> list[Command]:
     """Return the commands in an entry, which may be a batch."""
     return [
-        Command(command.session, sequence, command.lowest_pending, action, text)
-        for sequence, (action, text) in enumerate(
-            zip(*split(command), strict=True), command.sequence
-        )
+        Command(command.session, sequence, command.lowest_pending, name, text)
+        for sequence, (name, text) in enumerate(zip(*split(command), strict=True), command.sequence)
     ]

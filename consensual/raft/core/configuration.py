@@ -8,7 +8,7 @@ from collections.abc import Collection
 from msgspec import Struct
 
 NodeId = str
-"""The id of a node: the authority (host and port) of its URL, e.g. ``'localhost:6000'``."""
+"""The id of a node: the host and port of its URL, e.g. ``'localhost:6000'``."""
 
 Incarnation = str
 """A random id of a node's storage. A reset, or the loss of its data, gives the node a new one."""

@@ -1,4 +1,4 @@
-"""How a node leaves its cluster after it was removed, or when its data are out of date.
+"""How a node leaves its cluster after it was removed, or when its data is out of date.
 
 A node that has left is "detached": it is not a member of any cluster.
 
@@ -45,14 +45,14 @@ def detach_as_removed(state: State) -> None:
 
 
 def handle_removed_rejection(
-    state: State, request: RequestVote | RequestPreVote, refusal: Refused
+    state: State, request: RequestVote | RequestPreVote, rejection: Refused
 ) -> None:
     """Detach this node if a voter knows a newer committed configuration without it (§6).
 
-    A refusal counts only if this node's latest configuration is still the one that the request
-    names. Otherwise this node has learned of a later one, to which the refusal does not apply.
+    A rejection counts only if this node's latest configuration is still the one that the request
+    names. Otherwise this node has learned of a later one, to which the rejection does not apply.
 
-    refusal: its `detail` is the incarnation with which this node is a member now; '' if none.
+    rejection: its `detail` is the incarnation with which this node is a member now; '' if none.
     """
     position = request.configuration_term, request.configuration_index
     if (
@@ -61,15 +61,16 @@ def handle_removed_rejection(
         and request.route.sender_incarnation == state.incarnation
         and position == configuration_position(state)
     ):
-        detach(state, is_replaced=bool(refusal.detail))
+        detach(state, is_replaced=bool(rejection.detail))
 
 
 def detach(state: State, *, is_replaced: bool) -> None:
-    """Detach this node. A former voter keeps its data; a learner erases them.
+    """Detach this node. A former voter keeps its data; a learner erases it.
 
-    A learner's data are a copy that was never needed for a commit, and an empty node can be
-    attached again. A voter also erases its data if its cluster was not founded yet (see
-    `bootstrap`): they contain no commands, and would keep the other nodes from founding a new one.
+    A learner's data is a replica that was never needed for a commit, and an empty node can be
+    attached again. A voter also erases its data if its cluster was not bootstrapped yet (see
+    `bootstrap`): it contains no commands, and would keep the other nodes from bootstrapping a new
+    one.
 
     is_replaced: the node is still a member, but with a later incarnation. So it was started with
         an old copy of its data.
@@ -78,8 +79,8 @@ def detach(state: State, *, is_replaced: bool) -> None:
     if not was_voter(state) and state.has_all_configurations:
         state.log_message(INFO, f'{state.id} was removed from the cluster before it became a voter')
         return state.reset()
-    founding = state.latest_configuration.change.founding
-    if founding is not None and not founding.is_founded:
+    mark = state.latest_configuration.change.founding
+    if mark is not None and not mark.is_founded:
         state.log_message(INFO, f'{state.id} was removed from the cluster before it was founded')
         return state.reset()
     if is_replaced:
@@ -95,10 +96,10 @@ def suspend_membership(state: State, reason: str) -> None:
     in term 5 and forgot that. If b then voted for c in term 5, the term could have two leaders.
     The new incarnation is not a voter, so this cannot happen.
 
-    The node keeps its data until a leader with a majority is about to add it. If all other copies
-    are lost, an operator can start a new cluster from these data; see `solo.go_solo`.
+    The node keeps its data until a leader with a majority is about to add it. If all other replicas
+    are lost, an operator can start a new cluster from this data; see `solo.go_solo`.
 
-    reason: what happened to the data, as the end of a sentence that begins with the node's id.
+    reason: what happened to the data, as the end of a sentence that starts with the node's id.
     """
     state.warn(
         f'{state.id} {reason}. It does not vote or serve requests until the leader adds it again. '

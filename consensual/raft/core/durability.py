@@ -6,7 +6,7 @@ withheld until the write that it depends on is complete. Example of a follower::
 
     write 3 is in progress     it contains entry 7, whose acknowledgement waits for write 3
     entry 8 arrives            it will be in write 4, and so its acknowledgement waits for write 4
-    write 3 completes          entry 7 is acknowledged, and write 4 begins
+    write 3 completes          entry 7 is acknowledged, and write 4 starts
     write 4 completes          entry 8 is acknowledged
 """
 
@@ -103,7 +103,7 @@ class Durability:
     def log_erased(self) -> None:
         """Erase the stored log and the snapshot in the next write.
 
-        Requests whose replies wait for a write are refused. Otherwise, an acknowledgement would be
+        Requests whose replies wait for a write are rejected. Otherwise, an acknowledgement would be
         sent after its entries were erased.
         """
         # A write from entry 1 on without a snapshot also erases the stored snapshot; see `Write`.
@@ -138,7 +138,7 @@ class Durability:
     ) -> Write | None:
         """Return the next write, or None if one is in progress or nothing has changed.
 
-        release: the release of this library that the cluster uses; see `Write.release`.
+        release: the active protocol version; see `Write.release`.
         """
         if self._write_ends_at is not None or not self._has_changed:
             return None

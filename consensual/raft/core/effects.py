@@ -17,12 +17,12 @@ class HardState(Struct, frozen=True):
     """This node's identity, and the persistent state of Figure 2 without the log.
 
     incarnation: the random id of this node's data. A node that lost its data gets a new one.
-    cluster_id: the cluster that the data come from; '' for a new node.
+    cluster_id: the cluster that the data comes from; '' for a new node.
     is_attached: False for a node that left its cluster or never joined one.
     voted_for, voted_incarnation: the candidate that got this node's vote in `current_term`; '' if
         there was none.
-    node_id: the id of the node that these data belong to; '' if unknown.
-    awaits_readmission: the data are out of date, so the node does not take part until its cluster
+    node_id: the id of the node that this data belongs to; '' if unknown.
+    awaits_readmission: the data is out of date, so the node does not take part until its cluster
         adds it again; see `departure.suspend_membership`.
     """
 
@@ -88,8 +88,8 @@ class Write(Struct, frozen=True):
     snapshot: replaces the stored one. If it is None and the stored one covers the entry
         `first_index`, the stored one is erased: the node was reset.
     log_start: stored entries before this index are dropped.
-    release: the release of this library that a node needs to use the stored data after this write.
-        It is the release of the program in use, or 1 if no program is in use; see `program`.
+    release: the protocol version that a node needs to use the stored data after this write.
+        It is the active protocol version, or 1 if no version is active; see `versions`.
     """
 
     number: int
@@ -106,7 +106,11 @@ INFO, WARNING = 20, 30
 
 
 class LogMessage(Struct, frozen=True):
-    """A message that the driver passes to `logging`. It has nothing to do with the Raft log."""
+    """A message that the driver passes to `logging`. It has nothing to do with the Raft log.
+
+    Traces contain a checksum of the effects. So if the text of a message or of a reply changes,
+    earlier traces with it no longer replay.
+    """
 
     level: int
     text: str
@@ -115,7 +119,7 @@ class LogMessage(Struct, frozen=True):
 class Effects(Struct):
     """Everything that the driver has to do, as returned by `Raft.take_effects`.
 
-    write: the write to begin. Report `WriteCompleted` when it is durable. None if nothing changed
+    write: the write to start. Report `WriteCompleted` when it is durable. None if nothing changed
         or the write before is not complete yet.
     requests: requests to send now. Report one `ReplyReceived` or `RequestFailed` for each.
     replies: replies to return now, with the calls that wait for them.

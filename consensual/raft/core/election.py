@@ -20,7 +20,7 @@ def start_election(state: State, *, is_transfer: bool = False) -> None:
 
     The requests are sent once term and vote are durable.
 
-    is_transfer: the leader asked this node to take over (thesis §3.10).
+    is_transfer: the leader requested that this node take over (thesis §3.10).
     """
     state.enter_term(state.current_term + 1)
     state.vote_for(state.id, state.incarnation)
@@ -64,7 +64,7 @@ def handle_connection_lost(state: State, node: NodeId) -> None:
 
     So a crash of the leader is noticed long before the election timeout. The delay is random, so
     that followers do not all become candidates at once (§5.2). If the leader is still running,
-    the voters that hear from it refuse their votes (thesis §4.2.3).
+    the voters that hear from it withhold their votes (thesis §4.2.3).
     """
     role = state.role
     if isinstance(role, Follower) and role.leader == node and state.can_campaign:
@@ -75,10 +75,10 @@ def handle_connection_lost(state: State, node: NodeId) -> None:
 
 def handle_request_vote(state: State, call: RequestId, request: RequestVote) -> None:
     """Reply to RequestVote: grant one vote per term, to an up-to-date log (Figure 2)."""
-    # These two refusals come before `observe_term`: a removed node, or one that was cut off, must
+    # These two rejections come before `observe_term`: a removed node, or one that was cut off, must
     # not force a new term on a cluster that has a leader (§6, thesis §4.2.3).
-    if refusal := check_membership(state, request):
-        return state.durability.reply_when_durable(call, refusal)
+    if rejection := check_membership(state, request):
+        return state.durability.reply_when_durable(call, rejection)
     if not request.is_transfer and has_live_leader(state):
         return state.durability.reply_when_durable(call, Refused(Reason.LEADER_ALIVE))
     terms.observe_term(state, request.term)
@@ -93,7 +93,7 @@ def grant_vote(state: State, request: RequestVote) -> bool:
     The vote of a term goes to the first candidate whose log is up to date. If that candidate
     repeats its request, the vote is granted again, because the first reply may have been lost.
     """
-    # The incarnation is the random id of a node's data. A node that lost them is a new candidate.
+    # The incarnation is the random id of a node's data. A node that lost it is a new candidate.
     candidate = request.route.sender, request.route.sender_incarnation
     if (
         request.term < state.current_term
@@ -124,7 +124,7 @@ def is_up_to_date(state: State, request: RequestVote | RequestPreVote) -> bool:
 def has_live_leader(state: State) -> bool:
     """Return whether this node leads, or heard from a leader within the last election timeout.
 
-    If so, it refuses votes and pre-votes, so that a node that cannot reach the leader does not
+    If so, it denies votes and pre-votes, so that a node that cannot reach the leader does not
     depose it (thesis §4.2.3).
     """
     match state.role:

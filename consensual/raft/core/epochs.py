@@ -1,8 +1,8 @@
 """Epochs: the numbers that state machines hand out never decrease, even after a disaster recovery.
 
 Such numbers are the tokens of locks and the revisions of a key-value store. They come from indexes
-of the log. A cluster that begins with `solo()` or with a backup may lack the latest entries of the
-old cluster, and uses their indexes again. So it begins a new epoch: its terms begin with the next
+of the log. A cluster that starts with `solo()` or with a backup may lack the latest entries of the
+old cluster, and uses their indexes again. So it starts a new epoch: its terms start with the next
 multiple of `TERMS`, and its tokens and revisions with the next multiple of `NUMBERS`. Example::
 
     entries 1 to 29, terms 1 to 3                the tokens are below 30
@@ -11,8 +11,8 @@ multiple of `TERMS`, and its tokens and revisions with the next multiple of `NUM
 The term of an entry says to which epoch it belongs, so all nodes use the same numbers.
 
 This assumes that the new cluster lacks less than a million terms and 100,000,000,000 commands. If
-several clusters begin with the same old data, one after the other, they have the same epoch. Each
-further `solo()` begins another epoch. The ids of client sessions may repeat without harm: they are
+several clusters start with the same old data, one after the other, they have the same epoch. Each
+further `solo()` starts another epoch. The ids of client sessions may repeat without harm: they are
 valid only in one cluster, and every message has the cluster's id.
 """
 
@@ -29,5 +29,5 @@ def first_term_after(term: int) -> int:
 
 
 def first_number(term: int) -> int:
-    """Return where the tokens and revisions of the term's epoch begin; 0 for the first epoch."""
+    """Return where the tokens and revisions of the term's epoch start; 0 for the first epoch."""
     return term // TERMS * NUMBERS

@@ -30,7 +30,8 @@ class ReplyReceived(Struct, frozen=True, tag=True):
 class RequestFailed(Struct, frozen=True, tag=True):
     """A request of this node has no reply, and will get none: it failed or timed out.
 
-    reason: a readable text that says why the receiver cannot be reached; '' if that is not known.
+    reason: a readable message that says why the receiver cannot be reached; '' if that is not
+        known.
     """
 
     request: Request
@@ -56,8 +57,8 @@ class WriteCompleted(Struct, frozen=True, tag=True):
 class SnapshotTaken(Struct, frozen=True, tag=True):
     """The driver has encoded a snapshot of the state machine (§7).
 
-    incarnation: the random id of this node's data when the snapshot was begun. It changes if the
-        data are erased, and then the snapshot is ignored.
+    incarnation: the random id of this node's data when the snapshot was started. It changes if the
+        data is erased, and then the snapshot is ignored.
     index: the index of the last entry that was applied then.
     data, checksum: see `effects.Snapshot`.
     """
@@ -73,10 +74,10 @@ class SoloRequested(Struct, frozen=True, tag=True):
 
 
 class RestoreRequested(Struct, frozen=True, tag=True):
-    """The user makes this empty node the only member of a new cluster that begins with a backup.
+    """The user makes this empty node the only member of a new cluster that starts from a backup.
 
     index, term, time, data, checksum: see `effects.Snapshot`.
-    program: the program in use when the backup was made (see `program`); None if it names none.
+    program: the active version when the backup was made (see `versions`); None if it names none.
     """
 
     index: int
@@ -96,11 +97,13 @@ class ResetRequested(Struct, frozen=True, tag=True):
 
 
 class MemberProgram(Struct, frozen=True):
-    """What a member has reported about the code that it runs; see `program` and `upgrades`.
+    """What a member has reported about the version that it runs; see `versions` and `upgrades`.
 
-    program: what the member understands; None if it runs release 1, which does not report this.
+    program: what the member understands; None if it runs protocol version 1, which does not report
+        this.
     age: seconds since the member was started.
-    is_held: the member was started with `hold`, so an operator decides when to upgrade.
+    is_held: the member was started with `hold` (manual activation), so an operator decides when to
+        upgrade.
     """
 
     program: Program | None
@@ -109,10 +112,10 @@ class MemberProgram(Struct, frozen=True):
 
 
 class ProgramsReported(Struct, frozen=True, tag=True):
-    """The leader has asked the members, itself included, which programs they run.
+    """The leader has requested the versions (`Program`) of the members, itself included.
 
-    configuration_index: the index of the latest configuration when the members were asked.
-    reports: the reports of the members that have answered, by incarnation.
+    configuration_index: the index of the latest configuration at the time of the request.
+    reports: the reports of the members that have replied, by incarnation.
     """
 
     configuration_index: int

@@ -7,7 +7,7 @@ each other. Example: d and e join a, b and c. Each line is a configuration in th
     C_old,new  voters a, b, c, d, e  outgoing a, b, c  needs 3 of the 5 and 2 of the 3
     C_new      voters a, b, c, d, e
 
-See `membership` for when a change can begin, and `quorum` for majorities.
+See `membership` for when a change can start, and `quorum` for majorities.
 """
 
 from collections.abc import Collection
@@ -26,13 +26,13 @@ FAILURE_LIMIT = 64
 DETACHED_LIMIT = 100
 """Maximum number of ids in `Reconfiguration.detached`. The most recently detached nodes are kept.
 
-That list is not needed for the safety of the cluster. Without it, a detached node whose data were
+That list is not needed for the safety of the cluster. Without it, a detached node whose data was
 erased would join again by itself, if it still has its list of peers.
 """
 
 
 def fail_change(leader: Leader, request: str, error: type[Exception], text: str) -> None:
-    """Keep the error of a change that could not begin, for a caller that repeats its request."""
+    """Keep the error of a change that could not start, for a caller that repeats its request."""
     leader.failed_changes[request] = error.__name__, text
     if len(leader.failed_changes) > FAILURE_LIMIT:
         del leader.failed_changes[next(iter(leader.failed_changes))]
@@ -59,7 +59,7 @@ def append_configuration(
         node_id for node_id in (*latest.detached, *detached) if node_id not in member_ids
     )
     kept = tuple(detached_ids)
-    if 'consensual 2' in changes_of(latest.program):  # release 1 has no limit; see `program`
+    if 'consensual 2' in changes_of(latest.program):  # no limit in protocol version 1
         kept = kept[-DETACHED_LIMIT:]
     change = Reconfiguration(configuration, request, failure, latest.founding, kept, latest.program)
     append_change(state, leader, change)

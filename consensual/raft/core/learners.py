@@ -1,14 +1,14 @@
 """Learners: new nodes receive the log before they vote (thesis §4.2.1).
 
 A learner is either a node that an operator attaches, or a member that lost its data. The leader
-asks it for its incarnation (the random id of its data), adds it to the configuration, and makes it
-a voter once it has caught up.
+queries it for its incarnation (the random id of its data), adds it to the configuration, and makes
+it a voter once it has caught up.
 
 A voter that lost its data stays a voter until the learner with the same id replaces it. Example: b
 starts with an empty disk, so its incarnation changes from b1 to b2. Each line is a configuration in
 the log::
 
-    voters a, b1, c                       the leader finds that b2 answers instead of b1
+    voters a, b1, c                       the leader finds that b2 replies instead of b1
     voters a, b1, c  learner b2           b2 receives the log; a majority is still 2 of 3 voters
     voters a, c, b2  outgoing a, b1, c    b2 has caught up
     voters a, c, b2
@@ -42,7 +42,7 @@ from consensual.raft.errors import (
     ProgramOutdated,
 )
 
-# Before a node is in the log: the leader asks it for its incarnation.
+# Before a node is in the log: the leader queries it for its incarnation.
 
 
 def heartbeats_to_inquire(state: State) -> int:
@@ -79,7 +79,7 @@ def inquire_new_nodes(state: State, attachment: PendingAttachment) -> None:
 def handle_inquire(state: State, call: RequestId, request: Inquire) -> None:
     """Reply with this node's incarnation, and whether it is empty and can join.
 
-    A node whose data are out of date awaits readmission; see `departure.suspend_membership`. Such a
+    A node whose data is out of date awaits readmission; see `departure.suspend_membership`. Such a
     node erases its data now, because a leader with a majority is about to add it again. The request
     must name the node's current incarnation, so that a delayed request does not erase newer data.
     """
@@ -169,10 +169,10 @@ def _reject_data(
 def _reject_version(
     state: State, leader: Leader, attachment: PendingAttachment, node_id: NodeId, missing: str
 ) -> None:
-    """Do not add a node whose code lacks something that the cluster uses; see `program`.
+    """Do not add a node whose code lacks something that the cluster uses; see `versions`.
 
-    A readmission or a founding has no caller that could get an error. Then the leader warns once,
-    and asks the node again with each heartbeat, because the node may be upgraded meanwhile.
+    A readmission or a bootstrap has no caller that could get an error. Then the leader warns once,
+    and queries the node again with each heartbeat, because the node may be upgraded meanwhile.
     """
     text = (
         f'{node_id} cannot join, because the cluster uses {missing}, which the program there does '
@@ -234,7 +234,7 @@ def _add_learners(state: State, leader: Leader) -> bool:
         return False
     leader.attachment = None
     old, added = state.configuration, attachment.identified
-    # A learner that lost its data is replaced: b3 takes the place of the learner b2.
+    # A learner that lost its data is replaced: the learner b2 by b3.
     others = tuple(member for member in old.learners if member.id not in added)
     new = Configuration(old.voters, (), others + tuple(added.values()))
     joint.begin_change(state, leader, new, attachment.request)
@@ -250,20 +250,20 @@ def _promote_learners(state: State, leader: Leader) -> bool:
     Each of these learners replaces the voter with the same id, if any: that voter lost its data.
 
     A learner has caught up when a round of replication took less than an election timeout
-    (thesis §4.2.1). The leader waits for other learners whose round has just begun, so that nodes
+    (thesis §4.2.1). The leader waits for other learners whose round has just started, so that nodes
     that are attached together become voters together. Otherwise, a cluster that grows from 3 to 5
     voters would have 4 for a while, which tolerate no more failures than 3.
     """
     learners = [leader.peers[member.incarnation] for member in state.configuration.learners]
     if not learners:
         return False
-    # A round ends when the learner has all entries that the log had when the round began. The next
+    # A round ends when the learner has all entries that the log had at its start. The next
     # one replicates what was appended meanwhile. Example: 10000 entries in 60 s, then 500 in 3 s,
     # then 20 in 0.1 s; with an election timeout of 0.5 s, the learner has now caught up.
     for progress in learners:
         if progress.round is None or progress.match_index < progress.round.target:
             continue
-        if state.now - progress.round.began_at < state.settings.election_timeout:
+        if state.now - progress.round.started_at < state.settings.election_timeout:
             progress.is_caught_up = True
         progress.round = CatchUpRound(state.log.last_index, state.now)
     since = state.now - state.settings.election_timeout
@@ -278,7 +278,7 @@ def _promote_learners(state: State, leader: Leader) -> bool:
     if state.latest_configuration.change.peers_to_join.keys() - {member.id for member in ready}:
         return False  # all nodes of a new cluster become voters in one change; see `bootstrap`
     if not ready or any(
-        progress.round is not None and progress.round.began_at > since
+        progress.round is not None and progress.round.started_at > since
         for progress in present
         if not progress.is_caught_up
     ):
@@ -334,7 +334,7 @@ def _remove_learners(state: State, leader: Leader) -> bool:
 
 def _reason_to_remove(state: State, progress: Progress) -> str:
     """Return why the learner has to be removed, as the end of a sentence; '' if it can stay."""
-    # A cluster that is being founded needs all its nodes, so it waits for them without a limit.
+    # A cluster that is being bootstrapped needs all its nodes, so it waits without a limit.
     limit = state.settings.attach_timeout if state.is_open else inf
     if any(member.incarnation == progress.replying_as for member in state.configuration.voters):
         return 'was started with its old data again, and is still a voter with them'
@@ -352,12 +352,12 @@ def _reason_to_remove(state: State, progress: Progress) -> str:
 
 
 def _readmit_lost_members(state: State, leader: Leader) -> None:
-    """Begin to readmit, as a new node, a member that came back without its data (design §4).
+    """Start to readmit, as a new node, a member that came back without its data (design §4).
 
     First, a majority of the voters must have replied since the member came back. Earlier replies do
     not count, because the lost incarnation may have sent them. Example: of the voters a, b1 and c,
-    c is down, and b comes back as b2 with an old copy of its data. If the leader a asked b2 to join
-    now, b2 would erase its copy. But a cannot add b2 without c, and if c is lost for good, an
+    c is down, and b comes back as b2 with an old copy of its data. If the leader a invited b2 to
+    join now, b2 would erase its copy. But a cannot add b2 without c, and if c is lost for good, an
     operator may need that copy.
     """
     # `replying_as` is the new incarnation with which the member's node replies now.
@@ -377,7 +377,7 @@ def _readmit_lost_members(state: State, leader: Leader) -> None:
                 state, leader, state.voter_groups, progress.replying_since
             )
         ):
-            progress.replying_as = ''  # set again when the node next answers a heartbeat
+            progress.replying_as = ''  # set again when the node next replies to a heartbeat
             request = f'readmission of {member.id} as {incarnation}'
             leader.attachment = PendingAttachment(
                 request,

@@ -30,7 +30,7 @@ class NoOp(Struct, frozen=True, array_like=True, gc=False, tag='noop'):
 class OpenSession(Struct, frozen=True, array_like=True, gc=False, tag='session'):
     """Opens a client session. The session's id is the index of this entry (thesis §6.3).
 
-    request_id: a random text by which the client recognises its own entry.
+    request_id: a random string by which the client recognises its own entry.
     """
 
     request_id: str
@@ -43,8 +43,9 @@ class Command(Struct, frozen=True, array_like=True, gc=False, tag='command'):
         same numbers, so the command is applied once (thesis §6.3).
     lowest_pending: the lowest sequence number whose result the client still waits for. The results
         of commands with lower numbers can be dropped.
-    action: the name of the processor, the user's function that applies the command.
-    parameters: the argument of the processor, as JSON text.
+    action: the command name. It selects the command handler, the user's function that applies the
+        command.
+    parameters: the argument of the handler, as JSON.
     """
 
     session: Natural
@@ -55,11 +56,11 @@ class Command(Struct, frozen=True, array_like=True, gc=False, tag='command'):
 
 
 class Founding(Struct, frozen=True, array_like=True, gc=False):
-    """The mark of a cluster that does not accept commands yet; see the module `founding`.
+    """The bootstrap mark of a cluster that does not accept commands yet; see `bootstrap`.
 
     peers: the nodes that form the cluster.
-    is_founded: every voter has stored a configuration with all peers. The next configuration has no
-        mark, and then the cluster accepts commands.
+    is_founded: the cluster is bootstrapped: every voter has stored a configuration with all peers.
+        The next configuration has no mark, and then the cluster accepts commands.
     """
 
     peers: tuple[Address, ...]
@@ -71,10 +72,10 @@ class Reconfiguration(Struct, frozen=True, array_like=True, gc=False, tag='confi
 
     request: the unique name of the membership change that this configuration belongs to.
     failure: why learners were dropped, if this configuration drops them.
-    founding: None if the cluster accepts commands.
+    founding: the bootstrap mark; None if the cluster accepts commands.
     detached: the nodes that an operator detached. They do not join again by themselves.
-    program: what all members must understand from this entry on; see the module `program`. It is
-        None while a node that runs release 1 may be a member.
+    program: the active version, which all members must understand from this entry on; see
+        `versions`. It is None while a node that runs protocol version 1 may be a member.
     """
 
     configuration: Configuration
@@ -246,8 +247,8 @@ class Log:
     def last_index_of_term_at_most(self, term: int, index: int) -> int:
         """Return the largest index up to `index` whose entry has at most that term.
 
-        Example: with the terms 1, 1, 4, 4 from index 1 on, the answer for term 3 and index 4 is 2.
-        If all entries from `base_index` on have later terms, the answer is `base_index - 1`.
+        Example: with the terms 1, 1, 4, 4 from index 1 on, the result for term 3 and index 4 is 2.
+        If all entries from `base_index` on have later terms, the result is `base_index - 1`.
         """
         position = bisect_right(self._terms, term)
         if position == len(self._terms):
@@ -309,6 +310,6 @@ class Log:
         """Return the position in `_entries` of the entry with that index."""
         if index <= self.base_index:
             raise InvariantViolated(
-                f'entry {index} was compacted away; the log begins with entry {self.first_index}'
+                f'entry {index} was compacted away; the log starts with entry {self.first_index}'
             )
         return index - self.first_index

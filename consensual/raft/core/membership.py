@@ -1,4 +1,4 @@
-"""Membership changes: which change can begin, and how the leader completes it (§6).
+"""Membership changes: which change can start, and how the leader completes it (§6).
 
 See `joint` for joint consensus, `learners` for new nodes, and `departure` for what a removed node
 does.
@@ -29,7 +29,7 @@ from consensual.raft.errors import (
 
 
 def handle_change_membership(state: State, call: RequestId, request: ChangeMembership) -> None:
-    """Begin a membership change as the leader, and reply whether it was accepted (§6).
+    """Start a membership change as the leader, and reply whether it was accepted (§6).
 
     The new configuration is computed from that of the leader, not from that of the caller's node,
     which may be behind.
@@ -41,15 +41,15 @@ def handle_change_membership(state: State, call: RequestId, request: ChangeMembe
     if not request.request or sum(kinds) != 1:
         return state.durability.reply_now(
             call,
-            _refused(
+            _rejection(
                 InvalidParameters,
                 'invalid membership change: pass its name, and either nodes to attach, nodes to '
                 'detach or a program',
             ),
         )
     catch_up_deadline = state.now + request.timeout if request.timeout > 0 else inf
-    # The caller retries until it sees the outcome, so a change that has begun is accepted again.
-    if is_begun(state, leader, request.request):
+    # The caller retries until it sees the outcome, so a change that has started is accepted again.
+    if is_started(state, leader, request.request):
         # The deadline of the learners is not in the log, so a new leader needs it from the retry. A
         # retry contains the time that the caller still waits, so it does not prolong the deadline.
         attached_ids = [address.id for address in request.attach]
@@ -57,13 +57,13 @@ def handle_change_membership(state: State, call: RequestId, request: ChangeMembe
             if member.id in attached_ids:
                 leader.peers[member.incarnation].catch_up_deadline = catch_up_deadline
         return _accept(state, leader, call, request)
-    refusal = reject_change(state, leader, request)
-    if refusal is not None:
-        return state.durability.reply_now(call, refusal)
+    rejection = reject_change(state, leader, request)
+    if rejection is not None:
+        return state.durability.reply_now(call, rejection)
     if request.program is not None:
         leader.upgrade = request.request, request.program  # `upgrades.handle_reports` continues
     elif request.attach:
-        # This may replace the readmission of a member that lost its data. The leader begins that
+        # This may replace the readmission of a member that lost its data. The leader starts that
         # again later.
         leader.attachment = PendingAttachment(
             request.request,
@@ -89,8 +89,8 @@ def _accept(state: State, leader: Leader, call: RequestId, request: ChangeMember
     state.durability.reply_now(call, Accepted(request.route.reply_route(), index=index))
 
 
-def is_begun(state: State, leader: Leader, request: str) -> bool:
-    """Return whether this leader or an earlier one has begun the change with that name."""
+def is_started(state: State, leader: Leader, request: str) -> bool:
+    """Return whether this leader or an earlier one has started the change with that name."""
     pending = leader.attachment, leader.detachment
     if any(change is not None and change.request == request for change in pending):
         return True
@@ -100,26 +100,26 @@ def is_begun(state: State, leader: Leader, request: str) -> bool:
 
 
 def reject_change(state: State, leader: Leader, request: ChangeMembership) -> Refused | None:
-    """Return why the leader cannot begin the change, or None if it can."""
+    """Return why the leader cannot start the change, or None if it can."""
     if request.request in leader.failed_changes:
         return Refused(*leader.failed_changes[request.request])
-    if not is_member(state, request.route) and (refusal := _reject_non_member(state, request)):
-        return refusal
+    if not is_member(state, request.route) and (rejection := _reject_non_member(state, request)):
+        return rejection
     is_handing_over = leader.transfer is not None or leader.handover_deadline is not None
     if is_handing_over or not has_committed_in_own_term(state, leader):
         return Refused(Reason.BUSY)
-    # The leader began this upgrade by itself, and is about to commit it. `BUSY` only makes the
+    # The leader started this upgrade by itself, and is about to commit it. `BUSY` only makes the
     # sender retry, so the caller gets no error for a change that no operator requested.
     latest = state.latest_configuration
     if latest.index > state.commit_index and latest.change.request == UPGRADE_REQUEST:
         return Refused(Reason.BUSY)
     if is_changing(state, leader, request):
-        return _refused(
+        return _rejection(
             MembershipChangeInProgress,
             f'{state.id} has not completed the last membership change yet: retry later',
         )
     if request.program is not None:
-        return None  # `upgrades` decides once the members have reported their programs
+        return None  # `upgrades` decides once the members have reported their versions
     if request.attach:
         return _reject_attachment(state, request)
     return _reject_detachment(state, leader, request)
@@ -134,7 +134,7 @@ def _reject_non_member(state: State, request: ChangeMembership) -> Refused | Non
     if [address.id for address in request.attach] != [node_id]:
         return Refused(Reason.REMOVED)
     if node_id in state.latest_configuration.change.detached:
-        return _refused(
+        return _rejection(
             NotMember,
             f'{node_id} was detached by an operator, so it does not join again by itself: call '
             'attach_nodes() on a member',
@@ -165,20 +165,20 @@ def is_changing(state: State, leader: Leader, request: ChangeMembership) -> bool
 def _reject_attachment(state: State, request: ChangeMembership) -> Refused | None:
     if not state.is_open:
         obstacles = '; '.join(bootstrap.find_obstacles(state))
-        return _refused(
+        return _rejection(
             MembershipChangeInProgress,
             f'the cluster is still being founded ({obstacles}): retry later',
         )
     for address in request.attach:
         member = state.configuration.find(address.id)
         if member in state.configuration.voters:
-            return _refused(
+            return _rejection(
                 AlreadyMember,
                 f'{address.id} is a member of the cluster already. If it lost its data, the leader '
                 'adds it again automatically',
             )
         if member is not None:
-            return _refused(
+            return _rejection(
                 MembershipChangeInProgress,
                 f'{address.id} is being attached already: wait for that, or detach it to cancel',
             )
@@ -190,18 +190,18 @@ def _reject_detachment(state: State, leader: Leader, request: ChangeMembership) 
     for node_id in request.detach:
         # A node that a new cluster still waits for can be detached, too; see `bootstrap`.
         if state.configuration.find(node_id) is None and node_id not in missing:
-            return _refused(
+            return _rejection(
                 UnknownMember, f'{node_id} is not a member of the cluster: check its URL'
             )
     remaining = state.configuration.without(request.detach)
     if not remaining.voters:
-        return _refused(
+        return _rejection(
             InvalidParameters,
             'the cluster would have no voter left. To detach the last voter, call detach() on that '
             'node once no other node is being attached',
         )
     if _would_stop(state, leader, remaining):
-        return _refused(NodeUnreachable, _WOULD_STOP)
+        return _rejection(NodeUnreachable, _WOULD_STOP)
     return None
 
 
@@ -219,11 +219,11 @@ _WOULD_STOP = (
 )
 
 
-def _refused(error: type[Exception], text: str) -> Refused:
+def _rejection(error: type[Exception], text: str) -> Refused:
     return Refused(error.__name__, text)
 
 
-# The leader completes every change, also one that an earlier leader began.
+# The leader completes every change, also one that an earlier leader started.
 
 
 def advance_change(state: State, leader: Leader) -> None:
@@ -246,7 +246,7 @@ def advance_change(state: State, leader: Leader) -> None:
 
 
 def _advance_detachment(state: State, leader: Leader, detachment: PendingDetachment) -> bool:
-    """Begin to remove the nodes if enough remaining voters are alive; return whether it has begun.
+    """Start to remove the nodes if enough remaining voters are alive; return whether it did.
 
     A voter that crashed a moment ago still counts as alive. Example: the voters are a, b and c, and
     c has just crashed. If the leader a removed b now, a and c would have to agree, and the cluster
@@ -258,7 +258,7 @@ def _advance_detachment(state: State, leader: Leader, detachment: PendingDetachm
     if has_quorum(remaining.voter_groups, ready | {state.me}):
         leader.detachment = None
         # Cancel the attachment of these nodes, if any: either a member lost its data and is being
-        # added again, or the cluster is being founded and waits for the node.
+        # added again, or the cluster is being bootstrapped and waits for the node.
         if leader.attachment and leader.attachment.addresses.keys() & detachment.node_ids:
             leader.attachment = None
         joint.begin_change(

@@ -52,7 +52,7 @@ def encode(message: Request | Reply) -> Any:
 def decode_request(kind: Any, message: Any) -> Request | Refused:
     """Decode a received request from a dict. `kind` is the number of its `MessageKind`.
 
-    Returns the refusal to reply with if the sender has another protocol version. The version is
+    Returns the rejection to reply with if the sender has another protocol version. The version is
     checked first, because the other fields may differ between versions.
     Raises `InvalidMessage` if the message is invalid.
     """
@@ -71,7 +71,7 @@ def decode_request_from_msgpack(kind: int, data: bytes) -> Request | Refused:
         request = _request_decoders[kind](data)
     except (KeyError, *_DECODING_ERRORS):
         # The message may still be valid, so decode it as a dict. Another protocol version may have
-        # other fields. And a transport that packs the dict of `Sender.send` has bytes as text.
+        # other fields. And a transport that packs the dict of `Sender.send` has bytes as strings.
         return decode_request(kind, _decode(msgspec.msgpack.decode, data))
     if not _is_known(type(request), request.version):
         return _reject_version(type(request), request.version)
@@ -84,7 +84,7 @@ def _is_known(request_type: type[Request], version: Any) -> bool:
 
 
 def _latest_version(request_type: type[Request]) -> int:
-    # The version of a request that carries log data is the release that its log needs.
+    # The version of a request that carries log data is the protocol version that its log needs.
     return RELEASE if request_type in (AppendEntries, InstallSnapshot) else PROTOCOL_VERSION
 
 
@@ -195,7 +195,7 @@ def _check_chunk(request: InstallSnapshot) -> None:
 
 
 def _is_reply_route(reply: Route, request: Route) -> bool:
-    # Inquire and Discover ask for the receiver's incarnation, so compare only the node ids.
+    # Inquire and Discover request the receiver's incarnation, so compare only the node ids.
     if not request.receiver_incarnation:
         return reply.sender == request.receiver and reply.receiver == request.sender
     return reply == request.reply_route()

@@ -26,8 +26,8 @@ from consensual.raft.core.versions import Program
 PROTOCOL_VERSION = 1
 """The version of all messages but `AppendEntries` and `InstallSnapshot`.
 
-The version of those two is the release of this library that the sender's log uses (1 if it names
-none). So a node of an earlier release refuses a log that it does not understand. See `program`.
+The version of those two is the active protocol version in the sender's log (1 if it names none).
+So a node of an earlier release rejects a log that it does not understand. See `versions`.
 """
 
 SNAPSHOT_LIMIT = 999_000_000
@@ -56,7 +56,7 @@ class Route(Struct, frozen=True, array_like=True, gc=False):
 
     An incarnation is the random id of a node's data. A node that lost its data gets a new one.
 
-    receiver_incarnation: '' only in `Inquire` and `Discover`, which ask for it.
+    receiver_incarnation: '' only in `Inquire` and `Discover`, which request it.
     """
 
     cluster_id: str
@@ -99,11 +99,11 @@ class AppendEntries(Struct, frozen=True):
 
 
 class RequestVote(Struct, frozen=True):
-    """A candidate asks for a vote in `term` (Figure 2).
+    """A candidate requests a vote in `term` (Figure 2).
 
     configuration_term, configuration_index: the position of the candidate's latest configuration.
         It shows the receiver whether the candidate was removed; see `routing.check_membership`.
-    is_transfer: the leader itself asked for this election. So a voter may grant its vote although
+    is_transfer: the leader itself requested this election. So a voter may grant its vote although
         it still has a live leader (thesis §3.10, §4.2.3).
     """
 
@@ -119,7 +119,7 @@ class RequestVote(Struct, frozen=True):
 
 
 class RequestPreVote(Struct, frozen=True):
-    """A node asks whether it would get a vote in `term`, before it enters that term (thesis §9.6).
+    """A node requests a pre-vote for `term`, before it enters that term (thesis §9.6).
 
     round: the number of this round of pre-votes. Replies to earlier rounds do not count.
     The other fields are as in `RequestVote`.
@@ -137,7 +137,7 @@ class RequestPreVote(Struct, frozen=True):
 
 
 class TimeoutNow(Struct, frozen=True):
-    """The leader asks its successor to start an election at once (thesis §3.10)."""
+    """The leader tells its successor to start an election at once (thesis §3.10)."""
 
     kind: ClassVar[MessageKind] = MessageKind.TIMEOUT_NOW
     route: Route
@@ -146,14 +146,14 @@ class TimeoutNow(Struct, frozen=True):
 
 
 class Inquire(Struct, frozen=True):
-    """The leader asks a node that it is about to add for its incarnation.
+    """The leader requests the incarnation of a node that it is about to add.
 
     request: the unique name of the membership change.
     previous_incarnations: the incarnations with which the node was a member before. None of them
-        can join again, so an empty node that still has one of them draws a new incarnation.
+        can join again, so an empty node that still has one of them generates a new incarnation.
     incarnation_to_replace: for a member that lost data, the incarnation with which it came back; ''
         for a new node. If the receiver has this incarnation and awaits readmission, it erases the
-        rest of its data, and draws a new incarnation, with which it joins.
+        rest of its data, and generates a new incarnation, with which it joins.
     """
 
     kind: ClassVar[MessageKind] = MessageKind.INQUIRE
@@ -175,7 +175,7 @@ class Propose(Struct, frozen=True):
 
 
 class ReadIndex(Struct, frozen=True):
-    """A member asks which entry it must have applied before a linearizable read (thesis §6.4)."""
+    """A member requests the index that it must apply before a linearizable read (thesis §6.4)."""
 
     kind: ClassVar[MessageKind] = MessageKind.READ_INDEX
     route: Route
@@ -183,14 +183,14 @@ class ReadIndex(Struct, frozen=True):
 
 
 class ChangeMembership(Struct, frozen=True):
-    """A member asks the leader for another configuration, or a new node asks to be attached.
+    """A member requests another configuration, or a new node requests to be added.
 
-    One change attaches nodes, detaches nodes, or upgrades the cluster to a program; see `upgrades`.
+    One change attaches nodes, detaches nodes, or activates a version; see `upgrades`.
 
-    request: a unique name for the change. A retry with the same name does not begin it twice.
+    request: a unique name for the change. A retry with the same name does not start it twice.
     timeout: seconds for which the caller still waits; 0 for no limit. The leader drops new nodes
         that have not caught up by then.
-    program: the program to bring into use. Release 1 does not know this field.
+    program: the version to activate. Protocol version 1 does not know this field.
     """
 
     kind: ClassVar[MessageKind] = MessageKind.CHANGE_MEMBERSHIP
@@ -205,7 +205,7 @@ class ChangeMembership(Struct, frozen=True):
 
 
 class TransferLeadership(Struct, frozen=True):
-    """A member asks the leader to transfer leadership to `target`; '' lets the leader choose."""
+    """A member requests a transfer of leadership to `target`; '' lets the leader choose."""
 
     kind: ClassVar[MessageKind] = MessageKind.TRANSFER_LEADERSHIP
     route: Route
@@ -245,7 +245,7 @@ class InstallSnapshot(Struct, frozen=True):
 
 
 class Discover(Struct, frozen=True):
-    """A node asks another one for its cluster and incarnation, to found a cluster; see `bootstrap`.
+    """A node requests the cluster and the incarnation of another one; see `bootstrap`.
 
     incarnation: the receiver's incarnation in the sender's configuration; '' if the configuration
         does not have it.
@@ -258,7 +258,7 @@ class Discover(Struct, frozen=True):
 
 
 class GetReport(Struct, frozen=True):
-    """A member asks another one for a report about itself, to show it to an operator."""
+    """A member requests the report of another one, to show it to an operator."""
 
     kind: ClassVar[MessageKind] = MessageKind.GET_REPORT
     route: Route
@@ -342,8 +342,8 @@ class InquireReply(Struct, frozen=True, tag='inquire'):
     """The reply to an Inquire. The node's incarnation is in the route.
 
     is_empty: the node has no log and no cluster, so it can join.
-    cluster_id: the cluster that its data come from; '' for an empty node.
-    program: what the node understands; None for release 1, which does not know this field.
+    cluster_id: the cluster that its data comes from; '' for an empty node.
+    program: the node's version; None for protocol version 1, which does not know this field.
     """
 
     route: Route
@@ -356,12 +356,12 @@ class InquireReply(Struct, frozen=True, tag='inquire'):
 class DiscoverReply(Struct, frozen=True, tag='discover'):
     """The reply to a Discover. The node's incarnation is in the route.
 
-    cluster_id: the cluster that its data come from; '' for an empty node.
+    cluster_id: the cluster that its data comes from; '' for an empty node.
     is_member: the node is a member of that cluster now.
-    is_founded: the founding of that cluster is complete. Until then, its nodes may still erase
-        their data and found or join another one.
-    peers: for an empty node, the sorted ids of the nodes with which it is to found a cluster.
-    program: for an empty node, what it understands; None for release 1, as in `InquireReply`.
+    is_founded: that cluster is bootstrapped. Until then, its nodes may still erase their data and
+        bootstrap or join another one.
+    peers: for an empty node, the sorted ids of the nodes with which it is to bootstrap a cluster.
+    program: for an empty node, its version; None for protocol version 1, as in `InquireReply`.
     """
 
     route: Route
@@ -404,7 +404,7 @@ class Accepted(Struct, frozen=True, tag='accepted'):
 
 
 class Refused(Struct, frozen=True, tag='refused'):
-    """The request was refused, for a reason other than its term. See `Reason`."""
+    """The request was rejected, for a reason other than its term. See `Reason`."""
 
     reason: str
     detail: str = ''
@@ -429,9 +429,10 @@ class Reason:
     """The values of `Refused.reason`. The brackets below say what `Refused.detail` contains.
 
     If the caller has to raise an error, the reason is the name of the error's class instead, such
-    as 'NotMember', and the detail is the error's text.
+    as 'NotMember', and the detail is the error's message.
 
-    VERSION: the receiver does not support the protocol version (a text that names both versions).
+    VERSION: the receiver does not support the protocol version (a message that names both
+        versions).
     CLUSTER: the receiver has data of another cluster (the id of that cluster).
     MISROUTED: the receiver is another node (the id of that node).
     INCARNATION: the receiver has another incarnation (that incarnation).

@@ -1,4 +1,4 @@
-"""Pre-vote: a node asks whether it could win an election before it starts one (thesis §9.6).
+"""Pre-vote: a node checks whether it could win an election before it starts one (thesis §9.6).
 
 Requesting or granting a pre-vote changes no term and no vote. So a node that was cut off from the
 cluster does not raise the term, and does not depose the leader when it is connected again.
@@ -17,7 +17,7 @@ def handle_election_timeout(state: State) -> None:
     """Request pre-votes, as no leader was heard before the election deadline (§5.2, thesis §9.6).
 
     A node that cannot become a candidate is a learner, or a former voter that was removed. It sends
-    the requests only to learn whether the cluster has committed its removal. If so, a voter refuses
+    the requests only to learn whether the cluster has committed its removal. If so, a voter replies
     with `Reason.REMOVED`, and the node leaves the cluster.
     """
     if not state.can_campaign and isinstance(state.role, Follower):
@@ -34,8 +34,8 @@ def handle_election_timeout(state: State) -> None:
             return election.start_election(state)
     elif not state.configuration.voters:
         # This learner has received nothing yet, or only the snapshot of a restored backup, which
-        # names no members. It knows no voter that it could ask, and was never one itself. After the
-        # reset, it can be attached again.
+        # names no members. It knows no voter that it could query, and was never one itself. After
+        # the reset, it can be attached again.
         return state.reset()
     elif isinstance(state.role, Follower):
         state.role.election_deadline = deadline
@@ -60,7 +60,7 @@ def _end_of_learners_wait(state: State, role: Follower) -> float:
     """Return until when a learner waits for a leader. A former voter does not wait.
 
     A learner waits for the attach timeout, because a leader removes a learner that does not reply
-    for that long. Before that, there is no reason to ask the voters whether it was removed.
+    for that long. Before that, there is no reason to check with the voters whether it was removed.
     """
     if was_voter(state):
         return state.now
@@ -73,11 +73,11 @@ def handle_request_pre_vote(state: State, call: RequestId, request: RequestPreVo
 
     The reply contains this node's term, and a sender in an earlier term adopts it. Otherwise there
     could be a deadlock. Example: of three voters, a and b are running; a is in term 2 and has the
-    more up-to-date log, b is in term 7. Then b refuses a because of the term, and a refuses b
-    because of the log. Once a has adopted term 7, it asks for votes in term 8, and b agrees.
+    more up-to-date log, b is in term 7. Then b rejects a because of the term, and a rejects b
+    because of the log. Once a has adopted term 7, it requests votes in term 8, and b agrees.
     """
-    if refusal := check_membership(state, request):
-        return state.durability.reply_when_durable(call, refusal)
+    if rejection := check_membership(state, request):
+        return state.durability.reply_when_durable(call, rejection)
     if election.has_live_leader(state):
         return state.durability.reply_when_durable(call, Refused(Reason.LEADER_ALIVE))
     is_granted = request.term > state.current_term and election.is_up_to_date(state, request)

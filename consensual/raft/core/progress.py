@@ -23,7 +23,7 @@ class Flow(Enum):
     SNAPSHOT: the peer needs entries that were compacted away. The leader sends a snapshot, and
         only empty AppendEntries meanwhile (§7).
 
-    A peer begins in PROBE. A success leads to REPLICATE, a lost or rejected message back to PROBE.
+    A peer starts in PROBE. A success leads to REPLICATE, a lost or rejected message back to PROBE.
     """
 
     PROBE = 'probe'
@@ -55,11 +55,11 @@ class InFlight(dict[int, tuple[float, int]]):
     window: a message with entries can be sent while `size` is less than this.
     """
 
-    __slots__ = '_narrowed_at', 'size', 'window'
+    __slots__ = '_halved_at', 'size', 'window'
 
     def __init__(self) -> None:
         super().__init__()
-        self._narrowed_at = -inf
+        self._halved_at = -inf
         self.size = 0
         self.window = FIRST_WINDOW
 
@@ -81,8 +81,8 @@ class InFlight(dict[int, tuple[float, int]]):
             if now - sent_at < timeout:
                 if 2 * self.size > self.window:  # otherwise, the window has not delayed anything
                     self.window = min(self.window + size, LARGEST_WINDOW)
-            elif sent_at >= self._narrowed_at:  # halve once for all messages of one window
-                self._narrowed_at = now
+            elif sent_at >= self._halved_at:  # halve once for all messages of one window
+                self._halved_at = now
                 self.window = max(self.window // 2, LARGE)
             self.size -= size
         return True
@@ -113,14 +113,14 @@ class InFlight(dict[int, tuple[float, int]]):
 class CatchUpRound:
     """A round of a learner's catch-up (thesis §4.2.1).
 
-    It ends when the learner has all entries that the leader had when the round began.
+    It ends when the learner has all entries that the leader had when the round started.
 
     target: the index of the last of these entries.
-    began_at: when the round began.
+    started_at: when the round started.
     """
 
     target: int
-    began_at: float
+    started_at: float
 
 
 @dataclass(slots=True, eq=False)
@@ -246,7 +246,7 @@ class Progress:
             self.probe_from(first_index)
 
     def probe_from(self, next_index: int) -> None:
-        """Search for the last entry that both logs have; begin with the one before `next_index`."""
+        """Search for the last entry that both logs have; start with the one before `next_index`."""
         self.flow = Flow.PROBE
         self.next_index = max(next_index, self.match_index + 1)
 

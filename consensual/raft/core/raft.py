@@ -161,7 +161,7 @@ class Raft:
             state.log, state.hard_state, state.snapshot, state.release
         )
         if effects.write is not None:
-            state.write_began_at = state.now
+            state.write_started_at = state.now
         state.durability.release(effects)
         if state.commit_index >= state.next_to_apply:
             effects.first_committed_index = state.next_to_apply
@@ -197,7 +197,7 @@ class Raft:
         state = self.state
         # The driver may report a deadline that has moved since, so compare it with the time.
         if bootstrap.is_discovering(state) and state.now >= state.discovery_deadline:
-            bootstrap.ask_others(state)
+            bootstrap.start_discovery_round(state)
         match state.role:
             case Leader() as leader if state.now >= leader.heartbeat_deadline:
                 bootstrap.attach_missing(state, leader)
@@ -223,10 +223,10 @@ class Raft:
 
     def _handle_request(self, call: RequestId, request: Request) -> None:
         state = self.state
-        refusal = routing.check_route(state, request)
-        refusal = refusal or bootstrap.reject_while_forming(state, request)
-        if refusal:
-            return state.durability.reply_now(call, refusal)
+        rejection = routing.check_route(state, request)
+        rejection = rejection or bootstrap.reject_while_forming(state, request)
+        if rejection:
+            return state.durability.reply_now(call, rejection)
         # A detached node (one without a cluster) gets AppendEntries here only if it is empty; see
         # `routing.check_route`.
         if isinstance(request, AppendEntries) and isinstance(state.role, Detached):
@@ -247,7 +247,7 @@ RequestType = TypeVar('RequestType', bound=Request)
 class RequestRules(Struct, Generic[RequestType], frozen=True):
     """A type of request with its replies, and the functions that handle them.
 
-    replies: the types of the replies. Every request can also be answered by `Refused`.
+    replies: the types of the replies. Every request can also get the reply `Refused`.
     handle_request: gets the id of the call, to which it has to reply, and the request.
     handle_reply: gets the request and its reply, or None if the call failed.
     """
@@ -263,7 +263,7 @@ def handle_vote_reply(
 ) -> None:
     """Count a vote or a pre-vote. Leave the cluster if the voter says that this node was removed.
 
-    Other refusals, and calls that failed, are the same as no vote.
+    Other rejections, and calls that failed, are the same as no vote.
     """
     match request, reply:
         case RequestVote(), VoteReply():
@@ -309,7 +309,7 @@ REQUEST_RULES: Mapping[type[Request], RequestRules[Any]] = {
             ChangeMembership,
             (Accepted,),
             membership.handle_change_membership,
-            bootstrap.handle_reply,  # only if a new node asked; the driver handles other replies
+            bootstrap.handle_reply,  # only for a new node's request; the driver handles the others
         ),
         RequestRules(Propose, (Accepted,), replication.handle_propose, handled_by_driver),
         RequestRules(ReadIndex, (ReadIndexReply,), reads.handle_read_index, handled_by_driver),

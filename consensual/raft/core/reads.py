@@ -1,6 +1,6 @@
 """Linearizable reads without writing to the log: ReadIndex (thesis §6.4).
 
-A node that wants to read asks the leader for a read index. It reads its own state once it has
+A node that wants to read requests a read index from the leader. It reads its own state once it has
 applied the entry with that index.
 
 The read index is the leader's commit index. But another leader may have been elected, and may have
@@ -25,7 +25,7 @@ from consensual.raft.core.state import State
 
 
 def handle_read_index(state: State, call: RequestId, request: ReadIndex) -> None:
-    """Queue a member's request for a read index, or refuse it if this node does not lead."""
+    """Queue a member's request for a read index, or reject it if this node does not lead."""
     if not isinstance(state.role, Leader):
         return terms.reply_not_leader(state, call)
     if not is_member(state, request.route):

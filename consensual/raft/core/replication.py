@@ -38,7 +38,7 @@ def append_as_leader(state: State, payloads: Sequence[Payload]) -> None:
 
 
 def cluster_time(state: State) -> float:
-    """Return the cluster's own time, in seconds since the cluster began. It never goes back.
+    """Return the cluster's own time, in seconds since the cluster started. It never goes back.
 
     Followers set their clocks by each AppendEntries. So a new leader continues from the earlier
     leader's time. It is behind only by the delay of the last message.
@@ -76,7 +76,7 @@ def append_no_op(state: State) -> None:
 def handle_propose(state: State, call: RequestId, request: Propose) -> None:
     """Append the commands of a member to the log, if this node leads (§5.3).
 
-    The leader refuses them with `Reason.BUSY` during a leadership transfer, and while too many
+    The leader rejects them with `Reason.BUSY` during a leadership transfer, and while too many
     bytes of the log are uncommitted.
     """
     leader = state.role
@@ -330,29 +330,29 @@ def _back_up_next_index(
     return None
 
 
-def handle_rejection(state: State, leader: Leader, progress: Progress, refusal: Refused) -> None:
-    """React to a peer that refuses messages because of its identity, not because of its log."""
-    if progress.removed_at is not None and refusal.reason in (
+def handle_rejection(state: State, leader: Leader, progress: Progress, rejection: Refused) -> None:
+    """React to a peer that rejects messages because of its identity, not because of its log."""
+    if progress.removed_at is not None and rejection.reason in (
         Reason.DETACHED,
         Reason.CLUSTER,
         Reason.INCARNATION,
     ):
         del leader.peers[progress.member.incarnation]  # the removed peer has left already
-    elif refusal.reason == Reason.INCARNATION:
-        if progress.replying_as != refusal.detail:
+    elif rejection.reason == Reason.INCARNATION:
+        if progress.replying_as != rejection.detail:
             progress.replying_as, progress.replying_since = (
-                refusal.detail,
+                rejection.detail,
                 state.now,
             )
         _warn_once(state, progress, 'lost its data: it does not vote until it has caught up')
-    elif refusal.reason == Reason.MISROUTED:
+    elif rejection.reason == Reason.MISROUTED:
         url = progress.member.url
-        text = f'cannot be reached: the node at {url} is {refusal.detail}; check the URL'
+        text = f'cannot be reached: the node at {url} is {rejection.detail}; check the URL'
         _warn_once(state, progress, text)
-    elif refusal.reason in (Reason.CLUSTER, Reason.DETACHED):
+    elif rejection.reason in (Reason.CLUSTER, Reason.DETACHED):
         text = 'is a member, but replies that it has left this cluster: detach it'
         _warn_once(state, progress, text)
-    elif refusal.reason == Reason.VERSION:
+    elif rejection.reason == Reason.VERSION:
         text = 'runs an earlier release than the one in use: start the newest one there'
         _warn_once(state, progress, text)
 

@@ -80,7 +80,7 @@ class Candidate:
 
 @dataclass(slots=True, eq=False)
 class PendingAttachment:
-    """New nodes that the leader asks for their incarnations, before it adds them as learners.
+    """New nodes whose incarnations the leader requests, before it adds them as learners.
 
     An incarnation is the random id of a node's data. A node that lost its data gets a new one.
 
@@ -92,7 +92,7 @@ class PendingAttachment:
     catch_up_deadline: when the nodes are removed if they have not caught up as learners.
     incarnation_to_replace: '' if an operator attaches the nodes. Otherwise the only node is a
         member that lost its data, and this is its new incarnation.
-    awaiting_reply: the nodes that were asked and have not replied yet.
+    awaiting_reply: the nodes that were queried and have not replied yet.
     identified: the nodes that have replied, with their incarnations.
     """
 
@@ -111,7 +111,7 @@ class PendingDetachment:
 
     request: the unique name of the membership change.
     node_ids: the ids of the nodes to remove.
-    index: the index of a no-op that was appended when the request arrived. The change begins when a
+    index: the index of a no-op that was appended when the request arrived. The change starts when a
         majority of the remaining voters has it.
     deadline: when the leader gives up.
     """
@@ -150,13 +150,13 @@ class Leader:
     new_reads: the reads that have no read index yet (thesis §6.4).
     unconfirmed_reads: the reads that wait for a quorum, as tuples: the number of the first message
         whose replies confirm the read, its read index, the id of its request, and the request.
-    attachment: the new nodes that are being asked for their incarnations, if any.
+    attachment: the new nodes that are being queried for their incarnations, if any.
     detachment: the nodes that will be removed, if any.
-    failed_changes: the error type and text of membership changes that failed, by their names. A
+    failed_changes: the error type and message of membership changes that failed, by their names. A
         caller that repeats its request gets the error.
     transfer: the leadership transfer that is in progress, if any.
-    outdated: the ids of new nodes whose program is too old to join. Each causes only one warning.
-    upgrade: the name of an operator's request for an upgrade, and its program; see `upgrades`.
+    outdated: the ids of new nodes whose version is too old to join. Each causes only one warning.
+    upgrade: the name of an operator's request for an upgrade, and its version; see `upgrades`.
     handover_deadline: when a removed leader hands over, even if some peers do not know the new
         configuration yet. None unless the leader was removed.
     """

@@ -1,6 +1,6 @@
 """Checks of a message's route: node, cluster and incarnation (the random id of a node's data).
 
-They come before the check of the term. A message that fails them is refused, and changes nothing:
+They come before the check of the term. A message that fails them is rejected, and changes nothing:
 it may come from another cluster, whose terms mean nothing here. The protocol version was checked
 earlier, in `message_codec.decode_request`.
 """
@@ -24,16 +24,16 @@ from consensual.raft.core.state import State
 
 
 def check_route(state: State, request: Request) -> Refused | None:
-    """Return the refusal of a request that was sent to another node, cluster or incarnation.
+    """Return the rejection of a request that was sent to another node, cluster or incarnation.
 
     Returns None if this node has to handle the request. A node that lost its data has a new
-    incarnation, so it refuses requests for the old one: it no longer knows what it voted for and
+    incarnation, so it rejects requests for the old one: it no longer knows what it voted for and
     acknowledged.
     """
     route = request.route
     if route.receiver != state.id:
         return Refused(Reason.MISROUTED, state.id)
-    if type(request) in (Inquire, Discover):  # their senders ask for the cluster and incarnation
+    if type(request) in (Inquire, Discover):  # their senders request the cluster and incarnation
         return None
     if state.cluster_id and route.cluster_id != state.cluster_id:
         return Refused(Reason.CLUSTER, state.cluster_id)
@@ -42,12 +42,12 @@ def check_route(state: State, request: Request) -> Refused | None:
     if is_for_me and (state.is_attached or (is_empty(state) and type(request) is AppendEntries)):
         return None
     if isinstance(request, RequestVote | RequestPreVote) and (
-        refusal := check_membership(state, request)
+        rejection := check_membership(state, request)
     ):
         # A removed sender has to learn of its removal, and this may be the only node that it can
         # reach. So this node replies `REMOVED` even if it is detached, or has another incarnation
         # than the request names.
-        return refusal
+        return rejection
     if is_for_me:
         return Refused(Reason.DETACHED)
     return Refused(Reason.INCARNATION, state.incarnation)
@@ -89,16 +89,16 @@ def is_member(state: State, route: Route) -> bool:
 
 
 def check_membership(state: State, request: RequestVote | RequestPreVote) -> Refused | None:
-    """Return the refusal of a sender that was removed from the cluster, or None.
+    """Return the rejection of a sender that was removed from the cluster, or None.
 
     The sender names the position of its latest configuration. If the committed configuration here
     is at least as new and does not have the sender, the sender was removed. If the sender's
-    configuration is newer, it may have added the sender, so the sender is not refused.
+    configuration is newer, it may have added the sender, so the sender is not rejected.
 
     But the newer configuration may be lost: its leader crashed before it was committed, and other
-    entries were committed instead. Then the sender is refused, too.
+    entries were committed instead. Then the sender is rejected, too.
 
-    The detail of the refusal is the incarnation with which the sender's node is a member now, or
+    The detail of the rejection is the incarnation with which the sender's node is a member now, or
     ''.
     """
     committed, log = state.committed_configuration, state.log

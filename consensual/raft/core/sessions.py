@@ -1,8 +1,8 @@
 """Client sessions: a command is applied once, even if a retry is in the log, too (thesis §6.3).
 
 A client opens a session, and numbers its commands in it. A retry has the same number as the first
-copy. So every node can recognise it, and use the stored outcome instead of applying it again. Each
-command also has the lowest number whose outcome the client still needs: `lowest_pending`.
+attempt. So every node can recognise it, and use the stored outcome instead of applying it again.
+Each command also has the lowest number whose outcome the client still needs: `lowest_pending`.
 
 The sessions are part of the replicated state. Each node changes them in log order only, so all
 nodes have the same ones. The driver defines the type of an outcome.
@@ -23,7 +23,7 @@ CAPACITY = 1024
 
 
 class Rejection(Enum):
-    """Why a command in the log is not applied. Any later copy of it is rejected, too."""
+    """Why a command in the log is not applied. Any later retry of it is rejected, too."""
 
     NO_SESSION = auto()
     """Its session was evicted, or never existed. No other command is applied in it any more."""
@@ -36,7 +36,7 @@ def acknowledge(session_id: int, newest: int) -> Command:
     """Return a command that makes all nodes drop the stored outcomes of a session.
 
     The command is not applied, because its own number is below the `lowest_pending` that it sets.
-    So its action does not matter. Lower numbers are finished, too, even if they were never applied.
+    So its name does not matter. Lower numbers are finished, too, even if they were never applied.
 
     newest: the number of the last command whose outcome is dropped.
     """

@@ -72,11 +72,11 @@ def _has_enough_entries(state: State, applied_index: int, batched: int) -> bool:
 
 
 def _is_before_versions(state: State, index: int) -> bool:
-    """Return whether a program is in use now, and none was at that index; see `program`.
+    """Return whether a version is active now, and none was at that index; see `versions`.
 
-    A snapshot from there could not be read by all members. Example: entry 50 brings the first
-    program into use, and later this node is started with a program that has a new attribute. It
-    applies the entries again. A snapshot up to 49 would have that attribute; a later one omits it.
+    A snapshot from there could not be read by all members. Example: entry 50 activates the first
+    version, and later this node is started with a version that has a new attribute. It applies the
+    entries again. A snapshot up to 49 would have that attribute; a later one omits it.
     """
     latest = state.latest_configuration
     return (
@@ -106,9 +106,9 @@ def compact(state: State, event: SnapshotTaken) -> None:
 
 
 def make_snapshot(state: State, index: int, data: bytes, checksum: int) -> Snapshot:
-    """Return the snapshot with these data. The log must still have the term of the entry `index`.
+    """Return the snapshot with this data. The log must still have the term of the entry `index`.
 
-    index: the index of the last entry that the data cover.
+    index: the index of the last entry that the data covers.
     """
     configuration = _configuration_at(state, index)
     return Snapshot(

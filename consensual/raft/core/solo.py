@@ -2,7 +2,7 @@
 
 A node can start a cluster of its own (also from a backup), dissolve a cluster of which it is the
 last member, or erase its data. See `membership` for changes that the cluster agrees on, and
-`program` for the "program in use", the version of the code that all members understand.
+`versions` for the active version, which all members understand.
 """
 
 from hashlib import sha256
@@ -31,7 +31,7 @@ from consensual.raft.errors import (
 def go_solo(state: State) -> None:
     """Leave the current cluster, and lead a new cluster of this node only.
 
-    Log and state are kept, and so is the program in use. The cluster id is new and the term is
+    Log and state are kept, and so is the active version. The cluster id is new and the term is
     later, so that no message of the old cluster counts in the new one, nor the other way round. The
     nodes that an operator detached from the old cluster do not join the new one by themselves.
     """
@@ -46,18 +46,18 @@ def go_solo(state: State) -> None:
         name for name in state.latest_configuration.change.detached if name != state.id
     )
     latest = state.latest_configuration
-    program = latest.change.program if latest.index else _own_version(state)
-    change = Reconfiguration(Configuration((state.me,)), detached=detached, program=program)
+    version = latest.change.program if latest.index else _own_version(state)
+    change = Reconfiguration(Configuration((state.me,)), detached=detached, program=version)
     create_cluster(state, change)
 
 
 def restore(state: State, backup: RestoreRequested) -> None:
-    """Lead a new cluster of this empty node only, which begins with the state of a backup.
+    """Lead a new cluster of this empty node only, which starts with the state of a backup.
 
     The new log continues after the last entry that the backup covers, in a later term. The members
     of the old cluster, and the nodes that were detached from it, mean nothing here: so the snapshot
-    has no configuration. The backup's program stays in use. If the backup names no program, this
-    node's own program comes into use.
+    has no configuration. The backup's version stays active. If the backup names no version, this
+    node's own version is activated.
 
     Raises `NodeNotEmpty` if the node has data, also if a cluster has just added it, and
     `ProgramOutdated` if this node does not understand the backup.
@@ -66,7 +66,7 @@ def restore(state: State, backup: RestoreRequested) -> None:
         raise NodeNotEmpty(f'{state.id} has data already, so no backup can be restored on it')
     if missing := find_incompatible(state.settings.program, backup.program):
         raise ProgramOutdated(
-            f'the backup was not restored, because it needs {missing}, which the program of '
+            f'the backup was not restored, because it needs {missing}, which the version on '
             f'{state.id} does not have: start the version that ran when the backup was made'
         )
     state.enter_term(max(state.current_term, backup.term))
@@ -79,8 +79,8 @@ def restore(state: State, backup: RestoreRequested) -> None:
     # Continue from the time of the backup. The clock of this node may be later, if the node was
     # empty for a long time. Then leases would end too early.
     state.clock_offset = backup.time - state.now
-    program = backup.program or _own_version(state)
-    create_cluster(state, Reconfiguration(Configuration((state.me,)), program=program))
+    version = backup.program or _own_version(state)
+    create_cluster(state, Reconfiguration(Configuration((state.me,)), program=version))
 
 
 def create_cluster(state: State, change: Reconfiguration) -> None:
@@ -100,7 +100,7 @@ def create_cluster(state: State, change: Reconfiguration) -> None:
 
 
 def _own_version(state: State) -> Program | None:
-    """Return this node's program, as the first configuration of a new cluster records it."""
+    """Return this node's version, as the first configuration of a new cluster records it."""
     own = state.settings.program
     return None if own is None else extend(None, own)
 
@@ -112,8 +112,8 @@ def new_cluster_id(state: State) -> str:
     term. No incarnation enters a term twice, so the cluster id is new even if the injected random
     numbers repeat.
     """
-    draw = state.random.getrandbits(64)
-    seed = f'{state.id} {state.incarnation} {state.current_term} {draw}'
+    nonce = state.random.getrandbits(64)
+    seed = f'{state.id} {state.incarnation} {state.current_term} {nonce}'
     return sha256(seed.encode()).hexdigest()[:16]
 
 
@@ -141,8 +141,8 @@ def dissolve_cluster(state: State) -> None:
 def reset(state: State) -> None:
     """Erase all data of a detached node, which can then be attached to any cluster.
 
-    Until it is restarted, it does not found or join a cluster by itself, even if it has a list of
-    peers: the operator decides.
+    Until it is restarted, it does not bootstrap or join a cluster by itself, even if it has a list
+    of peers: the operator decides.
 
     Raises `MembershipChangeInProgress` if the node is a member of a cluster.
     """

@@ -43,18 +43,18 @@ class Settings(Struct, frozen=True):
     Traces contain this record, so a new field needs a default.
 
     heartbeat: time between two heartbeats of the leader.
-    election_timeout: T; the actual timeout is drawn from [T, 2T).
+    election_timeout: T; the actual timeout is sampled from [T, 2T).
     attach_timeout: time without a reply after which the leader drops a learner.
     message_limit: bytes of entries in one AppendEntries; one entry may be larger.
     in_flight_limit: AppendEntries without a reply yet, for each peer.
-    uncommitted_limit: bytes of uncommitted entries above which the leader refuses commands.
+    uncommitted_limit: bytes of uncommitted entries above which the leader rejects commands.
     snapshot_every: commands between two snapshots. The log also keeps about as many of them before
         the latest snapshot, for slow followers.
     chunk_limit: bytes of a snapshot in one InstallSnapshot.
     chunks_in_flight: InstallSnapshot messages without a reply yet, for each peer.
-    peers: the nodes that found a cluster together if all of them are empty; see `founding`.
-    program: the version of the code on this node (see `program`); None to act as release 1.
-    is_held: an operator decides when a program comes into use; see `upgrades`.
+    peers: the nodes that bootstrap a cluster together if all of them are empty; see `bootstrap`.
+    program: this node's version (see `versions`); None to act as protocol version 1.
+    is_held: manual activation: an operator decides when a version is activated; see `upgrades`.
     session_limit: sessions in the session table. It must be the same on all members, or they would
         apply different commands.
     result_limit: characters of all retained results as JSON, above which the leader drops some.
@@ -86,14 +86,14 @@ class Settings(Struct, frozen=True):
 
 
 class Discovery(Struct):
-    """A round of questions to the other nodes while a cluster is being founded; see `founding`.
+    """A round of Discover requests during the bootstrap of a cluster; see `bootstrap`.
 
     round: the number of the round; 0 before the first one.
     replies: the replies, by node id. A member of a cluster keeps those of earlier rounds, too.
     failures: why the other nodes cannot be reached, if that is known.
     wrong_ids: `{'b': 'c'}` means that a node with the id c replied at the URL of b.
     lost: the incarnations of members that do not exist any more, or have joined another cluster.
-    refusal: if an operator has detached this node, why it does not join by itself; otherwise ''.
+    refusal: why the request to join was rejected, if an operator has detached this node; else ''.
     """
 
     round: int = 0
@@ -122,7 +122,7 @@ class ConfigurationEntry(Struct, frozen=True):
     def without_request(self) -> 'ConfigurationEntry':
         """Return the same configuration without the name of its change request.
 
-        Used for an entry that may have been overwritten. Its change must not count as begun,
+        Used for an entry that may have been overwritten. Its change must not count as started,
         otherwise a retry of the request would be accepted and never carried out.
         """
         change = replace(self.change, request='', failure='')
@@ -156,7 +156,7 @@ def _recovered_log(stored: Stored) -> Log:
         return Log(stored.entries, *base)
     if first == 1:
         return Log(stored.entries)
-    # The log begins among the entries that the snapshot covers. The consistency check needs the
+    # The log starts among the entries that the snapshot covers. The consistency check needs the
     # term of the entry before the first one (§5.3), which was dropped. So the first entry becomes
     # the base. Example: snapshot up to 100, stored entries 91 to 120: base 91, entries 92 to 120.
     base_entry, *entries = stored.entries
@@ -168,7 +168,7 @@ class State:
 
     now: the time of the latest event, in seconds of the driver's monotonic clock.
     effects: what the driver will be given by the next `Raft.take_effects`.
-    incarnation: a random id of this node's storage, which changes if its data are lost or erased.
+    incarnation: a random id of this node's storage, which changes if its data is lost or erased.
     me: this node as a member, with its current incarnation.
     is_attached: this node is a member of the cluster `cluster_id`. Otherwise it is detached: it is
         new, or has left that cluster.
@@ -176,20 +176,20 @@ class State:
     configurations: all configurations known from the log, the oldest first.
     latest_configuration: the last of them, committed or not. It is the one in force.
     committed_configuration: the last of them that is committed.
-    is_open: the cluster accepts commands and reads; False while it is being founded.
-    release: the release of this library that the cluster uses; 1 if the log names no program.
+    is_open: the cluster accepts commands and reads; False while it is being bootstrapped.
+    release: the active protocol version; 1 if the log names no version.
     last_checked_configuration: the committed configuration in which `departure.detach_if_removed`
         last looked for this node.
     snapshot: the latest snapshot. The log may still have some of the entries that it covers.
     incoming_snapshot: the snapshot that a leader is sending to this node.
-    awaits_readmission: this node's data are out of date; see `departure.suspend_membership`.
+    awaits_readmission: this node's data is out of date; see `departure.suspend_membership`.
     has_all_configurations: False if a configuration with this node may have been compacted away in
         an earlier run.
     clock_offset: the cluster's time minus `now`; see `replication.cluster_time`.
-    write_began_at: when the driver was given the latest write.
-    discovery, discovery_deadline: the latest round of questions to the other nodes while a cluster
-        is being founded, and when the next round is due.
-    obstacles: texts that say what the founding still waited for when the last round ended.
+    write_started_at: when the driver was given the latest write.
+    discovery, discovery_deadline: the latest round of requests to the other nodes while a cluster
+        is being bootstrapped, and when the next round is due.
+    obstacles: messages that say what the bootstrap still waited for when the last round ended.
     """
 
     __slots__ = (
@@ -225,7 +225,7 @@ class State:
         'snapshot',
         'voted_for',
         'voter_groups',
-        'write_began_at',
+        'write_started_at',
     )
 
     # All are set by `load_configurations`.
@@ -248,7 +248,7 @@ class State:
         self.address = address
         self.settings = settings
         self.random = random
-        self.now = self.write_began_at = now
+        self.now = self.write_started_at = now
         self.effects = Effects()
         self.pre_vote_round = 0
         self.discovery, self.discovery_deadline = Discovery(), now
@@ -321,18 +321,18 @@ class State:
         )
 
     def renew_incarnation(self) -> None:
-        """Draw a new incarnation, which has not voted or acknowledged anything yet.
+        """Generate a new incarnation, which has not voted or acknowledged anything yet.
 
         It depends on the node's id, so nodes with the same random seed get different ones.
         """
-        draw = f'{self.id} {self.random.getrandbits(64)}'
-        self.incarnation = sha256(draw.encode()).hexdigest()[:16]
+        nonce = f'{self.id} {self.random.getrandbits(64)}'
+        self.incarnation = sha256(nonce.encode()).hexdigest()[:16]
         self.me = Member(self.address.id, self.address.url, self.incarnation)
         self.voted_for = None
         self.durability.hard_state_changed()
 
     def forget_identity(self) -> None:
-        """Draw a new incarnation that is not in a cluster, and return to term 0."""
+        """Generate a new incarnation that is not in a cluster, and return to term 0."""
         self.renew_incarnation()
         self.cluster_id, self.current_term = '', 0
         self.is_attached = self.awaits_readmission = False
@@ -368,7 +368,7 @@ class State:
     @property
     def is_disk_stalled(self) -> bool:
         """True while a write has been running for more than a heartbeat."""
-        seconds = self.now - self.write_began_at
+        seconds = self.now - self.write_started_at
         return self.durability.is_writing and seconds > self.settings.heartbeat
 
     # configuration
@@ -407,14 +407,14 @@ class State:
     def _use_latest_configuration(self) -> None:
         """Put the latest configuration in force (§6).
 
-        Raises `ProgramOutdated` if this node does not understand the program in use. Such a node
+        Raises `ProgramOutdated` if this node does not understand the active version. Such a node
         must not store the configuration, because it could not apply the entries after it.
         """
         latest = self.configurations[-1]
         if missing := find_incompatible(self.settings.program, latest.change.program):
             raise ProgramOutdated(
                 f'{self.id} cannot go on: its cluster uses {missing} since log entry '
-                f'{latest.index}, and the program here does not have it. Nothing was lost: start '
+                f'{latest.index}, and the version here does not have it. Nothing was lost: start '
                 'the newest version that runs on any member'
             )
         self.latest_configuration = latest
@@ -427,7 +427,7 @@ class State:
             entry for entry in reversed(self.configurations) if entry.index <= self.commit_index
         )
         self.committed_configuration = committed
-        # Before the first configuration is committed, only the latest one shows the founding.
+        # Before the first configuration is committed, only the latest one shows the bootstrap.
         self.is_open = (
             self.latest_configuration.change.founding is None and committed.change.founding is None
         )
@@ -481,7 +481,7 @@ class State:
         self.next_to_apply = snapshot.index + 1
         latest = _configuration_entry(snapshot)
         # Keep the earlier configurations: they show whether this node was a voter. Those after the
-        # commit index may have been overwritten, so their changes do not count as begun. Example:
+        # commit index may have been overwritten, so their changes do not count as started. Example:
         # this node has committed up to 5 and has a configuration at 7; the snapshot covers 12
         # entries, with another entry at 7.
         earlier = [

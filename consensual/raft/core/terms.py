@@ -18,7 +18,7 @@ def observe_term(state: State, term: int) -> None:
 def become_follower(
     state: State, leader: NodeId | None = None, last_heard_at: float | None = None
 ) -> None:
-    """Become a follower. A former leader refuses the reads that it has not replied to yet.
+    """Become a follower. A former leader rejects the reads that it has not replied to yet.
 
     leader: the leader to follow; None if it is not known yet.
     last_heard_at: when this node last heard from that leader; None if it did not.
@@ -40,7 +40,7 @@ def become_detached(state: State) -> None:
 
 
 def fail_pending_reads(state: State, former: Role) -> None:
-    """Refuse all waiting reads of a former leader, so that their callers ask the new one.
+    """Reject all waiting reads of a former leader, so that their callers retry at the new one.
 
     former: the role that this node had until now.
     """
@@ -54,7 +54,7 @@ def fail_pending_reads(state: State, former: Role) -> None:
 
 
 def reply_not_leader(state: State, call: RequestId) -> None:
-    """Refuse a request that only a leader can handle, and name the leader if it is known."""
+    """Reject a request that only a leader can handle, and name the leader if it is known."""
     state.durability.reply_now(call, Refused(Reason.NOT_LEADER, state.leader or ''))
 
 

@@ -16,9 +16,9 @@ from consensual.raft.errors import TransferFailed, UnknownMember
 
 
 def handle_transfer_leadership(state: State, call: RequestId, request: TransferLeadership) -> None:
-    """Begin a leadership transfer to `request.target`, or to the best voter if that is ''.
+    """Start a leadership transfer to `request.target`, or to the best voter if that is ''.
 
-    Until the transfer succeeds or is aborted, the leader refuses new commands with `Reason.BUSY`.
+    Until the transfer succeeds or is aborted, the leader rejects new commands with `Reason.BUSY`.
     """
     leader = state.role
     if not isinstance(leader, Leader):
@@ -29,7 +29,7 @@ def handle_transfer_leadership(state: State, call: RequestId, request: TransferL
         return state.durability.reply_now(call, Accepted(request.route.reply_route(), state.id))
     if leader.transfer is not None and request.target not in ('', leader.transfer.target):
         text = f'leadership is being transferred to {leader.transfer.target}: retry later'
-        return _refuse(state, call, text)
+        return _reject(state, call, text)
     target = leader.transfer.target if leader.transfer else request.target
     if not target:
         successor = best_successor(state, leader)
@@ -38,7 +38,7 @@ def handle_transfer_leadership(state: State, call: RequestId, request: TransferL
                 f'no other voter is ready to replace {state.id}: check that another voter is '
                 'running, then retry'
             )
-            return _refuse(state, call, text)
+            return _reject(state, call, text)
         target = successor.member.id
     if find_voter(state, leader, target) is None:
         text = f'{target} cannot become the leader: it is not a voter in this cluster'
@@ -48,7 +48,7 @@ def handle_transfer_leadership(state: State, call: RequestId, request: TransferL
     return state.durability.reply_now(call, Accepted(request.route.reply_route(), target))
 
 
-def _refuse(state: State, call: RequestId, text: str) -> None:
+def _reject(state: State, call: RequestId, text: str) -> None:
     state.durability.reply_now(call, Refused(TransferFailed.__name__, text))
 
 
@@ -110,7 +110,7 @@ def abort_transfer(state: State, leader: Leader) -> None:
 
 
 def handle_timeout_now_reply(state: State, request: TimeoutNow, reply: object) -> None:
-    """Abort the transfer if TimeoutNow was lost, or refused by a target that is not a member.
+    """Abort the transfer if TimeoutNow was lost, or rejected by a target that is not a member.
 
     A leader that was removed from the cluster ends the transfer after any reply, and leaves (§6).
     """
@@ -149,7 +149,7 @@ def hand_over_after_removal(state: State, leader: Leader) -> None:
 
 
 def handle_timeout_now(state: State, call: RequestId, request: TimeoutNow) -> None:
-    """Start an election at once, without a pre-vote, because the leader asked for it.
+    """Start an election at once, without a pre-vote, because the leader requested it.
 
     Voters grant their votes although they still hear from that leader; see `RequestVote`. The
     reply only says that the message has arrived, not that the election will succeed.

@@ -1,8 +1,8 @@
-"""Upgrades: when a program comes into use (docs/design.md §4).
+"""Upgrades: when a version is activated (docs/design.md §4).
 
-A program is a version of the code: a release of this library, and the user's commands and state. It
-is "in use" once the log names it; see `program`. The leader's driver asks all members which
-programs they run, and passes the answers to `handle_reports`.
+A version (`Program`) consists of a protocol version, the schema of the user's commands and state,
+and feature flags. It is active once the log names it; see `versions`. The leader's driver requests
+the versions of all members, and passes the replies to `handle_reports`.
 """
 
 from collections.abc import Collection
@@ -19,18 +19,18 @@ from consensual.raft.core.versions import Program, smallest
 from consensual.raft.errors import NotInUse
 
 UPGRADE_DELAY = 24 * 3600.0
-"""Seconds for which every member must have run before a new release comes into use by itself."""
+"""Seconds that every member must have run before the leader activates a new protocol version."""
 
 REQUEST = 'upgrade'
-"""The name of the change if the leader brings a program into use without a request."""
+"""The name of the change if the leader activates a version without a request."""
 
 
 def handle_reports(state: State, event: ProgramsReported) -> None:
-    """Bring a program into use if all members understand it, and if it is due.
+    """Activate a version if all members understand it, and if it is due.
 
     The reports count only for the configuration for which they were collected: a member that was
-    added since may have an earlier program. So may a node that is about to be added. A removed
-    leader upgrades nothing, because its own program may lack what the members' programs have.
+    added since may have an earlier version. So may a node that is about to be added. A removed
+    leader upgrades nothing, because its own version may lack what the members' versions have.
     """
     leader, latest = state.role, state.latest_configuration
     if (
@@ -48,52 +48,53 @@ def handle_reports(state: State, event: ProgramsReported) -> None:
     reports = event.reports.values()
     (request, requested), leader.upgrade = leader.upgrade or (REQUEST, None), None
     proposal = requested or state.settings.program or Program()
-    program = choose_version(latest.change.program, reports, requested, proposal.environment)
-    if requested is not None and program != requested:
-        # Example: a member was started with an earlier program since the operator looked.
+    version = choose_version(latest.change.program, reports, requested, proposal.environment)
+    if requested is not None and version != requested:
+        # Example: a member was started with an earlier version since the operator looked.
         text = 'the programs of the members have changed meanwhile: look at them, then try again'
         joint.fail_change(leader, request, NotInUse, text)
         request = REQUEST
-    if program is not None:
-        state.log_message(INFO, f'{state.id} brings a program into use: {describe(program)}')
-        change = replace(latest.change, request=request, failure='', program=program)
+    if version is not None:
+        state.log_message(INFO, f'{state.id} brings a program into use: {describe(version)}')
+        change = replace(latest.change, request=request, failure='', program=version)
         joint.append_change(state, leader, change)
 
 
 def choose_version(
-    used: Program | None,
+    active: Program | None,
     reports: Collection[MemberProgram],
     requested: Program | None,
     environment: str = '',
 ) -> Program | None:
-    """Return the program that has to come into use now; None if none has to.
+    """Return the version that has to be activated now; None if none has to.
 
-    - The user's part of a program comes into use as soon as all members have it.
-    - A new release waits for `UPGRADE_DELAY`, because no member can be downgraded afterwards.
+    - The user's schema and feature flags are activated as soon as all members have them.
+    - A new protocol version waits for `UPGRADE_DELAY`, because no member can be downgraded
+      afterwards.
     - If a member was started with `hold`, both wait until an operator requests them.
-    - Nothing waits if an operator has requested the program.
+    - Nothing waits if an operator has requested the version.
 
-    used: the program in use now.
-    requested: the program that an operator has requested, if any.
+    active: the version that is active now.
+    requested: the version that an operator has requested, if any.
     environment: see `smallest`.
     """
-    programs = [report.program for report in reports if report.program is not None]
-    if len(programs) < len(reports) or (target := smallest(programs, used, environment)) is None:
+    versions = [report.program for report in reports if report.program is not None]
+    if len(versions) < len(reports) or (target := smallest(versions, active, environment)) is None:
         return None
-    release = 1 if used is None else used.release
+    release = 1 if active is None else active.release
     if requested != target:
         if any(report.is_held for report in reports):
             return None
         is_new = min(report.age for report in reports) < UPGRADE_DELAY
         if target.release > release and is_new:
-            if used is None:  # while release 1 is in use, the log cannot name a program
+            if active is None:  # under protocol version 1, the log cannot name a version
                 return None
             target = replace(target, release=release)
-    return target if target != used else None
+    return target if target != active else None
 
 
-def describe(program: Program | None) -> str:
-    """Return the release and the changes of a program as readable text."""
-    if program is None:
+def describe(version: Program | None) -> str:
+    """Return the protocol version and the feature flags of a version as readable text."""
+    if version is None:
         return 'consensual 1'
-    return ', '.join([f'consensual {program.release}', *map(repr, program.changes)])
+    return ', '.join([f'consensual {version.release}', *map(repr, version.changes)])

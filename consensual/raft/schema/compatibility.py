@@ -1,9 +1,9 @@
-"""Shapes: what the user's commands and state look like, as JSON text that the log can contain.
+"""Compatibility: whether a new schema of the user's commands and state contains an old one.
 
-The log names the shape "in use", which all members understand, and nodes write only what that shape
-has; see `program`. This module compares shapes. A new shape "contains" an old one if it has all its
-commands and fields, and reads all old values as before. `objects.schema` makes the shape of a
-Python object, and `shape_types` explains how types are written.
+A schema is JSON that the log can contain (`Program.shape`). The log names the active schema, which
+all members understand, and nodes write only what that schema has; see `core.versions`. A new schema
+"contains" an old one if it has all its commands and fields, and reads all old values as before.
+`objects.schema` makes the schema of a Python object, and `types` explains how types are written.
 """
 
 from collections.abc import Collection, Iterable, Iterator
@@ -29,46 +29,46 @@ from consensual.raft.schema.types import (
 )
 
 
-def describe_names(names: Iterable[str], shape: str = '') -> str:
-    """Return `shape` with a command added for each name. These commands have unknown types."""
-    described = decode(shape)
+def describe_names(names: Iterable[str], schema: str = '') -> str:
+    """Return `schema` with a command added for each name. These commands have unknown types."""
+    described = decode(schema)
     commands = described.commands | {name: Command() for name in names}
     return Schema(dict(sorted(commands.items())), described.state, described.types).encode()
 
 
-def find_missing(shape: str, used: str) -> str:
-    """Return what `used` has and `shape` lacks, such as "the command 'sell'"; '' if nothing.
+def find_missing(schema: str, active: str) -> str:
+    """Return what `active` has and `schema` lacks, such as "the command 'sell'"; '' if nothing.
 
-    A shape must have all that was ever in use, and read all old values exactly as before.
+    A schema must have all that was ever active, and read all old values exactly as before.
     """
-    return '' if shape == used else _find_missing(shape, used)
+    return '' if schema == active else _find_missing(schema, active)
 
 
 @lru_cache(maxsize=256)
-def _find_missing(shape: str, used: str) -> str:
-    return Comparison(decode(shape), decode(used)).missing
+def _find_missing(schema: str, active: str) -> str:
+    return Comparison(decode(schema), decode(active)).missing
 
 
-def commands_of(shape: str) -> frozenset[str]:
+def commands_of(schema: str) -> frozenset[str]:
     """Return the names of the commands."""
-    return frozenset(decode(shape).commands)
+    return frozenset(decode(schema).commands)
 
 
-def keep_commands(shape: str, names: Collection[str]) -> str:
-    """Return `shape` without the commands that are not among `names`."""
-    whole = decode(shape)
+def keep_commands(schema: str, names: Collection[str]) -> str:
+    """Return `schema` without the commands that are not among `names`."""
+    whole = decode(schema)
     commands = {name: each for name, each in whole.commands.items() if name in names}
     if len(commands) == len(whole.commands):
-        return shape
+        return schema
     return Schema(commands, whole.state, whole.types).encode()
 
 
 @lru_cache(maxsize=64)
-def add_commands(shape: str, used: str) -> str:
-    """Return `shape` with the commands that only `used` has, and with copies of their types."""
-    own, other = decode(shape), decode(used)
+def add_commands(schema: str, active: str) -> str:
+    """Return `schema` with the commands that only `active` has, and with copies of their types."""
+    own, other = decode(schema), decode(active)
     if own.commands.keys() >= other.commands.keys():
-        return shape
+        return schema
     types, positions = [*own.types], dict[int, int]()
 
     def copy(type_: Any) -> Any:
@@ -93,17 +93,17 @@ def add_commands(shape: str, used: str) -> str:
 
 
 @lru_cache(maxsize=64)
-def activate_schema(shape: str, used: str) -> str:
-    """Return the shape to write to the log when `shape` comes into use after `used`.
+def activate_schema(schema: str, active: str) -> str:
+    """Return the schema to write to the log when `schema` is activated after `active`.
 
-    `shape` must contain `used`. If it adds nothing, the result is `used` itself.
+    `schema` must contain `active`. If it adds nothing, the result is `active` itself.
 
     A field that was added to an existing record keeps its default, because earlier entries and
     states lack the field. All other defaults become `ANY`. So the user can change them later, and
     they can differ between nodes, like the name of the host or the start time of the process.
     """
-    new = decode(shape)
-    constant = Comparison(new, decode(used)).constant_fields
+    new = decode(schema)
+    constant = Comparison(new, decode(active)).constant_fields
     types = tuple(
         Record(
             tuple(
@@ -119,11 +119,11 @@ def activate_schema(shape: str, used: str) -> str:
         else type_
         for number, type_ in enumerate(new.types)
     )
-    begun = Schema(new.commands, new.state, types).encode()
-    return begun if find_missing(used, begun) else used
+    activated = Schema(new.commands, new.state, types).encode()
+    return activated if find_missing(active, activated) else active
 
 
-class Place(NamedTuple):
+class Location(NamedTuple):
     """Where a type is used. As text, for example: the parameter 'order.id' of 'sell'."""
 
     kind: str
@@ -136,15 +136,15 @@ class Place(NamedTuple):
         path = f' {".".join(self.path)!r}' if self.path else ''
         return f'the {self.kind}{path}' + (f' of {self.command!r}' if self.command else '')
 
-    def at(self, name: str) -> 'Place':
-        """Return the place of a field."""
-        return Place(self.kind, self.command, (*self.path, name))
+    def at(self, name: str) -> 'Location':
+        """Return the location of a field."""
+        return Location(self.kind, self.command, (*self.path, name))
 
 
 class Comparison:
-    """Finds out whether a new shape contains an old one, by a walk through both at the same time.
+    """Finds out whether a new schema contains an old one, by a walk through both at the same time.
 
-    missing: what the new shape lacks; '' if nothing.
+    missing: what the new schema lacks; '' if nothing.
     constant_fields: the fields that old values may lack, so that their defaults must never change.
         Each is a pair: the position of the record in `new.types`, and the name of the field.
     """
@@ -156,85 +156,85 @@ class Comparison:
         self.missing = next(filter(None, self._compare_all()), '')
 
     def _compare_all(self) -> Iterator[str]:
-        """Yield what the new shape lacks, for each command and part of the state; '' if nothing."""
+        """Yield what the new schema lacks, for each command and state component; '' if nothing."""
         new, old = self._new, self._old
         for name, command in old.commands.items():
             if name not in new.commands:
                 yield f'the command {name!r}'
             elif command.parameters is not None:
-                parameters, result = Place('parameter', name), Place('result', name)
+                parameters, result = Location('parameter', name), Location('result', name)
                 yield self._compare(new.commands[name].parameters, command.parameters, parameters)
                 yield self._compare(new.commands[name].result, command.result, result)
         for prefix in sorted(old.state.keys() | new.state.keys()) if old.state else ():
-            place = Place('attribute', path=(prefix[:-1],) if prefix else ())  # without the dot
+            where = Location('attribute', path=(prefix[:-1],) if prefix else ())  # without the dot
             if prefix not in new.state:
-                yield str(place)
+                yield str(where)
             elif prefix not in old.state:
                 if new.state[prefix] is None:
-                    yield f'data without {place} (it cannot have its own snapshot() and restore())'
+                    yield f'data without {where} (it cannot have its own snapshot() and restore())'
                 else:
                     record: Any = new.types[new.state[prefix]]
-                    yield self._add(new.state[prefix], record.fields, place)
+                    yield self._add(new.state[prefix], record.fields, where)
             elif (new.state[prefix] is None) is not (old.state[prefix] is None):
-                yield f'the earlier way to write snapshots of {place}'
+                yield f'the earlier way to write snapshots of {where}'
             elif new.state[prefix] is not None:
-                yield self._compare(new.state[prefix], old.state[prefix], place)
+                yield self._compare(new.state[prefix], old.state[prefix], where)
 
-    def _compare(self, new: Any, old: Any, place: Place) -> str:
+    def _compare(self, new: Any, old: Any, where: Location) -> str:
         """Return what a new type lacks to read all values of an old one; '' if nothing."""
         additions = {self._new.key_of(each): each for each in members(new)}
         highest_rank = -1
         for each in members(old):
             key = self._old.key_of(each)
             if key not in additions:
-                return f'the earlier type of {place}'
-            if missing := self._compare_member(additions.pop(key), each, place):
+                return f'the earlier type of {where}'
+            if missing := self._compare_member(additions.pop(key), each, where):
                 return missing
             highest_rank = max(highest_rank, _rank(key))
         # A member that was added to a union must not take over values of an old member. Example: if
         # `float` becomes `int | float`, 1 is read as an int. This can happen only with numeric
-        # types, and with records that have the same tag, which msgspec refuses.
+        # types, and with records that have the same tag, which msgspec rejects.
         if any(-1 < _rank(key) <= highest_rank for key in additions):
-            return f'the earlier type of {place} (numbers would be read in another way)'
+            return f'the earlier type of {where} (numbers would be read in another way)'
         return ''
 
-    def _compare_member(self, new: Any, old: Any, place: Place) -> str:
+    def _compare_member(self, new: Any, old: Any, where: Location) -> str:
         """Compare two types that are not unions, and have the same key."""
         if type(new) is not type(old):  # one of them has limits
-            return f'the earlier type of {place}'
+            return f'the earlier type of {where}'
         if isinstance(old, tuple):
             if len(new) != len(old) or (old[0] == 'limited' and new[2] != old[2]):
-                return f'the earlier type of {place}'
-            return next(filter(None, (self._compare(*it, place) for it in pairs_of(new, old))), '')
+                return f'the earlier type of {where}'
+            return next(filter(None, (self._compare(*it, where) for it in pairs_of(new, old))), '')
         if isinstance(old, str) or (new, old) in self._seen:
             return ''
         self._seen.add((new, old))
         record, before = self._new.types[new], self._old.types[old]
         if isinstance(record, Enum) or isinstance(before, Enum):
-            return _compare_enums(record, before, place)
+            return _compare_enums(record, before, where)
         fields = {field.name: field for field in record.fields}
         names = [field.name for field in before.fields]
         if record.is_array and names != [*fields][: len(names)]:
-            return f'the earlier order of fields in {place}'
+            return f'the earlier order of fields in {where}'
         for field in before.fields:
             if field.name not in fields:
-                return str(place.at(field.name))
-            if missing := self._compare_field(new, fields.pop(field.name), field, place):
+                return str(where.at(field.name))
+            if missing := self._compare_field(new, fields.pop(field.name), field, where):
                 return missing
-        return self._add(new, fields.values(), place)
+        return self._add(new, fields.values(), where)
 
-    def _compare_field(self, record: int, new: Field, old: Field, parent: Place) -> str:
-        place = parent.at(old.name)
-        if missing := self._compare(new.type, old.type, place):
+    def _compare_field(self, record: int, new: Field, old: Field, parent: Location) -> str:
+        where = parent.at(old.name)
+        if missing := self._compare(new.type, old.type, where):
             return missing
         if old.has_constant_default:
             self.constant_fields.add((record, new.name))
             if not self._is_same_default(new, old):
-                return f'the earlier default of {place}, {old.default}'
+                return f'the earlier default of {where}, {old.default}'
         elif (new.default == OPTIONAL) is not (old.default == OPTIONAL):
-            return f'the earlier type of {place} (only one can be left out)'
+            return f'the earlier type of {where} (only one can be left out)'
         elif old.default == ANY and new.default == REQUIRED:
-            return f'the earlier default of {place}'
+            return f'the earlier default of {where}'
         return ''
 
     def _is_same_default(self, new: Field, old: Field) -> bool:
@@ -248,7 +248,7 @@ class Comparison:
             return False
         return encode_sorted(default).decode() == old.default
 
-    def _add(self, record: int, fields: Iterable[Field], place: Place) -> str:
+    def _add(self, record: int, fields: Iterable[Field], where: Location) -> str:
         """Check and note the fields that a record gains; return the problem, or '' if none.
 
         Earlier entries and states lack these fields, so each must be optional or have a constant
@@ -256,22 +256,22 @@ class Comparison:
         """
         for field in fields:
             if field.default in (REQUIRED, ANY):
-                return f'data without {place.at(field.name)} (give it a constant default)'
+                return f'data without {where.at(field.name)} (give it a constant default)'
             self.constant_fields.add((record, field.name))
         return ''
 
 
-def _compare_enums(new: Any, old: Any, place: Place) -> str:
+def _compare_enums(new: Any, old: Any, where: Location) -> str:
     if new.kind != old.kind:
-        return f'the earlier type of {place}'
+        return f'the earlier type of {where}'
     values = dict(new.members)
     for name, value in old.members:
         if value not in values.values():
-            return f'the value {value!r} of {place}'
+            return f'the value {value!r} of {where}'
         if values.get(name, value) != value:  # with `auto()`, a new member can change later ones
-            return f'the earlier value of {name} in {place}, {value!r}'
+            return f'the earlier value of {name} in {where}, {value!r}'
     if old.kind == 'open' and new != old:
-        return f'the earlier values of {place} (its class accepts others, too)'
+        return f'the earlier values of {where} (its class accepts others, too)'
     return ''
 
 

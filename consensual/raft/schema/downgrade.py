@@ -1,9 +1,9 @@
-"""Narrowing: converts a value of a new program so that nodes with an older program can read it.
+"""Downgrade: converts a value of a new version so that nodes with an older version can read it.
 
-A shape describes the commands and the state of a program; see `compatibility`. During an upgrade, a
-node's own shape (`new`) may have more fields and values than the shape that the cluster uses
-(`old`). They are "not in use yet", and narrowing leaves them out. See `shape_types` for how types
-are written.
+A schema describes the commands and the state of an application; see `compatibility`. During an
+upgrade, a node's own schema (`new`) may have more fields and values than the schema that the
+cluster uses (`old`). They are not active yet, and the downgrade leaves them out. See `types` for
+how types are written.
 """
 
 from collections.abc import Iterable, Iterator
@@ -16,10 +16,10 @@ from consensual.raft.schema.types import Enum, Field, Record, Schema, members, p
 
 
 class Unused(Exception):
-    """A value contains something that is not in use yet.
+    """A value contains something that is not active yet.
 
     path: the names of the nested fields that lead to the new part, the outermost first.
-    value: the new value, if the last field exists in the old shape. `UNSET` if the field is new.
+    value: the new value, if the last field exists in the old schema. `UNSET` if the field is new.
     """
 
     def __init__(self, *path: str, value: Any = msgspec.UNSET) -> None:
@@ -39,12 +39,12 @@ class _Changes(NamedTuple):
 
 
 class Downgrader:
-    """Converts decoded JSON values from a new shape to an old one. The new one contains the old.
+    """Converts decoded JSON values from a new schema to an old one. The new one contains the old.
 
     is_strict: True for the parameters of a command, which must mean the same afterwards. A new
         field is left out only if it has its default. Anything else that is new raises `Unused`.
         False for a state or a result: new fields are always left out. New members of enums and
-        unions are kept, because nothing in the old shape could replace them.
+        unions are kept, because nothing in the old schema could replace them.
     """
 
     def __init__(self, new: Schema, old: Schema, *, is_strict: bool) -> None:
@@ -93,7 +93,7 @@ class Downgrader:
                 yield from ((types[field.name], field.type) for field in before.fields)
 
     def narrow(self, value: Any, new: Any, old: Any) -> Any:
-        """Convert a value from the type `new` to the type `old`. The given value is not changed.
+        """Downgrade a value from the type `new` to the type `old`. The given value is not changed.
 
         Raises `Unused` in strict mode, if the old type cannot express the value.
         """
@@ -111,18 +111,18 @@ class Downgrader:
             if isinstance(definition, Record):
                 return self._downgrade_record(value, new, old)
             return value if definition.has(value) else self._keep(value)
-        parts = pairs_of(new, old)
+        pairs = pairs_of(new, old)
         match old[0]:
             case 'limited':
-                return self.narrow(value, *parts[0])
+                return self.narrow(value, *pairs[0])
             case 'dict':
                 return {
-                    self.narrow(key, *parts[0]): self.narrow(item, *parts[1])
+                    self.narrow(key, *pairs[0]): self.narrow(item, *pairs[1])
                     for key, item in value.items()
                 }
             case 'tuple':
-                return [self.narrow(item, *part) for item, part in zip(value, parts, strict=True)]
-        items = [self.narrow(item, *parts[0]) for item in value]
+                return [self.narrow(item, *pair) for item, pair in zip(value, pairs, strict=True)]
+        items = [self.narrow(item, *pairs[0]) for item in value]
         return items if self._is_strict or old[0] not in ('set', 'frozenset') else sort_set(items)
 
     def _keep(self, value: Any) -> Any:
@@ -190,14 +190,14 @@ _READERS: dict[type, list[str]] = {
 """For each JSON type, the types (by `Schema.key_of`) that can decode it. A union uses the first."""
 
 
-def _member_of(shape: Schema, union: Any, value: Any) -> Any:
+def _member_of(schema: Schema, union: Any, value: Any) -> Any:
     """Return the member of a union as which the value is decoded."""
-    found = {shape.key_of(each): each for each in members(union)}
+    found = {schema.key_of(each): each for each in members(union)}
     for key in _READERS[type(value)]:
         if key in found:
             return found[key]
     for each in found.values():
-        record = shape.types[each] if isinstance(each, int) else None
+        record = schema.types[each] if isinstance(each, int) else None
         if isinstance(record, Record) and record.is_array is isinstance(value, list):
             name, tag = record.tag or ('', '')
             if not name or value[0 if record.is_array else name] == tag:

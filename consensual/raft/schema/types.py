@@ -1,7 +1,7 @@
-"""The building blocks of a shape, which is the schema of the user's commands and state.
+"""The building blocks of a schema, which describes the user's commands and state.
 
-See `compatibility` for how shapes are compared. The names of classes are not in a shape, so classes
-can be renamed, moved and split. A type is written as one of these JSON values:
+See `compatibility` for how schemas are compared. The names of classes are not in a schema, so
+classes can be renamed, moved and split. A type is written as one of these JSON values:
 
     "int"                        a scalar
     3                            the record or enum with that number in `Schema.types`
@@ -26,7 +26,7 @@ OPTIONAL = '-'
 """A value of `Field.default`: the field has no default, but a record can lack the field."""
 
 ANY = '?'
-"""A value of `Field.default`: there is a default, but it may differ by program, node or call.
+"""A value of `Field.default`: there is a default, but it may differ by version, node or call.
 
 That does no harm to a field that a record has had from the start: the node that sends a command
 fills in the default, so all entries in the log have the field."""
@@ -72,7 +72,7 @@ class Enum(Struct, frozen=True, array_like=True, tag='enum'):
     kind: str = 'enum'
 
     def has(self, value: str | int) -> bool:
-        """Return whether this type accepts a value that another program's type has accepted."""
+        """Return whether this type accepts a value that another version's type has accepted."""
         if self.kind == 'flag':
             known = 0
             for _, flag in self.members:
@@ -89,12 +89,12 @@ class Command(Struct, frozen=True, array_like=True):
 
 
 class Schema(Struct, frozen=True, omit_defaults=True):
-    """The content of a shape.
+    """A decoded schema.
 
     commands: by name.
-    state: for each part (a Python object) of the state, the record of its attributes; None if the
-        part writes its own snapshots. The key is the prefix of the part's commands, such as
-        'bank.', or '' if the part is the whole state.
+    state: for each component (a Python object) of the state, the record of its attributes; None if
+        the component writes its own snapshots. The key is the prefix of the component's commands,
+        such as 'bank.', or '' if the component is the whole state.
     types: the records and enums. Other types refer to them by position.
     """
 
@@ -103,11 +103,11 @@ class Schema(Struct, frozen=True, omit_defaults=True):
     types: tuple[Record | Enum, ...] = ()
 
     def encode(self) -> str:
-        """Return the JSON text. The caller has sorted the commands and the parts of the state."""
+        """Return the JSON text. The caller has sorted the commands and the state's components."""
         return msgspec.json.encode(self).decode()
 
     def key_of(self, type_: Any) -> str:
-        """Return the key of a type: unique among a union's members, and equal in all programs."""
+        """Return the key of a type: unique among a union's members, and equal in all versions."""
         if isinstance(type_, str):
             return type_
         if isinstance(type_, tuple):
@@ -120,13 +120,13 @@ class Schema(Struct, frozen=True, omit_defaults=True):
 
 @lru_cache(maxsize=64)
 def decode(text: str) -> Schema:
-    """Decode the JSON text of a shape. The text '' stands for an empty shape."""
+    """Decode the JSON text of a schema. The text '' stands for an empty schema."""
     if not text:
         return Schema({})
-    shape = msgspec.json.decode(text, type=Schema)
+    schema = msgspec.json.decode(text, type=Schema)
     commands = {
         name: Command(_freeze(command.parameters), _freeze(command.result))
-        for name, command in shape.commands.items()
+        for name, command in schema.commands.items()
     }
     types = tuple(
         Record(
@@ -136,9 +136,9 @@ def decode(text: str) -> Schema:
         )
         if isinstance(type_, Record)
         else type_
-        for type_ in shape.types
+        for type_ in schema.types
     )
-    return Schema(commands, shape.state, types)
+    return Schema(commands, schema.state, types)
 
 
 def _freeze(type_: Any) -> Any:

@@ -18,7 +18,7 @@ FOUNDED = (
         'every_node_founds_a_cluster',
         Edit(
             FOUNDING,
-            '    if founder == state.id:',
+            '    if first_id == state.id:',
             '    if True:',
         ),
         'only the node with the smallest id founds a cluster (docs/design.md §4)',
@@ -71,8 +71,8 @@ FOUNDED = (
         'founded_node_erases_its_data',
         Edit(
             FOUNDING,
-            '    return founding is not None and not founding.is_founded',
-            '    return founding is not None',
+            '    return mark is not None and not mark.is_founded',
+            '    return mark is not None',
         ),
         'a node of a founded cluster never erases its data by itself (docs/design.md §4)',
         0,
@@ -106,9 +106,7 @@ FOUNDED = (
     ),
     Mutant(
         'node_removed_before_the_founding_keeps_its_data',
-        Edit(
-            DEPARTURE, '    if founding is not None and not founding.is_founded:', '    if False:'
-        ),
+        Edit(DEPARTURE, '    if mark is not None and not mark.is_founded:', '    if False:'),
         'a node that is detached before its cluster was founded erases its data (design §4)',
         0,
         killed_by=(

@@ -46,7 +46,7 @@ NOTICED = (
         Edit(
             LEARNERS,
             '    if state.now - progress.last_reply_at >= limit:',
-            '    if progress.round is not None and state.now - progress.round.began_at >= 1:',
+            '    if progress.round is not None and state.now - progress.round.started_at >= 1:',
         ),
         'a learner that answers is not dropped (docs/design.md §4)',
         20,
@@ -137,7 +137,7 @@ LOST = (
         'promotes_before_they_caught_up',
         Edit(
             LEARNERS,
-            '    if state.now - progress.round.began_at < state.settings.election_timeout:',
+            '    if state.now - progress.round.started_at < state.settings.election_timeout:',
             '    if True:',
         ),
         'learners are promoted when they have caught up (thesis §4.2.1)',

@@ -166,9 +166,9 @@ MEMBERS = (
         'reset_keeps_the_incarnation',
         Edit(
             STATE,
-            '        self.incarnation = sha256(draw.encode()).hexdigest()[:16]',
+            '        self.incarnation = sha256(nonce.encode()).hexdigest()[:16]',
             "        self.incarnation = getattr(self, 'incarnation', '') "
-            'or sha256(draw.encode()).hexdigest()[:16]',
+            'or sha256(nonce.encode()).hexdigest()[:16]',
         ),
         'a reset draws a new incarnation (docs/design.md §4)',
         100,

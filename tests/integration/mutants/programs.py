@@ -60,7 +60,7 @@ IN_USE = (
         'program_in_use_can_lose_something',
         Edit(
             PROGRAM,
-            '            return None if find_missing(candidate, used) else candidate',
+            '            return None if find_missing(candidate, active) else candidate',
             '            return candidate',
         ),
         'a program that comes into use contains the one before (docs/design.md §4)',
@@ -71,8 +71,8 @@ IN_USE = (
         'branch_comes_into_use',
         Edit(
             PROGRAM,
-            '        if not any(find_missing(other, candidate) for other in programs):',
-            '        if not all(find_missing(other, candidate) for other in programs):',
+            '        if not any(find_missing(other, candidate) for other in versions):',
+            '        if not all(find_missing(other, candidate) for other in versions):',
         ),
         'what comes into use is contained in all programs (docs/design.md §4)',
         0,
@@ -124,8 +124,8 @@ IN_USE = (
         'solo_forgets_the_program',
         Edit(
             SOLO,
-            '    program = latest.change.program if latest.index else _own_version(state)',
-            '    program = _own_version(state)',
+            '    version = latest.change.program if latest.index else _own_version(state)',
+            '    version = _own_version(state)',
         ),
         'each configuration repeats the program of the one before (docs/design.md §4)',
         0,
@@ -135,8 +135,8 @@ IN_USE = (
         'restored_cluster_forgets_the_program',
         Edit(
             SOLO,
-            '    program = backup.program or _own_version(state)',
-            '    program = _own_version(state)',
+            '    version = backup.program or _own_version(state)',
+            '    version = _own_version(state)',
         ),
         'a restored cluster begins with the program of its backup (docs/design.md §4)',
         0,
@@ -146,8 +146,8 @@ IN_USE = (
         'cluster_begins_with_the_program_of_its_founder',
         Edit(
             'core/bootstrap.py',
-            '    return smallest(programs, None, programs[0].environment) if programs else None',
-            '    return smallest(programs[:1], None) if programs else None',
+            '    return smallest(versions, None, versions[0].environment) if versions else None',
+            '    return smallest(versions[:1], None) if versions else None',
         ),
         'a new cluster begins with the smallest program of its nodes (docs/design.md §4)',
         0,
@@ -257,7 +257,7 @@ IN_USE = (
         'defaults_can_change',
         Edit(
             SHAPES,
-            "                return f'the earlier default of {place}, {old.default}'",
+            "                return f'the earlier default of {where}, {old.default}'",
             "                return ''",
         ),
         'a program with another default for the same field does not contain the other one',
