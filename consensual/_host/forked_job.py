@@ -3,19 +3,19 @@
 `os.fork` takes about 30 ms with a million objects: the kernel copies only the page tables. A page
 of memory is copied when one of the two processes writes to it.
 
-Only a program that has passed `may_fork=True` is forked, because a fork is not invisible: the child
-runs the program's hooks for `os.register_at_fork`, destroys its copies of the `threading.local`
-values of all other threads, and keeps the program's files open.
+Only a process that has passed `may_fork=True` is forked, because a fork is not invisible: the child
+runs the application's hooks for `os.register_at_fork`, destroys its copies of the `threading.local`
+values of all other threads, and keeps the application's files open.
 
 Other threads may also hold locks at that moment, which are never released in the child. Therefore:
 
 - The job uses only Python code, `msgspec`, `zlib` and `hashlib`. The C library and Python renew the
   locks of `malloc`, `logging` and the import system. The job must import nothing: a module that
   another thread was importing would never be complete.
-- The child never uses the event loop or the storage, and ends by `os._exit`, which runs no code of
-  the program. It keeps inherited files open, because threads that a library starts again in the
-  child may use them (grpcio does that). It is killed when the parent ends.
-- Code of the program can still run and hang, such as a hook or `__eq__`. So the parent kills a
+- The child never uses the event loop or the storage, and ends by `os._exit`, which runs no
+  application code. It keeps inherited files open, because threads that a library starts again in
+  the child may use them (grpcio does that). It is killed when the parent ends.
+- Application code can still run and hang, such as a hook or `__eq__`. So the parent kills a
   child that is silent for too long.
 
 The child sends frames: `STARTED`, any number of `DATA`, then `COMPLETE` or `FAILED`. The parent
@@ -46,10 +46,10 @@ IS_SUPPORTED = sys.platform == 'linux'
 """Elsewhere, `os.fork` is missing, or libraries of the system do not work after it (macOS)."""
 
 START_TIMEOUT, SILENCE = 10, 300
-"""Seconds that the child may take for the program's fork hooks, and for one line of the state."""
+"""Seconds for the child to run the application's fork hooks, and to read one line of the state."""
 
 TICK = 1.0
-"""Seconds between two signs of life of a busy child, and between two checks of a silent one."""
+"""Seconds between two keep-alive frames of a busy child, and between two checks of a silent one."""
 
 END_WITH_PARENT = 1
 """`PR_SET_PDEATHSIG` of Linux: sends a signal when the thread that forked this process ends."""
@@ -59,7 +59,7 @@ NICENESS = 1
 child gets a third of a normal share of a busy CPU. Then `verify` times out, and the node needs
 twice its memory for minutes."""
 
-PIECE = 1 << 18
+CHUNK = 1 << 18
 """Bytes that are read at once."""
 
 HEADER = Struct('<BQ')
@@ -69,23 +69,23 @@ STARTED, DATA, COMPLETE, FAILED = range(4)
 """Kinds of frames. They contain the child's process id, output, nothing, and an error message."""
 
 Job = Callable[[Iterator[bytes]], Iterable[bytes]]
-"""Takes a state as lines of JSON (see `snapshot_codec`); yields a snapshot or digest in pieces."""
+"""Takes a state as lines of JSON (see `snapshot_codec`); yields a snapshot or digest in chunks."""
 
 
-class Copy(NamedTuple):
+class Capture(NamedTuple):
     """The output of a `Job`, such as the data of a snapshot or a digest, and its CRC-32."""
 
     data: bytes
     checksum: int
 
 
-def collect(pieces: Iterable[bytes]) -> Copy:
+def collect(chunks: Iterable[bytes]) -> Capture:
     """Join the output of a job."""
     result = BytesIO()
-    for piece in pieces:
-        result.write(piece)  # not `b''.join`, which would hold the GIL for long
+    for chunk in chunks:
+        result.write(chunk)  # not `b''.join`, which would hold the GIL for long
     data = result.getvalue()
-    return Copy(data, crc32(data))
+    return Capture(data, crc32(data))
 
 
 class ProcessEnded(SnapshotFailed):
@@ -93,8 +93,8 @@ class ProcessEnded(SnapshotFailed):
 
     def __init__(self, reason: str = 'perhaps for lack of memory') -> None:
         super().__init__(
-            f'the process that copied the state has ended early, {reason}. The next copy will be '
-            'made without such a process: try again'
+            f'the process that captured the state has ended early, {reason}. The next capture '
+            'will be made without such a process: try again'
         )
 
 
@@ -153,7 +153,7 @@ class ForkedJob:
         try:
             if self._child and os.waitpid(self._child, os.WNOHANG)[0]:
                 self._child = 0
-        except ChildProcessError:  # the program ignores or awaits all its children
+        except ChildProcessError:  # the application ignores or awaits all its children
             self._child = 0
         return bool(self._child)
 
@@ -197,7 +197,7 @@ class ForkedJob:
         # Count ticks, not the time: it also passes while both processes are suspended.
         for _ in range(round(timeout / TICK)):
             with suppress(TimeoutError):
-                if data := self._socket.recv(PIECE):
+                if data := self._socket.recv(CHUNK):
                     return data
                 raise ProcessEnded
             if has_ended:  # since before this `recv`, so nothing is left to read
@@ -205,7 +205,7 @@ class ForkedJob:
             with self._lock:
                 has_ended = self._is_wanted and not self._is_running()
         raise ProcessEnded(
-            f'because it made no progress for {timeout:g} s: code of the program hangs in it, such '
+            f'because it made no progress for {timeout:g} s: application code hangs in it, such '
             'as a hook for os.register_at_fork'
         )
 
@@ -220,14 +220,14 @@ def _run(prepare: Callable[[], None], job: Job, lines: Iterator[bytes], parent: 
                 signal.signal(number, signal.SIG_IGN)
         for number in signal.SIGINT, signal.SIGTERM:
             signal.signal(number, signal.SIG_DFL)
-        parent.settimeout(None)  # the program may have called `socket.setdefaulttimeout`
+        parent.settimeout(None)  # the application may have called `socket.setdefaulttimeout`
         _send(parent, STARTED, b'%d' % os.getpid())
         _end_output()
         os.nice(NICENESS)
         _prefer_as_victim()
         try:
-            for piece in job(_report_progress(lines, parent)):
-                _send(parent, DATA, piece)
+            for chunk in job(_report_progress(lines, parent)):
+                _send(parent, DATA, chunk)
         except Exception as error:  # noqa: BLE001 - raised to the caller, in the parent
             text = str(error) if isinstance(error, ConsensualError) else describe_error(error)
             _send(parent, FAILED, text[:4096].encode(errors='replace'))
@@ -238,7 +238,7 @@ def _run(prepare: Callable[[], None], job: Job, lines: Iterator[bytes], parent: 
 
 
 def _report_progress(lines: Iterator[bytes], parent: socket) -> Iterator[bytes]:
-    """Yield the lines, and send signs of life: a digest has no output until its end."""
+    """Yield the lines, and send keep-alive frames: a digest has no output until its end."""
     reported_at = monotonic()
     for line in lines:
         if (now := monotonic()) - reported_at > TICK:

@@ -1,6 +1,6 @@
 """Makes the text of log records safe, because it can contain values that clients have sent.
 
-Such a value must not begin a line of the log, control the terminal that shows it, or fill the disk.
+Such a value must not start a line of the log, control the terminal that shows it, or fill the disk.
 A filter on the logger ensures that for every record, so code that logs need not escape anything.
 Importing this module adds the filter to the loggers of the package; `consensual` does that.
 """
@@ -18,17 +18,17 @@ MESSAGE_LIMIT, TRACEBACK_LIMIT = 2000, 20_000
 """Maximum number of characters of a message and of a traceback, before characters are escaped."""
 
 FOLDER = str(Path(__file__).parents[1]) + os.sep
-"""The folder of this package. The `pathname` of each record that the package logs is in it."""
+"""The directory of this package. The `pathname` of each record that the package logs is in it."""
 
 
 def protect(logger: Any) -> None:
     """Add a filter to the logger, which applies `make_safe` to the records of this package.
 
-    A program may write to the same logger. Its own records stay as they are.
+    An application may write to the same logger. Its own records stay as they are.
     """
     while isinstance(logger, logging.LoggerAdapter):
         logger = logger.logger
-    if isinstance(logger, logging.Logger):  # programs may pass another object with its methods
+    if isinstance(logger, logging.Logger):  # applications may pass another object with its methods
         logger.addFilter(_make_own_record_safe)
 
 
@@ -52,7 +52,7 @@ def make_safe(record: logging.LogRecord) -> bool:
     """Make the message and the traceback of a record safe. A filter for loggers and handlers.
 
     The message becomes one line. The traceback keeps its lines, but indented, so that only records
-    begin at the first column. Returns True, so the record is logged in any case.
+    start at the first column. Returns True, so the record is logged in any case.
     """
     try:
         text = record.getMessage()

@@ -1,4 +1,4 @@
-"""Checks that a call runs on the event loop that an object, such as a node or client, lives on."""
+"""Checks that a call runs on the event loop that owns an object, such as a node or client."""
 
 from asyncio import get_running_loop
 from threading import get_ident
@@ -46,18 +46,18 @@ class OwningLoop:
         return self._process is not _process
 
 
-def wrong_loop_error(name: str, home: OwningLoop | None) -> WrongLoop:
+def wrong_loop_error(name: str, owner: OwningLoop | None) -> WrongLoop:
     """Return the error for a call that does not run on the event loop of a node.
 
     name: the node's id.
-    home: the node's event loop; None if the node has not started yet.
+    owner: the node's event loop; None if the node has not started yet.
     """
-    if home is not None and home.is_forked:
+    if owner is not None and owner.is_forked:
         return WrongLoop(
             f'{name} runs in another process, of which this one is a fork: use a BlockingClient or '
             'Client of consensual.http here'
         )
-    if home is not None and home.loop.is_closed():
+    if owner is not None and owner.loop.is_closed():
         return WrongLoop(
             f'{name} runs on another event loop, which was closed: run all calls on one event '
             'loop, or use BlockingCluster, whose calls work everywhere. To continue on this loop, '

@@ -1,4 +1,4 @@
-"""`LoopThread`: an event loop for programs that have none.
+"""`LoopThread`: an event loop for applications that have none.
 
 A thread that waits for the event loop can be interrupted at any moment, by a signal handler or by
 the garbage collector, which calls `__del__`. The code that interrupts it may raise an exception, or
@@ -100,7 +100,7 @@ class LoopThread:
         if is_finalizing():
             raise self._error(
                 f'the {self._owner} cannot be used while Python ends: use it before the end of the '
-                'program, or in a function for `atexit`'
+                'process, or in a function for `atexit`'
             )
 
     def run(self, call: Coroutine[Any, Any, Result]) -> Result:
@@ -133,7 +133,7 @@ class LoopThread:
         return self._error(f'the {self._owner} was closed during this call')
 
     def submit(self, call: Coroutine[Any, Any, Any]) -> None:
-        """Schedule a coroutine on the loop, and do not wait. It will begin unless this raises."""
+        """Schedule a coroutine on the loop, and do not wait. It will start unless this raises."""
         try:
             running = self._open_loop()
         except BaseException:
@@ -183,7 +183,7 @@ class LoopThread:
         return closing.result() if is_added else None
 
     def abandon(self) -> None:
-        """Refuse all further calls. Called in a forked process, where the thread does not exist."""
+        """Reject all further calls. Called in a forked process, where the thread does not exist."""
         self._opening = RLock()  # another thread may have held it
         if self._running is not None and not self._running.has_ended:
             self._running.is_forked = True
@@ -192,7 +192,7 @@ class LoopThread:
 class _RunningLoop:
     """An event loop in a thread, from its start to its end.
 
-    is_closing: whether it refuses calls.
+    is_closing: whether it rejects calls.
     has_ended: whether all calls have ended, and the loop is closed.
     is_forked: whether the thread runs in the parent of this process.
     waiting: the calls for which threads wait, by id. The end of the loop wakes them all.
@@ -206,8 +206,8 @@ class _RunningLoop:
         self._jobs = _Jobs()
         self._loop.set_default_executor(self._jobs)
         self._start_result: SimpleQueue[Exception | None] = SimpleQueue()
-        # Calls that the loop has not begun yet. Each is removed in one step, by the thread that
-        # begins it or refuses it.
+        # Calls that the loop has not started yet. Each is removed in one step, by the thread that
+        # starts it or rejects it.
         self._added: dict[int, Coroutine[Any, Any, Any]] = {}
         self._accepts_calls = True
         self._tasks: set[Task[Any]] = set()  # the event loop has only weak references to them
@@ -229,28 +229,28 @@ class _RunningLoop:
             raise failure
 
     def add(self, call: Coroutine[Any, Any, Any]) -> bool:
-        """Let the loop begin a call. Return False, and close the call, if the loop has ended."""
+        """Let the loop start a call. Return False, and close the call, if the loop has ended."""
         self._added[id(call)] = call
         with suppress(RuntimeError):  # the loop is closed
-            self._loop.call_soon_threadsafe(self._begin_unless_ending, id(call))
-        # While `_accepts_calls` is True, `_run` will still begin this call, at the latest when the
-        # loop ends. Otherwise take the call back. If it is gone, the loop has begun it already.
+            self._loop.call_soon_threadsafe(self._start_unless_ending, id(call))
+        # While `_accepts_calls` is True, `_run` will still start this call, at the latest when the
+        # loop ends. Otherwise take the call back. If it is gone, the loop has started it already.
         if self._accepts_calls or self._added.pop(id(call), None) is None:
             return True
         call.close()
         return False
 
-    def _begin_unless_ending(self, number: int) -> None:
+    def _start_unless_ending(self, number: int) -> None:
         # A task that is created during `_end_calls` could be cancelled before its first step, and
         # then never tell the thread that waits for it. So `add` takes such a call back.
         if self._accepts_calls:
-            self._begin(number)
+            self._start_call(number)
 
     def _stop_unless_ending(self) -> None:
         if self._accepts_calls:  # otherwise this would interrupt `_end_calls`
             self._loop.stop()
 
-    def _begin(self, number: int) -> None:
+    def _start_call(self, number: int) -> None:
         call = self._added.pop(number, None)
         if call is not None:
             task = self._loop.create_task(call)
@@ -271,7 +271,7 @@ class _RunningLoop:
             if other_calls := all_tasks() - {current_task()}:
                 await wait(other_calls, timeout=CLOSE_TIMEOUT)
             # Not `loop.shutdown_default_executor`: it would need another thread for this, and
-            # Python starts none when the program ends.
+            # Python starts none when the process ends.
             if jobs := [wrap_future(job) for job in [*self._jobs.unfinished]]:
                 await wait(jobs)
         finally:
@@ -307,7 +307,7 @@ class _RunningLoop:
             except RuntimeError as error:
                 failure = RuntimeError(
                     f'the {self._owner} cannot be opened while another event loop runs, because '
-                    'gevent has replaced the threads of this program by greenlets: let them share '
+                    'gevent has replaced the threads of this process by greenlets: let them share '
                     f'one {self._owner}'
                 )
                 failure.__cause__ = error
@@ -315,7 +315,7 @@ class _RunningLoop:
         self._accepts_calls = False
         try:
             for number in self._added.copy():
-                self._begin(number)
+                self._start_call(number)
             with suppress(SystemExit, KeyboardInterrupt):  # a call raised it
                 _end_calls(loop)
         finally:
@@ -329,7 +329,7 @@ class _RunningLoop:
 
 def _end_calls(loop: AbstractEventLoop) -> None:
     """Cancel the calls of other threads, which still wait if Ctrl-C has interrupted `close`."""
-    # Each call has to begin before it is cancelled, or the thread that waits for it would not wake.
+    # Each call has to start before it is cancelled, or the thread that waits for it would not wake.
     loop.run_until_complete(sleep(0))
     if unfinished := all_tasks(loop):
         for call in unfinished:

@@ -1,4 +1,8 @@
-"""Timeouts of many calls with a single timer of the event loop."""
+"""Schedules work on the event loop cheaply: timers, deadlines, and long work in slices.
+
+The timeouts of many calls share a single timer of the event loop. Long work runs in slices, between
+which heartbeats and other tasks can run.
+"""
 
 from asyncio import AbstractEventLoop, Future, Handle
 from collections.abc import Callable, Generator
@@ -72,7 +76,7 @@ class OpenCalls(dict[AnyCall, float]):
     on_expiry: called with each call that is not complete at its deadline. It must remove the call.
     paused_time: returns the total seconds so far that do not count towards timeouts.
 
-    Example: a call with a timeout of 5 s begins at 0, and there is a pause from 2 to 9. At 5, its
+    Example: a call with a timeout of 5 s starts at 0, and there is a pause from 2 to 9. At 5, its
     deadline moves by 3 s to 8; at 8, to 11; at 11, to 12. It expires at 12.
     """
 
@@ -112,7 +116,7 @@ class OpenCalls(dict[AnyCall, float]):
             self._timer.set(max(earliest, now + RESOLUTION))
 
 
-# Runs long work on the event loop in slices, between which heartbeats and other tasks can run.
+# Long work in slices.
 
 
 Result = TypeVar('Result')

@@ -1,9 +1,9 @@
 """Threads for jobs of the library itself, such as encoding a snapshot or resolving a host name.
 
-The default thread pool of asyncio belongs to the program. While it is full, jobs of a node would
-have to wait in it. And `asyncio.run` waits for its threads at the end, as the interpreter does for
-all pools of `concurrent.futures`. So one name server that does not answer could keep a process from
-ending. Use `loop.run_in_executor(own_threads, …)` instead of `asyncio.to_thread`.
+The default thread pool of asyncio belongs to the application. While it is full, jobs of a node
+would have to wait in it. And `asyncio.run` waits for its threads at the end, as the interpreter
+does for all pools of `concurrent.futures`. So one DNS server that does not respond could keep a
+process from ending. Use `loop.run_in_executor(own_threads, …)` instead of `asyncio.to_thread`.
 """
 
 from collections.abc import Callable, Mapping
@@ -30,7 +30,7 @@ class Threads(ThreadPoolExecutor):
     def submit(self, job: Callable[..., Result], /, *args: Any, **kwargs: Any) -> 'Future[Result]':
         """Start a job, and return the future of its result.
 
-        If the thread is refused, the future raises that error, usually a `RuntimeError`.
+        If the thread cannot be started, the future raises that error, usually a `RuntimeError`.
         """
         future: Future[Result] = Future()
         future.set_running_or_notify_cancel()

@@ -42,14 +42,14 @@ class Batches:
 
     def join(self) -> Any:
         """Return the whole value, as JSON types."""
-        parts = (decode_part(text) for text in self.texts if text is not STEP)
+        chunks = (decode_part(text) for text in self.texts if text is not STEP)
         if self.is_dict:
-            return {key: item for part in parts for key, item in part.items()}
-        return [item for part in parts for item in part]
+            return {key: item for chunk in chunks for key, item in chunk.items()}
+        return [item for chunk in chunks for item in chunk]
 
 
 def decode_part(text: bytes | LargeItem) -> Any:
-    """Return a part of `Batches` as a dict or list of JSON types."""
+    """Return a chunk of `Batches` as a dict or list of JSON types."""
     if isinstance(text, bytes):
         return _decode(text)
     return {_decode(text.key[:-1]): join(text.value)} if text.key else [join(text.value)]

@@ -35,7 +35,7 @@ class Sender(_Sender):
         """Pass a message of that kind to the node at that URL; return its reply.
 
         Raises `ReceiverUnavailable` if the node is not in `urls` or `nodes`, is stopped, or
-        refuses the message.
+        rejects the message.
         """
         if url not in self.urls:
             raise ReceiverUnavailable(f'{url} is not a known peer')
@@ -47,7 +47,7 @@ class Sender(_Sender):
         except NodeStopped as error:
             raise ReceiverUnavailable(f'the node at {url} is stopped') from error
         except ConsensualError as error:
-            raise ReceiverUnavailable(f'the node at {url} refused the message: {error}') from error
+            raise ReceiverUnavailable(f'the node at {url} rejected the message: {error}') from error
 
 
 class Receiver(_Receiver):
@@ -74,7 +74,7 @@ class Receiver(_Receiver):
         """Add the node to the dict, so that it receives messages.
 
         If the dict has a node with the same address whose event loop was closed, this node replaces
-        it. That gives a `ResourceWarning`, because the program forgot to stop the old node.
+        it. That gives a `ResourceWarning`, because the application forgot to stop the old node.
 
         Raises `RuntimeError` if the receiver is already running, and `OSError` if another receiver
         uses the address.

@@ -1,6 +1,7 @@
 """All exceptions that consensual raises, in one tree grouped by cause.
 
-A *processor* is the user's function that applies a command. An *action* is the name of a command.
+In the names, *processor* means command handler: the user's function that applies a command.
+*Action* means command name, *program* version, and *in use* active.
 
 ConsensualError
 ├── CallerError                     the call is wrong: nothing was done; correct the call
@@ -8,17 +9,17 @@ ConsensualError
 │   │   └── TooLarge                the command exceeds the size limit
 │   ├── InvalidAddress              the URL is not a valid node address
 │   ├── InvalidMessage              a message from another node is not valid
-│   ├── UnknownAction               the node has no processor with that name
-│   │   └── ProgramOutdated         the cluster uses something that this program does not have
+│   ├── UnknownAction               the node has no command handler with that name
+│   │   └── ProgramOutdated         the cluster uses something that this node's version lacks
 │   ├── UnknownQuery                the node has no query with that name
 │   ├── AlreadyMember               the node to attach, or to reset, is a member of a cluster
 │   ├── UnknownMember               the node to detach, or to lead, is not a member
-│   ├── WaitingInsideProcessor      a processor called its own node, which would deadlock
+│   ├── WaitingInsideProcessor      a command handler called its own node: a deadlock
 │   ├── SnapshotUnsupported         the state machine has no snapshot() and restore()
 │   ├── HistoryCompacted            the changes to watch are too old: read the keys again
 │   ├── NodeStopped                 the node is stopped: call start() first
 │   └── WrongLoop                   the node runs on another event loop
-├── ProcessorFailed                 the processor raised: this is the command's outcome
+├── ProcessorFailed                 the handler raised: this is the command's outcome
 ├── SnapshotFailed                  snapshot() raised, or JSON cannot represent its result
 ├── ClusterError                    the cluster could not do it: nothing was done; retry later
 │   ├── NoLeader                    no leader was found before the timeout
@@ -39,7 +40,7 @@ ConsensualError
 ├── StorageError                    the storage could not be used
 │   ├── StorageLocked               another node uses it
 │   ├── StorageMismatch             it contains the data of another node
-│   ├── StorageCorrupted            the stored data are damaged
+│   ├── StorageCorrupted            the stored data is damaged
 │   ├── StorageFull                 no space left for a write: the node stopped
 │   └── StorageFailed               a read or write failed
 └── InvariantViolated               an internal check failed: the node stopped to protect its data
@@ -71,14 +72,14 @@ class InvalidMessage(CallerError, ValueError):
 
 
 class UnknownAction(CallerError, LookupError):
-    """The node, or a voter with an earlier program, has no processor with that name."""
+    """The node, or a voter with an earlier version, has no command handler with that name."""
 
 
 class ProgramOutdated(UnknownAction):
-    """The cluster uses something that the program of this node does not have.
+    """The cluster uses something that the version of this node does not have.
 
-    The node did not start, stopped, or was not added. Its data are unchanged. Start the newest
-    version of the program that runs on any member. Earlier releases raised `UnknownAction`.
+    The node did not start, stopped, or was not added. Its data is unchanged. Start the newest
+    version of the application that runs on any member. Earlier releases raised `UnknownAction`.
     """
 
 
@@ -91,7 +92,7 @@ class AlreadyMember(CallerError):
 
 
 class WaitingInsideProcessor(CallerError, RuntimeError):
-    """A processor called a method of its own node that waits for that processor to return."""
+    """A command handler called a method of its own node that waits for that handler to return."""
 
 
 class SnapshotUnsupported(CallerError):
@@ -99,7 +100,7 @@ class SnapshotUnsupported(CallerError):
 
 
 class HistoryCompacted(CallerError):
-    """The changes after the revision at which a watch should begin are not available any more.
+    """The changes after the revision at which a watch should start are not available any more.
 
     Read the keys again, and watch them from the revision of that read on.
     """
@@ -117,7 +118,7 @@ class WrongLoop(CallerError, RuntimeError):
 
 
 class ProcessorFailed(ConsensualError):
-    """The processor raised an exception, which is the command's outcome on every node.
+    """The command handler raised an exception, which is the command's outcome on every node.
 
     The command counts as applied. If the exception was raised on this node, it is the `__cause__`
     of this error.
@@ -189,7 +190,7 @@ class AttachFailed(ClusterError):
 
 
 class NotInUse(ClusterError, UnknownAction):
-    """The command, or a new part of it, cannot be used yet: a member's program does not have it.
+    """The command, or a new part of it, cannot be used yet: a member's version does not have it.
 
     The message names that member. This error is also an `UnknownAction`, because earlier releases
     raised that error in this case.
@@ -219,7 +220,7 @@ class OutcomeUnknown(ConsensualError):
 class LockLost(ConsensualError):
     """A lock was not renewed in time.
 
-    The body of `async with` was cancelled, is over, or did not begin.
+    The body of `async with` was cancelled, is over, or did not start.
     """
 
 
@@ -234,8 +235,8 @@ class StorageLocked(StorageError):
 class StorageMismatch(StorageError):
     """The storage contains the data of another node. This node did not start.
 
-    The data are unchanged. The message names the node that owns them, and the shell command that
-    assigns them to this node.
+    The data is unchanged. The message names the node that owns it, and the shell command that
+    assigns it to this node.
     """
 
 

@@ -1,4 +1,4 @@
-"""Processors, the user's functions that apply commands, and their outcomes; see `Processor`."""
+"""Command handlers, the user's functions that apply commands, and outcomes; see `Processor`."""
 
 import inspect
 from asyncio import CancelledError
@@ -34,34 +34,34 @@ SUMMARY_LIMIT = 200
 def collect_processors(
     processors: Mapping[str, Processor] | None, state_machine: StateMachine | None
 ) -> dict[str, Processor]:
-    """Return all processors by action name, including those of the state machine.
+    """Return all handlers by command name, including those of the state machine.
 
-    Raises `InvalidParameters` for anything that is not a processor, and for a name used twice.
+    Raises `InvalidParameters` for anything that is not a handler, and for a name used twice.
     """
     if processors is not None and not isinstance(processors, Mapping):
         raise InvalidParameters(
-            f'invalid processors {processors!r}: pass a dict of functions by action name. Pass an '
+            f'invalid processors {processors!r}: pass a dict of functions by command name. Pass an '
             'object with `processors` and `reset()` as state_machine='
         )
-    actions = {} if processors is None else dict(processors)
-    machine_actions = {} if state_machine is None else getattr(state_machine, 'processors', None)
-    if not isinstance(machine_actions, Mapping):
+    handlers = {} if processors is None else dict(processors)
+    machine_handlers = {} if state_machine is None else getattr(state_machine, 'processors', None)
+    if not isinstance(machine_handlers, Mapping):
         raise InvalidParameters(
             f'invalid state machine {state_machine!r}: it needs `processors`, a dict of functions '
-            'by action name, and `reset()`'
+            'by command name, and `reset()`'
         )
-    for name, processor in machine_actions.items():
-        if name in actions:
+    for name, processor in machine_handlers.items():
+        if name in handlers:
             raise InvalidParameters(
                 f'duplicate action {name!r}: it is both in processors= and in the state machine'
             )
-        actions[name] = processor
-    for name, processor in actions.items():
+        handlers[name] = processor
+    for name, processor in handlers.items():
         if not isinstance(name, str) or not callable(processor):
             raise InvalidParameters(
                 f'invalid processor {processor!r} for action {name!r}: pass functions by name'
             )
-    return actions
+    return handlers
 
 
 def describe(
@@ -69,7 +69,7 @@ def describe(
     state_machine: StateMachine | None,
     changes: Collection[str],
 ) -> Program:
-    """Return what a node with these processors understands; see `core.versions`.
+    """Return what a node with these handlers understands; see `core.versions`.
 
     Raises `InvalidParameters` unless `changes` contains only non-empty, unreserved strings.
     """
@@ -93,7 +93,7 @@ def describe(
 # Without slots: `functools.wraps` then copies the options to a function that wraps the handler.
 @dataclass(frozen=True, eq=False)
 class CommandHandler:
-    """A processor with options. Pass it wherever a `Processor` is expected.
+    """A command handler with options. Pass it wherever a `Processor` is expected.
 
     function: applies the command.
     decode: decodes the parameters from JSON text; raises `ValueError` if it cannot. The default
@@ -103,8 +103,8 @@ class CommandHandler:
     size_limit: the maximum size of the command, in bytes.
     release: the protocol version that added a built-in command.
     complete: takes the parameters as JSON text, and returns them with all defaults filled in.
-    narrow: takes that text and the active schema. Returns the text as nodes with that schema read
-        it, or raises `NotInUse` if they cannot.
+    narrow: takes that text and the active schema. Returns the text downgraded, as nodes with that
+        schema read it, or raises `NotInUse` if they cannot.
     validate: takes new parameters as JSON text, and raises `ValueError` if they must not enter the
         log. It must reject all that `decode` rejects, which is the default.
 
@@ -146,7 +146,7 @@ _OPTIONS = 'decode', 'check', 'empty', 'size_limit', 'release', 'complete', 'nar
 
 
 def handler_of(processor: Processor) -> CommandHandler:
-    """Return a processor with its options. The attributes of a user's object remain the user's."""
+    """Return a handler with its options. The attributes of a user's object remain the user's."""
     if isinstance(processor, CommandHandler):
         return processor
     is_plain = inspect.isfunction(processor) or inspect.ismethod(processor)
@@ -156,25 +156,25 @@ def handler_of(processor: Processor) -> CommandHandler:
 
 
 def missing_handler(index: int, action: str) -> UnknownAction:
-    """Return the error that stops a node without a processor for a committed command."""
+    """Return the error that stops a node without a handler for a committed command."""
     return UnknownAction(
-        f'the node stopped at log entry {index}, because it has no processor for the command '
+        f'the node stopped at log entry {index}, because it has no handler for the command '
         f'{action!r}, and skipping it would make the replicas differ. Start it again '
-        'with all the processors that the other members have'
+        'with all the command handlers that the other members have'
     )
 
 
 def unknown_parameters(index: int, action: str, error: ValueError) -> UnknownAction:
     """Return the error that stops a node that cannot decode the parameters of a command."""
     return UnknownAction(
-        f'the node stopped at log entry {index}, because its program cannot decode the '
+        f'the node stopped at log entry {index}, because its application cannot decode the '
         f'parameters of {action!r}: {error}. Start it again with the newest version of '
-        'the program that runs on any member'
+        'the application that runs on any member'
     )
 
 
 def takes_context(processor: Processor) -> bool:
-    """Return whether a processor has a keyword-only parameter `context`."""
+    """Return whether a handler has a keyword-only parameter `context`."""
     try:
         parameter = inspect.signature(processor).parameters.get('context')
     except (TypeError, ValueError):  # a builtin without a signature
@@ -193,8 +193,8 @@ def admit(
 
     encode: converts `value` to JSON text. Pass `parameters.check` if `value` is such text already.
 
-    Raises `UnknownAction` if the node has no processor for `action`. Also raises the errors of the
-    processor's `check`, of `encode` and of `text_for_log`.
+    Raises `UnknownAction` if the node has no handler for `action`. Also raises the errors of the
+    handler's `check`, of `encode` and of `text_for_log`.
     """
     processor = processors.get(action) if isinstance(action, str) else None
     if processor is None:
@@ -210,12 +210,12 @@ def admit(
 
 
 def text_for_log(action: str, text: str, processor: Processor) -> str:
-    """Check that the processor can decode the parameters, and return their JSON text for the log.
+    """Check that the handler can decode the parameters, and return their JSON text for the log.
 
-    The processor's `empty` replaces `null`, which is what a caller without parameters sends.
-    Earlier releases refuse `null` for a command of `consensual.objects`.
+    The handler's `empty` replaces `null`, which is what a caller without parameters sends.
+    Earlier releases reject `null` for a command of `consensual.objects`.
 
-    Raises `InvalidParameters` if the processor cannot decode the parameters. In the log, they would
+    Raises `InvalidParameters` if the handler cannot decode the parameters. In the log, they would
     stop every node.
     """
     handler = handler_of(processor)
@@ -229,10 +229,10 @@ def text_for_log(action: str, text: str, processor: Processor) -> str:
 
 
 class HandlerCall:
-    """A call of a processor, during which `current_handler` is set to this object.
+    """A call of a handler, during which `current_handler` is set to this object.
 
-    is_active: True until the processor returns. A task that the processor creates inherits
-        `current_handler`, but may call the node once the processor has returned.
+    is_active: True until the handler returns. A task that the handler creates inherits
+        `current_handler`, but may call the node once the handler has returned.
     entry: the log entry of the command.
     index, changes: see `Context`.
     """
@@ -247,17 +247,17 @@ class HandlerCall:
 
 
 current_handler: ContextVar[HandlerCall | None] = ContextVar('current_handler', default=None)
-"""The call of a processor that the running code belongs to; None outside processors."""
+"""The call of a handler that the running code belongs to; None outside handlers."""
 
 
 def is_in_handler() -> bool:
-    """Return whether the running code belongs to a processor that has not returned yet."""
+    """Return whether the running code belongs to a handler that has not returned yet."""
     running = current_handler.get()
     return running is not None and running.is_active
 
 
 def forbid_in_handler(call: str) -> None:
-    """Raise `WaitingInsideProcessor` if called from a processor, where the call would deadlock.
+    """Raise `WaitingInsideProcessor` if called from a handler, where the call would deadlock.
 
     call: the name of the node's method that calls this, for the error text.
     """
@@ -269,14 +269,14 @@ def forbid_in_handler(call: str) -> None:
 
 
 class Outcome(Struct):
-    """The outcome of a command: the processor's result, or the error to raise to the caller."""
+    """The outcome of a command: the handler's result, or the error to raise to the caller."""
 
     value: Any
     error: ConsensualError | None = None
 
 
 def failure_of(action: str, error: BaseException) -> Outcome:
-    """Return the outcome of a command whose processor raised an exception.
+    """Return the outcome of a command whose handler raised an exception.
 
     Re-raises a `SystemExit` from a signal handler: it ends only this process, so is not an outcome.
     """
@@ -288,10 +288,10 @@ def failure_of(action: str, error: BaseException) -> Outcome:
 
 
 def summarise_failure(failure: ConsensualError) -> str:
-    """Return one short line for the log: what a processor raised, and where."""
+    """Return one short line for the log: what a handler raised, and where."""
     text = str(failure)
     text = text if len(text) <= SUMMARY_LIMIT else f'{text[:SUMMARY_LIMIT]}…'
-    text = escape(text)  # `log_text.protect` cannot make every logger escape its messages
+    text = escape(text)  # `logs.protect` cannot make every logger escape its messages
     trace = None if failure.__cause__ is None else failure.__cause__.__traceback__
     if trace is None:
         return text
@@ -301,9 +301,9 @@ def summarise_failure(failure: ConsensualError) -> str:
 
 
 def is_interruption(error: BaseException) -> bool:
-    """Return whether an exception in an asynchronous processor was not raised by the processor.
+    """Return whether an exception in an asynchronous handler was not raised by the handler.
 
-    That is so if the task is cancelled, or the program is interrupted or ends.
+    That is so if the task is cancelled, or the process is interrupted or ends.
     Then the command is half applied, and the node must stop. Any other exception is the command's
     outcome, because it is raised on every node. That includes `SystemExit`, unless a signal handler
     has called `sys.exit`, which happens on one node only.

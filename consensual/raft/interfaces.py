@@ -19,13 +19,14 @@ from consensual.raft.errors import ConsensualError
 Result = TypeVar('Result')
 
 Processor = Callable[..., Any]
-"""A function that applies a command: it takes the parameters and returns the command's result.
+"""A command handler: a function that takes a command's parameters and returns its result.
 
 It may be async. If it has a keyword-only parameter `context`, it also receives a `Context`. It
 must be deterministic, because every node runs it for itself.
 
-An exception is the command's outcome. But `InvariantViolated` from a processor that is not async
-stops the node. To give a processor options, such as its own decoder, wrap it in a `CommandHandler`.
+An exception is the command's outcome. But `InvariantViolated` from a command handler that is not
+async stops the node. To give a handler options, such as its own decoder, wrap it in a
+`CommandHandler`.
 """
 
 
@@ -36,7 +37,7 @@ class Context(Struct, frozen=True):
         the command's log entry, which can have several commands.
     term: the term of the log entry.
     time: seconds of the cluster's own clock, which never goes backwards. It is not a wall clock.
-    changes: the names of the changes in behaviour that all members have agreed on at this entry:
+    changes: the names of the feature flags that all members have agreed on at this entry:
         those from `changes` of `Node.from_url`, and this library's own, such as 'consensual 2'.
     """
 
@@ -49,7 +50,7 @@ class Context(Struct, frozen=True):
 class Sender(ABC):
     """Sends a node's messages to other nodes.
 
-    The node does not close it: the program that created it does, after the node has stopped.
+    The node does not close it: the application that created it does, after the node has stopped.
 
     urls: the nodes that this one may send to. The node assigns a new collection whenever one is
         added or removed.
@@ -145,9 +146,9 @@ class SnapshotStaging(Protocol):
     """Optional part of a `Storage`: stores large snapshots without delaying writes of the log."""
 
     def stage(self, data: bytes) -> Awaitable[None]:
-        """Store the data of a snapshot durably, before the write that refers to them.
+        """Store the data of a snapshot durably, before the write that refers to it.
 
-        Store them in pieces, so that calls of `write` can run in between. If that write comes, its
+        Store it in chunks, so that calls of `write` can run in between. If that write comes, its
         `snapshot.data` is the same `bytes` object, which need not be stored again. But it may never
         come. The node calls this method concurrently with `write`, for one snapshot at a time, and
         cancels it before `close`. After any exception, the node stops.
@@ -176,7 +177,7 @@ class StateMachine(Protocol):
 
     @property
     def processors(self) -> Mapping[str, Processor]:
-        """The processors by action name."""
+        """The command handlers by command name."""
 
     def reset(self) -> None:
         """Return to the initial state, before any command."""
@@ -228,13 +229,13 @@ class MachineHooks(Struct, frozen=True, kw_only=True):
 
     A record of its own, so that no attribute of a user's state machine is taken for a hook.
 
-    shape: its commands and its state, as `schema.compatibility` describes them. Empty for a
-        built-in machine, which changes only with the release.
-    use: takes the active `Program`, which is None for release 1, and the keyword `is_restoring`:
-        `restore` follows, so the present state does not matter. Called between two commands. What
-        it returns is awaited, unless it is None.
+    shape: the schema of its commands and its state, as `schema.compatibility` describes them. Empty
+        for a built-in machine, which changes only with the protocol version.
+    use: takes the active version (`Program`), which is None for protocol version 1, and the keyword
+        `is_restoring`: `restore` follows, so the present state does not matter. Called between two
+        commands. What it returns is awaited, unless it is None.
     view: returns the state like `snapshot`, but later commands may change it. Large values can be
-        split; see the module `batches`. `restore_in_steps` then gets such a value, too.
+        split; see the module `chunks`. `restore_in_steps` then gets such a value, too.
     environment: returns `Program.environment` for this process. Called at each start.
     """
 
@@ -258,8 +259,8 @@ EXPIRE = 'expire'
 class Expiring(Protocol):
     """Optional part of a `StateMachine`: lets the state change with time, without a caller.
 
-    The state machine must have a processor `expire` without parameters. It removes some or all of
-    what has expired at `Context.time`. The leader sends this command while something is due.
+    The state machine must have a command handler `expire` without parameters. It removes some or
+    all of what has expired at `Context.time`. The leader sends this command while something is due.
     """
 
     @property

@@ -54,13 +54,14 @@ Consistency = Literal['linearizable', 'local']
 class Node:
     """One replica of the state machine: a member of a cluster, or a node that can become one.
 
-    Create it with `from_url`. A *processor* is a function of yours that applies one kind of
-    command; its name is the *action*. Methods that "return None or error text" return None only
-    when the operation is complete: committed, and applied on this node.
+    Create it with `from_url`. A command handler (*processor*) is a function of yours that applies
+    one kind of command; the command name is the *action*. Methods that "return None or error text"
+    return None only when the operation is complete: committed, and applied on this node.
 
     A node that was never started starts when it is first used. A call on a node that was stopped
     raises `NodeStopped`, or the error that stopped the node. A call on another event loop raises
-    `WrongLoop`. A call inside a processor would deadlock, and raises `WaitingInsideProcessor`.
+    `WrongLoop`. A call inside a command handler would deadlock, and raises
+    `WaitingInsideProcessor`.
     """
 
     def __init__(  # noqa: PLR0913 - see from_url
@@ -93,7 +94,7 @@ class Node:
             self._address.id, self._make_run, loop=loop, logger=logger, on_end=self._watchers.end
         )
         self._applier = Applier(processors, state_machine, logger, self._lifecycle.fail)
-        self._applier.copies.configure(logger, may_fork=may_fork)
+        self._applier.captures.configure(logger, may_fork=may_fork)
         self._metrics_reporter = MetricsReporter(self._applier)
         self._operations = Operations(url, self._lifecycle, self._applier, settings)
         self._client_sessions = ClientSessions(self._address.id, self._lifecycle, self._applier)
@@ -124,7 +125,8 @@ class Node:
         url: the address at which other nodes reach this one. Its host and port are the id of the
             node; the host name is not resolved.
         sender: sends this node's messages to other nodes.
-        processors: functions by action name. Each takes a command's parameters, and may be async.
+        processors: command handlers by command name. Each takes a command's parameters, and may be
+            async.
         state_machine: an object with further `processors`. See `StateMachine`.
         storage: stores the log, term and vote. Default: in memory, lost when the process ends.
         heartbeat: seconds between two messages of a leader to each follower.
@@ -140,9 +142,11 @@ class Node:
         random: source of randomness, for reproducible tests. Use another seed for each node and
             each restart: a node that lost its data needs a new random id, or it could vote twice.
         recorder: records the run, for replay. See `consensual.testing.TraceRecorder`.
-        changes: names that you give to changes in what your commands do. Processors find a name in
-            `Context.changes` once all members have it. See docs/guides/state-machine.md.
-        hold: after an upgrade, keep new commands and changes off until `consensual upgrade` is run.
+        changes: feature flags, names that you give to changes in what your commands do. Command
+            handlers find a name in `Context.changes` once all members have it. See
+            docs/guides/state-machine.md.
+        hold: manual activation. After an upgrade, keep new commands and feature flags inactive
+            until `consensual upgrade` is run.
         may_fork: capture a large state in a forked process, on Linux. By default, calls on this
             node wait during a capture, which does not count towards their timeouts. Set it only
             if you know the whole process: the child destroys the `threading.local` values of other
@@ -153,7 +157,7 @@ class Node:
         from consensual.storage import MemoryStorage  # noqa: PLC0415 - storages import this package
 
         address = address_of(url)
-        actions = collect_processors(processors, state_machine)
+        handlers = collect_processors(processors, state_machine)
         members, program = peers_of(peers, address), describe(processors, state_machine, changes)
         settings = settings_of(
             heartbeat, election_timeout, snapshot_every, members, program, hold=hold
@@ -161,7 +165,7 @@ class Node:
         return cls(
             URL(url),
             sender=sender,
-            processors=actions,
+            processors=handlers,
             state_machine=state_machine,
             storage=MemoryStorage() if storage is None else check_storage(storage),
             recorder=recorder,
@@ -188,7 +192,7 @@ class Node:
 
     @property
     def processors(self) -> Mapping[str, Processor]:
-        """The processors by action name, including those of the state machine."""
+        """The command handlers by command name, including those of the state machine."""
         return self._processors
 
     @property
@@ -225,9 +229,9 @@ class Node:
     @property
     def status(self) -> NodeStatus:
         """The node's current role, term, leader, membership and log indexes."""
-        life, applier, differing = self._lifecycle, self._applier, self._operations.differing
+        lifecycle, applier, differing = self._lifecycle, self._applier, self._operations.differing
         return make_status(
-            self._url, self._address.id, life.state, applier, life.failure, differing
+            self._url, self._address.id, lifecycle.state, applier, lifecycle.failure, differing
         )
 
     @property
@@ -276,7 +280,7 @@ class Node:
 
         A leader first transfers leadership to another voter, which takes at most two election
         timeouts. Calls that are waiting fail: with `OutcomeUnknown` if their command may still be
-        applied, else with `NodeStopped`. A running processor is awaited, not cancelled. Does
+        applied, else with `NodeStopped`. A running command handler is awaited, not cancelled. Does
         nothing if the node is stopped.
 
         Raises `WrongLoop` if the node runs on another event loop that is still open.
@@ -292,7 +296,7 @@ class Node:
         await self.stop()
 
     def _make_run(self, loop: AbstractEventLoop) -> Run:
-        self._metrics_reporter.begin(None)
+        self._metrics_reporter.start(None)
         settings = self._settings
         if settings.program is not None:  # only now: the host may have set itself up meanwhile
             environment = self._applier.machine.hooks.environment()
@@ -359,17 +363,17 @@ class Node:
         return await as_text(self.execute(action, parameters, timeout=timeout))
 
     async def execute(self, action: str, parameters: Any = None, *, timeout: float = 5.0) -> Any:
-        """Apply a command once on every node; return the result of the processor on this node.
+        """Apply a command once on every node; return the result of its handler on this node.
 
-        action: the name of a processor.
-        parameters: the processor's argument: any JSON value, up to 1 MiB; or JSON text, as a
+        action: the command name.
+        parameters: the command handler's argument: any JSON value, up to 1 MiB; or JSON text, as a
             `msgspec.Raw`.
         timeout: seconds for which the command is retried, even if the leader changes.
 
         Raises `UnknownAction` and `InvalidParameters` if the call is wrong; `NoLeader`,
         `ClusterForming`, `Overloaded` and `NotMember` if the command was not applied and will not
-        be; `ProcessorFailed` if it was applied and the processor raised; `OutcomeUnknown` if it may
-        have been applied, or may be applied later.
+        be; `ProcessorFailed` if it was applied and the command handler raised; `OutcomeUnknown` if
+        it may have been applied, or may be applied later.
         """
         run = await self._lifecycle.running()
         forbid_in_handler('execute')
@@ -406,8 +410,8 @@ class Node:
         name: the name of the query.
         parameters: the query's argument. It is passed on unchanged, not encoded as JSON.
         consistency: 'linearizable' waits as `ensure_linearizable` does. 'local' reads this node's
-            current state, which may be out of date, or half changed by an async processor that has
-            not returned yet.
+            current state, which may be out of date, or half changed by an async command handler
+            that has not returned yet.
         timeout: seconds to wait for a linearizable read.
 
         Raises `UnknownQuery`, `InvalidParameters`, the errors of `ensure_linearizable`, and any
@@ -420,7 +424,8 @@ class Node:
             )
         if consistency == 'linearizable':
             resets = await self._client_sessions.begin_read(timeout)
-            # An async processor may have changed half of the state by now: wait until it returns.
+            # An async command handler may have changed half of the state by now: wait until it
+            # returns.
             read = self._client_sessions.between_commands
             result = await read(lambda: queries[name](parameters), resets)
         elif consistency == 'local':
@@ -443,9 +448,9 @@ class Node:
         """Leave the current cluster, if any, and lead a new cluster of one.
 
         Returns None or error text. The node keeps its log and state. The other members are not
-        asked: they continue without this node if they still have a majority. The two clusters
-        then have different histories and cannot be merged, so use this only for the first node of
-        a new cluster, or on one survivor of a cluster that has lost its majority for good.
+        consulted: they continue without this node if they still have a majority. The two clusters
+        then have different histories and cannot be merged, so use this only for the first node of a
+        new cluster, or on one survivor of a cluster that has lost its majority for good.
         """
         return await as_text(self._operations.solo())
 

@@ -1,7 +1,7 @@
 """Encodes and checks the parameters of commands.
 
 The node that a command is passed to encodes the parameters as JSON text, once. Every node decodes
-this text for itself, so a processor can change the decoded values without affecting other nodes.
+this text for itself, so a handler can change the decoded values without affecting other nodes.
 """
 
 from typing import Any
@@ -11,7 +11,7 @@ import msgspec
 from consensual.raft.errors import InvalidParameters, TooLarge
 
 SIZE_LIMIT = 1 << 20
-"""Maximum size of a command: bytes of its parameters plus characters of its action's name."""
+"""Maximum size of a command: bytes of its parameters plus characters of its name."""
 
 DEPTH_LIMIT = 100
 """Maximum number of arrays and objects inside each other."""
@@ -25,7 +25,7 @@ _SQUARE = bytes.maketrans(b'{}', b'[]')
 
 
 class CheckedText(bytes):
-    """Parameters as JSON text that is known to fit the parameter types of its processor.
+    """Parameters as JSON text that is known to fit the parameter types of its handler.
 
     The text has all fields, so no node fills in a default. Only size and depth remain to check.
     """
@@ -54,7 +54,7 @@ def encode(action: str, parameters: Any, size_limit: int = SIZE_LIMIT) -> str:
             f'invalid parameters of {action!r}: JSON cannot represent them: {error}'
         ) from error
     # The encoder accepts some values that JSON does not have, and replaces them without an error: a
-    # set by an array, the key 1 by '1'. Processors would get other values than the caller passed.
+    # set by an array, the key 1 by '1'. Handlers would get other values than the caller passed.
     # `!=` is also true for tuples, which `check_round_trip` accepts.
     if decoded != parameters and type(parameters) is not msgspec.Raw:
         check_round_trip(parameters, decoded, f'the parameters of {action!r}: value')
@@ -82,7 +82,7 @@ def _check_bounds(action: str, data: bytes, size_limit: int) -> None:
     if len(data) > limit:
         raise TooLarge(
             f'parameters of {action!r} are too large: {len(data)} bytes, and the limit is {limit} '
-            f'({size_limit / (1 << 20):.3g} MiB less the name of the action); store large values '
+            f'({size_limit / (1 << 20):.3g} MiB less the command name); store large values '
             'outside the cluster, and pass only their file names or URLs'
         )
     if data.count(b'[') + data.count(b'{') > DEPTH_LIMIT and _is_too_deep(data):

@@ -1,7 +1,7 @@
 """The driver runs the Raft core on an asyncio event loop. It contains no rule of Raft.
 
 Start with `runtime`, which processes events and carries out the core's effects. `lifecycle` starts
-and stops it; the time in between is a *run*. `base` makes commands, reads and membership
-changes wait for the leader. `applier` applies committed commands to the state machine.
-docs/design.md §3 has a picture of all parts.
+and stops it; the time in between is a *run*. `requests` makes commands, reads and membership
+changes wait for the leader. `apply` applies committed commands to the state machine. `background`
+has what a node does by itself. docs/design.md §3 has a picture of all components.
 """

@@ -10,7 +10,7 @@
 5. The storage is closed. All loops over `Node.watch` end.
 
 See `RaftRuntime.stop` for the details of steps 2 to 5. An error that stops the node causes the same
-steps, but without step 1, and no further write begins.
+steps, but without step 1, and no further write starts.
 """
 
 import logging
@@ -37,7 +37,7 @@ from consensual.raft.errors import ConsensualError, NodeStopped, WrongLoop
 
 
 class Run:
-    """The parts of a node that are created by each start and discarded by the next stop."""
+    """The components of a node that are created by each start and discarded by the next stop."""
 
     def __init__(self, runtime: RaftRuntime) -> None:
         self.owning_loop = OwningLoop()
@@ -53,8 +53,8 @@ class Run:
         self.upgrades = Upgrades(runtime, reports, self.verifier, self.membership_requests)
         runtime.make_report = reports.encode
         runtime.applier.session_limit = runtime.settings.session_limit
-        # Parts that add or count commands come before `command_requests`, which sends them.
-        runtime.parts = runtime.applier.parts = (
+        # Components that add or count commands come before `command_requests`, which sends them.
+        runtime.components = runtime.applier.components = (
             self.verifier,
             Divergence(runtime, reports, self.verifier, self.snapshotter),
             ExpiryRequests(runtime, commands),
@@ -72,7 +72,7 @@ class Lifecycle:
     """Starts and stops the runs of one node, at most one at a time.
 
     name: the node's id, for error texts.
-    make_run: creates the parts of a run on an event loop.
+    make_run: creates the components of a run on an event loop.
     loop: the event loop to run on; None for the loop that is running at each start.
     on_end: called after each run.
     run: the current run; None until it has loaded its data, and after it has ended.
@@ -167,7 +167,7 @@ class Lifecycle:
                 if not task.cancelled():
                     task.result()
             # Look again: a `start` that was called before this `stop` may have waited for the same
-            # shutdown, and has begun another run.
+            # shutdown, and has started another run.
         if self._stopped_by is None:
             self._stopped_by = self._stopped_error()
 
@@ -196,7 +196,7 @@ class Lifecycle:
 
     async def _start_run(self, loop: AbstractEventLoop) -> None:
         run = self._make_run(loop)
-        run.backlog_reporter.begin()
+        run.backlog_reporter.start()
         try:
             await run.runtime.start()
         except BaseException:
@@ -210,7 +210,7 @@ class Lifecycle:
             self._start_task = None
 
     def _check_started(self, task: 'Task[None]') -> None:
-        """Allow another start if this one was cancelled before `_start_run` began."""
+        """Allow another start if this one was cancelled before `_start_run` started."""
         _retrieve_exception(task)
         if self._start_task is task:
             self._start_task, self.loop = None, self._given_loop

@@ -149,7 +149,7 @@ class MetricsReporter(Component):
         state: the state of the Raft core; None if the node is not running.
         """
         if not self.observers:
-            self.begin(state)
+            self.start(state)
         self.observers.append(observer)
 
         def unregister() -> None:
@@ -158,7 +158,7 @@ class MetricsReporter(Component):
 
         return unregister
 
-    def begin(self, state: State | None) -> None:
+    def start(self, state: State | None) -> None:
         """Report only what happens after `state`, which is None if the node is about to start."""
         self._term = None if state is None else state.current_term
         self._last_index = 0 if state is None else state.log.last_index

@@ -1,6 +1,6 @@
 """Operations for administrators: membership, leadership transfer, snapshots, backups, reset.
 
-See `membership` for how changes are requested from the leader.
+See `requests.membership` for how changes are requested from the leader.
 """
 
 from collections.abc import Awaitable, Collection, Coroutine
@@ -75,7 +75,7 @@ class Operations:
 
         Raises `InvalidParameters`, `InvalidAddress`, `AlreadyMember`, `NodeUnreachable`,
         `NodeNotEmpty`, `AttachFailed`, `MembershipChangeInProgress`, `NoLeader`, `NotMember`,
-        and `OutcomeUnknown` if the change may have begun but was not seen completed.
+        and `OutcomeUnknown` if the change may have started but was not seen completed.
         """
         await self._change(urls, timeout, is_attaching=True)
 
@@ -88,15 +88,15 @@ class Operations:
 
         Raises `InvalidParameters`, `InvalidAddress`, `UnknownMember`, `NodeUnreachable`,
         `MembershipChangeInProgress`, `NoLeader`, `NotMember`, and `OutcomeUnknown` if the change
-        may have begun but was not seen completed.
+        may have started but was not seen completed.
         """
         await self._change(urls, timeout, is_attaching=False)
 
     async def detach(self) -> None:
         """Leave the cluster, or erase the data of a node that has left. See `Node.detach`."""
         state = (await self._running('detach')).runtime.state
-        # A node whose data are out of date waits until its cluster adds it again. Meanwhile it is
-        # detached, but may have the last copy of the data, which must not be erased by accident.
+        # A node whose data is out of date waits until its cluster adds it again. Meanwhile it is
+        # detached, but may have the last replica of the data, which must not be erased by accident.
         # For such a node, `leave` raises an error with instructions.
         if state.is_attached or state.awaits_readmission:
             await self.leave()
@@ -118,14 +118,14 @@ class Operations:
         state = run.runtime.state
         if state.awaits_readmission:
             raise NotMember(
-                f'{state.id} cannot leave: its data are out of date, and it waits for its cluster '
+                f'{state.id} cannot leave: its data is out of date, and it waits for its cluster '
                 'to add it again. To stop that, call detach_nodes() with its URL on a member. If '
-                'that cluster was replaced by solo(), erase these data: consensual detach --reset '
+                'that cluster was replaced by solo(), erase this data: consensual detach --reset '
                 f'--node {self._url}'
             )
         if not state.is_attached:
             raise UnknownMember(
-                f'{state.id} is not a member of a cluster, so it cannot leave; its data are kept'
+                f'{state.id} is not a member of a cluster, so it cannot leave; its data is kept'
             )
         learners = ', '.join(member.id for member in state.configuration.learners)
         if learners and state.configuration.all_voters == (state.me,):
@@ -142,7 +142,7 @@ class Operations:
         """Erase all data of a detached node, so that it can be attached to any cluster.
 
         Raises `AlreadyMember` if the node is a member of a cluster; nothing is erased then. Raises
-        `OutcomeUnknown` if the reset has begun but was not seen completed.
+        `OutcomeUnknown` if the reset has started but was not seen completed.
         """
         run = await self._running('reset')
         state = run.runtime.state
@@ -153,7 +153,7 @@ class Operations:
 
     async def _until_reset(self, run: Run) -> None:
         await run.runtime.until_durable()
-        # The state machine is reset only after the running processor has returned.
+        # The state machine is reset only after the running handler has returned.
         await self._applier.call_between_commands(lambda: None)
         await run.runtime.until_durable()  # raises if the state machine could not be reset
 
@@ -183,13 +183,13 @@ class Operations:
         return {url: for_users(report) for url, report in reports.items()}
 
     async def upgrade(self, *, timeout: float = CHANGE_TIMEOUT) -> str:
-        """Let the cluster use what the programs of all members have; return a description of that.
+        """Activate what the versions of all members have; return a description of that.
 
-        First this compares the members' states. Afterwards no node can go back to an older program.
+        First this compares the members' states. Afterwards no node can go back to an older version.
 
         timeout: seconds.
 
-        Raises `NotInUse` if the programs or the states of the members do not fit together,
+        Raises `NotInUse` if the versions or the states of the members do not fit together,
         `NodeUnreachable` if a member does not reply, `NoLeader`, `NotMember` and `OutcomeUnknown`.
         """
         run = await self._running('upgrade')
@@ -212,14 +212,14 @@ class Operations:
         return await run.snapshotter.back_up()
 
     async def restore(self, backup: Stored) -> None:
-        """Lead a new cluster of one, which begins with a backup. This node must be empty.
+        """Lead a new cluster of one, which starts with a backup. This node must be empty.
 
         backup: from `back_up`, or from `storage.backup.read_backup`.
 
         Raises `NodeNotEmpty` if the node has data, `SnapshotUnsupported` if its state machine has
         no `restore()`, `InvalidParameters` if `backup` has log entries or no snapshot,
-        `ProgramOutdated` if the node's program does not understand the backup, and
-        `OutcomeUnknown` if the restore has begun but was not seen completed.
+        `ProgramOutdated` if the node's version does not understand the backup, and
+        `OutcomeUnknown` if the restore has started but was not seen completed.
         """
         run = await self._running('restore')
         snapshot = backup.snapshot
@@ -245,15 +245,15 @@ class Operations:
 
     @property
     def may_fork(self) -> bool:
-        """Whether a large state is copied in a forked process, so that commands go on."""
-        return self._applier.copies.may_fork
+        """Whether a large state is captured in a forked process, so that commands go on."""
+        return self._applier.captures.may_fork
 
     async def verify(
         self, *, timeout: float = VERIFICATION_TIMEOUT, only_small: bool = False
     ) -> Verification:
         """Compare the states of all members. See `Node.verify`.
 
-        only_small: a member whose state takes over 10 ms to copy is reported as unverified.
+        only_small: a member whose state takes over 10 ms to capture is reported as unverified.
         """
         run = await self._running('verify')
         return await run.verifier.verify(check_timeout(timeout), only_small=only_small)
@@ -271,7 +271,7 @@ class Operations:
         return () if verification is None else verification.differing
 
     async def _running(self, call: str) -> Run:
-        """Return the parts of the running node. Raise if a processor calls, which would deadlock.
+        """Return the current run. Raise if a command handler calls, which would deadlock.
 
         call: the name of the operation, for the error text.
         """
@@ -293,7 +293,7 @@ class Operations:
 
 
 async def _await_completion(completion: Awaitable[None], name: str) -> None:
-    """Wait until an operation that has begun is complete.
+    """Wait until an operation that has started is complete.
 
     Raises `OutcomeUnknown` instead of any other `ConsensualError`, because the operation may still
     take effect.
@@ -301,7 +301,7 @@ async def _await_completion(completion: Awaitable[None], name: str) -> None:
     try:
         await completion
     except ConsensualError as error:
-        raise OutcomeUnknown(f'{name} has begun, and may or may not complete: {error}') from error
+        raise OutcomeUnknown(f'{name} has started, and may or may not complete: {error}') from error
 
 
 async def as_text(call: Coroutine[Any, Any, Any]) -> str | None:

@@ -2,6 +2,9 @@
 
 Each request has its own timeout. Its callback is called once, with the reply or None, unless the
 node stops before that.
+
+A peer whose replies arrive only after the timeout looks like one that does not reply. The reason
+may be a long distance, which needs a longer heartbeat. `LateReplies` warns about such peers.
 """
 
 import logging
@@ -37,12 +40,6 @@ from consensual.raft.core.state import Settings
 from consensual.raft.errors import ConsensualError, InvalidMessage
 from consensual.raft.interfaces import DirectSender, Sender, is_being_cancelled
 from consensual.raft.validation import url_of
-
-# Warns about peers whose replies arrive only after the timeout.
-#
-# Such a peer looks like one that does not reply. The reason may be a long distance, which needs a
-# longer heartbeat.
-
 
 WARNING_INTERVAL = 60.0
 """Seconds until a warning about the same peer is repeated."""
@@ -113,9 +110,6 @@ class _Watched(Struct):
     call: object
     cancel: Callable[[], object]
     timed_out_at: float
-
-
-# Sends requests to peers through the Sender. Does not interpret requests or replies.
 
 
 MAX_CALLS_PER_PEER = 256
@@ -215,17 +209,17 @@ class PeerClient:
             call.is_late = True
             call.timer = self._loop.call_later(seconds, self._expire, call, cancel)
             return
-        if isinstance(call.request, (Discover, RequestPreVote)):  # small, and answered at once
+        if isinstance(call.request, (Discover, RequestPreVote)):  # small, and replied to at once
             self._late_replies.watch(call.request.route.receiver, call, cancel)
         else:
             cancel()
-        self._answer(call, None)
+        self._complete(call, None)
 
     def _lateness_of(self, request: Request) -> float:
         """Return how many seconds after the timeout the reply to a request is still awaited.
 
         A slow link needs that long for a large message. If the message was sent again instead, the
-        link would be busy with copies of it.
+        link would be busy with duplicates of it.
         """
         match request:
             case AppendEntries(entries=entries):
@@ -250,7 +244,7 @@ class PeerClient:
                 raise
             # A bug in a transport must not stop the node: there is just no reply.
             self._logger.exception('the sender failed to send a message to %s', call.url)
-            return self._answer(call, None)
+            return self._complete(call, None)
         return self._handle_reply(call, decode_reply, reply)
 
     def _handle_reply(
@@ -268,9 +262,9 @@ class PeerClient:
                 self.failures.pop(call.request.route.receiver, None)
             except InvalidMessage as error:
                 self._logger.warning('invalid reply from %s: %s', call.url, error)
-        self._answer(call, reply)
+        self._complete(call, reply)
 
-    def _answer(self, call: '_Call', reply: Reply | None) -> None:
+    def _complete(self, call: '_Call', reply: Reply | None) -> None:
         """Call the callback, unless it was called already or the node stops."""
         if call.timer is not None:
             call.timer.cancel()

@@ -21,7 +21,7 @@ class InitialState(Struct, frozen=True):
     The core is deterministic: the same initial state and events produce the same effects.
 
     seed: the seed of the core's random numbers.
-    stored: the data that were loaded from the storage; None for a new node.
+    stored: the data that was loaded from the storage; None for a new node.
     now: the time of the node's event loop, in seconds.
     """
 

@@ -1,6 +1,7 @@
 """What each member of a cluster reports about itself. Any member can collect the reports.
 
-They show an operator the whole cluster. No rule of Raft depends on them.
+They show an operator the whole cluster. No rule of Raft depends on them. A node counts its commands
+and commits for its report only while reports are requested.
 """
 
 from asyncio import AbstractEventLoop, Future, wait
@@ -22,9 +23,6 @@ from consensual.raft.driver.metrics import measure_node
 from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.driver.status import make_status
 from consensual.raft.interfaces import Observer
-
-# Counts the commands and commits of a node for its `MemberReport`, while reports are requested.
-
 
 IDLE_TIME = 15.0
 """Seconds without a call of `read` after which nothing is counted any more."""
@@ -61,7 +59,7 @@ class ActivityCounter:
         self._commit_seconds = 0.0
 
     def read(self) -> Activity:
-        """Return the counts. Begin to count if this is the first call for some time."""
+        """Return the counts. Start to count if this is the first call for some time."""
         self._read_at = self._loop.time()
         if self._unregister is None:
             self._unregister = self._observe(self)
@@ -95,9 +93,6 @@ class ActivityCounter:
         """Do nothing: the status shows snapshots."""
 
 
-# What each member of a cluster reports about itself. Any member can collect the reports.
-
-
 class StateDigest(Struct, frozen=True):
     """The digest of a member's state, or why there is none. Both are '' while it is computed.
 
@@ -126,10 +121,10 @@ class Verification(Struct, frozen=True):
 
     index: the states after this log entry were compared.
     agreeing: the members with the state that a majority of all members has. If all members that
-        have answered have the same state, these members, even if they are not a majority.
+        have replied have the same state, these members, even if they are not a majority.
     differing: the members with another state. If states differ and none has a majority, all members
-        that have answered: then it is not known which copy is right.
-    unverified: the members that have not answered.
+        that have replied: then it is not known which replica is right.
+    unverified: the members that have not replied.
     """
 
     index: int
@@ -169,9 +164,9 @@ class Verification(Struct, frozen=True):
             return ''
         cause = 'A command is not deterministic. Correct it first, or the states will differ again.'
         if not self.agreeing:
-            return f'{cause} Then choose one copy, and restore it on all members: see {_GUIDE}'
+            return f'{cause} Then choose one replica, and restore it on all members: see {_GUIDE}'
         return (
-            f'{cause} Then replace the copy of {_join(self.differing)}, one member after the '
+            f'{cause} Then replace the replica of {_join(self.differing)}, one member after the '
             f'other, and never one of the majority: see {_GUIDE}'
         )
 
@@ -193,9 +188,10 @@ class MemberReport(Struct, frozen=True):
     verification: the fields of the latest `Verification`, if this member has started it.
     activity: the fields of its `Activity`: running totals, to be compared with an earlier report.
     memory: bytes of memory that its process uses; None if the system does not tell (not Linux).
-    program: its release, commands and state; see `core.versions`. None for release 1 of consensual.
+    program: its version (protocol version, schema, feature flags); see `core.versions`. None for
+        protocol version 1.
     age: seconds since it was started.
-    is_held: it was started with `hold`: a new program comes into use only at an operator's request.
+    is_held: it was started with `hold`: a new version is activated only at an operator's request.
     disk_used, disk_free: bytes that its storage uses, and that are free on the same disk; None if
         the storage does not tell.
     """
@@ -219,7 +215,7 @@ def for_users(report: MemberReport) -> MemberReport:
     """Return a member's report with the indexes of `NodeStatus`, instead of those of entries."""
     status = {**report.status}
     for name in 'last', 'commit', 'applied', 'snapshot':
-        if f'{name}_count' in status:  # release 1 has no batches, and no counts
+        if f'{name}_count' in status:  # protocol version 1 has no batches, and no counts
             status[f'{name}_index'] = status[f'{name}_count']
     status.pop('snapshot_count', None)
     return replace(report, status=status)
@@ -228,7 +224,7 @@ def for_users(report: MemberReport) -> MemberReport:
 class MemberReports:
     """Makes this node's own report, and collects the reports of all members.
 
-    digests, verification: parts of this node's own report, which `Verifier` sets.
+    digests, verification: fields of this node's own report, which `Verifier` sets.
     latest, rounds: the reports that were collected last, and the number of collections so far.
     """
 

@@ -3,7 +3,8 @@
 The events that arrive in one iteration of the event loop are processed together, in one turn. So
 100 commands can cause one write, one fsync and one message per peer. A turn (`_turn`):
 
-1. The other parts of the driver (see `Component`) send requests for waiting calls, or add events.
+1. The other components of the driver (see `Component`) send requests for waiting calls, or add
+   events.
 2. The core processes all events.
 3. Messages are sent, then a write is started. Replies that depend on it wait until it is durable.
 4. Committed entries are applied to the state machine.
@@ -69,17 +70,18 @@ class RaftRuntime:
     state: the state of the Raft core; set by `start`. Do not modify it.
     recovered_index: the entries up to this one were loaded from the storage, so they are from
         before this start. It decreases if a leader replaces some of them, or the log is erased.
-    parts: the other parts of the driver, called in each turn. Must be set before the start.
+    components: the other components of the driver, called in each turn. Must be set before the
+        start.
     make_report: returns this node's `MemberReport` as JSON text. Must be set before the start.
     on_change: called after a turn that changed role, term, leader or membership.
     on_failure: called once, if an error stops the node.
     """
 
     state: State
-    parts: Sequence[Component]
+    components: Sequence[Component]
     make_report: Callable[[], str]
 
-    def __init__(  # noqa: PLR0913 - the node's parts meet here
+    def __init__(  # noqa: PLR0913 - the node's components meet here
         self,
         address: Address,
         *,
@@ -152,7 +154,7 @@ class RaftRuntime:
         self.schedule()
 
     def _check_stored(self, stored: Stored) -> Stored | None:
-        """Return the data if they are this node's; None for an empty storage of another node."""
+        """Return the data if it is this node's; None for an empty storage of another node."""
         me = self.address
         owner = stored.hard_state.node_id or me.id  # '' if the storage does not name its owner
         if owner != me.id and not stored.is_empty:
@@ -212,9 +214,9 @@ class RaftRuntime:
         skip entry 12, although another entry may have that index by then.
         """
         durable = self.state.durability.durable_index
-        if durable < self.applier.begun_index:
+        if durable < self.applier.started_index:
             self.applier.set_fatal_error(
-                f'{self.address.id} applied entries up to {self.applier.begun_index}, '
+                f'{self.address.id} applied entries up to {self.applier.started_index}, '
                 f'but its storage has them only up to {durable}'
             )
 
@@ -271,8 +273,8 @@ class RaftRuntime:
         for _, future in self._until_durable:
             if not future.done():
                 future.set_exception(error)
-        for part in self.parts:  # last: it cancels the retries of refused calls
-            part.handle_stop(error)
+        for component in self.components:  # last: it cancels the retries of rejected calls
+            component.handle_stop(error)
 
     # Events.
 
@@ -301,7 +303,7 @@ class RaftRuntime:
         self.schedule()
 
     def step_immediately(self, event: Event) -> None:
-        """Process an event and run a turn now. Raises the core's error if it refuses the event."""
+        """Process an event and run a turn now. Raises the core's error if it rejects the event."""
         self.raise_if_stopped()
         try:
             self._raft.step(event, self.loop.time())
@@ -324,11 +326,11 @@ class RaftRuntime:
         self.raise_if_stopped()
         future: Future[Reply] = self.loop.create_future()
 
-        def answer(reply: Reply) -> None:
+        def set_reply(reply: Reply) -> None:
             if not future.done():
                 future.set_result(reply)
 
-        self._handle_request(request, answer)
+        self._handle_request(request, set_reply)
         return message_codec.encode(await future)
 
     def receive_directly(self, kind: int, data: bytes, on_reply: Callable[[bytes], None]) -> None:
@@ -342,9 +344,11 @@ class RaftRuntime:
         )
 
     def _handle_request(self, request: Request, on_reply: Callable[[Reply], None]) -> None:
-        if isinstance(request, GetReport):  # answered by the driver, without the core
-            refusal = routing.check_route(self.state, request)
-            return on_reply(refusal or ReportReply(request.route.reply_route(), self.make_report()))
+        if isinstance(request, GetReport):  # handled by the driver, without the core
+            rejection = routing.check_route(self.state, request)
+            return on_reply(
+                rejection or ReportReply(request.route.reply_route(), self.make_report())
+            )
         self._last_request_id += 1
         self._reply_callbacks[self._last_request_id] = on_reply
         return self.add_event(RequestReceived(self._last_request_id, request))
@@ -383,8 +387,8 @@ class RaftRuntime:
             self._is_scheduled = False
             return
         try:
-            for part in self.parts:
-                part.before_step()
+            for component in self.components:
+                component.before_step()
             # Reset after `before_step`: events that are added there are processed in this turn.
             self._is_scheduled = False
             now = self.loop.time()
@@ -451,7 +455,7 @@ class RaftRuntime:
             state.current_term,
             state.leader,
             state.latest_configuration,
-            state.is_open,  # the cluster is founded, and accepts commands
+            state.is_open,  # the cluster is bootstrapped, and accepts commands
             state.me,
         )
         if status != self._published_status:
@@ -467,30 +471,30 @@ class RaftRuntime:
 
     def _start_write(self, write: Write) -> bool:
         """Start a write. Return whether it is durable already; if not, `_end_write` follows."""
-        began_at = self.loop.time()
+        started_at = self.loop.time()
         try:
             writing = self._storage.write(write)
         except Exception as error:
             raise _storage_error(error) from error
         if writing is None or has_succeeded(writing):
-            self.metrics_reporter.record_write(self.loop.time() - began_at)
+            self.metrics_reporter.record_write(self.loop.time() - started_at)
             return True
         self._writing = ensure_future(writing)
-        self._writing.add_done_callback(partial(self._end_write, write.number, began_at))
+        self._writing.add_done_callback(partial(self._end_write, write.number, started_at))
         return False
 
-    def _end_write(self, number: int, began_at: float, writing: 'Future[None]') -> None:
+    def _end_write(self, number: int, started_at: float, writing: 'Future[None]') -> None:
         self._writing = None
         if isinstance(writing, Task) and writing.cancelling():
-            return  # the program cancels all tasks of the loop; the storage has not failed
+            return  # the application cancels all tasks of the loop; the storage has not failed
         error = CancelledError() if writing.cancelled() else writing.exception()
         if error is None:
             self.add_event(WriteCompleted(number))  # first, because an observer may raise
-            return self.metrics_reporter.record_write(self.loop.time() - began_at)
+            return self.metrics_reporter.record_write(self.loop.time() - started_at)
         self.fail(_storage_error(error))
 
     async def stage_snapshot(self, data: bytes) -> None:
-        """Store a snapshot's data before the write that refers to them; see `SnapshotStaging`."""
+        """Store a snapshot's data before the write that refers to it; see `SnapshotStaging`."""
         if not isinstance(self._storage, SnapshotStaging):
             return
         try:

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from consensual.raft.driver.apply.applier import Applier
 
 SUSPECT = 'the state of this node has differed from that of a majority, and is being compared again'
-"""Why a node does not answer; see `Applier.is_suspect`."""
+"""Why a node does not serve requests; see `Applier.is_suspect`."""
 
 WATCH_LIMIT = 1024
 """Statuses that are buffered for a slow watcher. When there are more, the oldest are dropped."""
@@ -52,17 +52,17 @@ class NodeStatus(Struct, frozen=True):
     snapshot_progress: the share of the leader's snapshot that the node has received, from 0 to 1;
         None while it receives none.
     failure: the error that stopped the node, as text. None if it runs or was stopped by `stop`.
-    awaits_readmission: the node's data are out of date, so it does not vote or serve requests
+    awaits_readmission: the node's data is out of date, so it does not vote or serve requests
         until its cluster adds it again. That needs a majority of the voters without this node.
     obstacles: while a new cluster forms from `peers`, what the node still waits for, as sentences.
-        Also why a node whose state was wrong does not answer yet.
+        Also why a node whose state was wrong does not serve requests yet.
     version: the version of this library on the node.
-    in_use: the release and the named changes that all members have agreed to use, such as
+    in_use: the active protocol version and feature flags, on which all members have agreed, such as
         'consensual 3'; see docs/operations/upgrades.md.
     differing: the members whose state differed from that of the majority, or from each other, in
         the latest comparison of states. Empty unless this node has started that comparison.
     last_count, commit_count, applied_count: the same as the indexes of these names.
-    snapshot_failure: why the latest snapshot failed or was refused, so that the log keeps growing.
+    snapshot_failure: why the latest snapshot failed or was rejected, so that the log keeps growing.
         None again after the next snapshot that succeeds.
     """
 
@@ -152,7 +152,7 @@ def make_status(
         last_count=last,
         commit_count=commit,
         applied_count=applied_count,
-        snapshot_failure=applier.copies.snapshot_failure,
+        snapshot_failure=applier.captures.snapshot_failure,
     )
 
 

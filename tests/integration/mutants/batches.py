@@ -31,7 +31,7 @@ BATCHES = (
         'batch_begins_again_after_a_stop',
         Edit(
             'driver/apply/applier.py',
-            'max(0, self.begun_index + 1',
+            'max(0, self.started_index + 1',
             'max(0, self.applied_index + 1',
         ),
         'each entry is applied once (§5.3: lastApplied)',

@@ -227,7 +227,7 @@ RESTORING = (
         'callers_get_no_results_from_a_snapshot',
         Edit(
             APPLIER,
-            '            part.was_restored(snapshot.index, self._sessions.by_id)',
+            '            component.was_restored(snapshot.index, self._sessions.by_id)',
             '            pass',
         ),
         'a caller gets the result of a command that a snapshot contains (thesis §6.3)',
@@ -284,8 +284,8 @@ RESTORING = (
         'applies_while_it_restores',
         Edit(
             APPLIER,
-            ' or self._restoring is not None or self.copies.is_pausing:',
-            ' or self.copies.is_pausing:',
+            ' or self._restoring is not None or self.captures.is_pausing:',
+            ' or self.captures.is_pausing:',
         ),
         'entries after a snapshot are applied to its state (§7)',
         0,

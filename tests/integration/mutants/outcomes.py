@@ -29,7 +29,7 @@ OUTCOMES = (
         'change_that_may_have_begun_is_reported_as_failed',
         Edit(
             MEMBERSHIP_REQUESTS,
-            '        call.unanswered += 1',
+            '        call.unreplied += 1',
             '        pass',
         ),
         'a change that may have been made is not reported as failed (docs/design.md §2: errors)',

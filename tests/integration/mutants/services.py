@@ -192,7 +192,7 @@ SERVICES = (
         'applies_again_after_a_stop',
         Edit(
             APPLIER,
-            '        skipped = max(0, self.begun_index + 1 - first)',
+            '        skipped = max(0, self.started_index + 1 - first)',
             '        skipped = 0',
         ),
         'each entry is applied once (§5.3: lastApplied)',

@@ -194,7 +194,7 @@ async def test_later_release_can_join_this_one(tmp_path: Path) -> None:
     ):
         for process in processes:
             await replace(cluster, process, later)
-        with pytest.raises(RequestError, match='in use'):
+        with pytest.raises(RequestError, match='not active yet'):
             await cluster.client.ask('POST', '/count')
         await cluster.client.ask('POST', '/upgrade', timeout=30)
         assert await cluster.client.ask('POST', '/count')

@@ -258,7 +258,7 @@ async def test_failed_node_is_neither_healthy_nor_ready() -> None:
             assert (await ask(client, 'GET', '/health')).status == 503
             assert (await ask(client, 'GET', '/ready')).status == 503
             status = await ask(client, 'GET', '/status')
-            assert 'no processor' in status.result['failure']
+            assert 'no handler' in status.result['failure']
             assert (await ask(client, 'POST', '/')).status == 503
         attaching.cancel()
 

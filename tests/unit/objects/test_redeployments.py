@@ -50,7 +50,7 @@ async def test_release_with_a_new_command_can_be_rolled_back_until_that_is_calle
     assert caplog.text.count("a lacks commands that its cluster has: 'subtract'") == 1
     async with one_node(New(), tmp_path) as cluster:
         assert await cluster.state.subtract() == 3
-    with pytest.raises(UnknownAction, match="no processor for the command 'subtract'"):
+    with pytest.raises(UnknownAction, match="no handler for the command 'subtract'"):
         async with one_node(Counter(), tmp_path):
             pass
 

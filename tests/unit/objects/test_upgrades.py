@@ -53,12 +53,12 @@ async def test_new_command_is_refused_until_all_voters_have_it() -> None:
         a = await restart(old_a, New())
         index = a.node.status.last_index
         with pytest.raises(
-            UnknownAction, match=r"'subtract' is not in use yet: start the newest version on b, c"
+            UnknownAction, match=r"'subtract' is not active yet: start the newest version on b, c"
         ):
             await a.state.subtract()
         assert a.node.status.last_index == index
         b = await restart(old_b, New())
-        with pytest.raises(UnknownAction, match='not in use yet: start the newest version on c'):
+        with pytest.raises(UnknownAction, match='not active yet: start the newest version on c'):
             await b.state.subtract()
         assert await b.state.add() == 1
         c = await restart(old_c, New())
@@ -76,9 +76,9 @@ async def test_new_command_is_refused_for_every_sender() -> None:
         session = await sessions.open_session(5).future
         index = a.node.status.last_index
         numbers = {'session': session, 'sequence': 0, 'lowest': 0}
-        with pytest.raises(UnknownAction, match='not in use yet: start the newest version on b, c'):
+        with pytest.raises(UnknownAction, match='not active yet: start the newest version on b, c'):
             await a.node.execute('subtract', {})
-        with pytest.raises(UnknownAction, match='not in use yet: start the newest version on b, c'):
+        with pytest.raises(UnknownAction, match='not active yet: start the newest version on b, c'):
             await sessions.execute('subtract', '{}', **numbers, timeout=5).future
         assert a.node.status.last_index == index
         assert await sessions.execute('add', '{}', **numbers, timeout=5).future == 1

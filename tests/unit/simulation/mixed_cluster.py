@@ -123,7 +123,7 @@ class MixedCluster:
         """A node may stop only if it lacks something in use."""
         used = self.nodes[name].latest.program
         commands = () if used is None else commands_of(used.shape)
-        lacks_command = any(f'no processor for the command {it!r}' in text for it in commands)
+        lacks_command = any(f'no handler for the command {it!r}' in text for it in commands)
         if ProgramOutdated.__name__ not in text and not lacks_command:
             self.fail(f'{name}: {text}')
 

@@ -1,8 +1,10 @@
 """Applies committed entries to the state machine, one after another, in log order.
 
-A processor is a function of the user that applies a command. If it is asynchronous, it is awaited
-in a task, and nothing else is applied until it returns. After 5 ms of applying, the other tasks of
-the event loop can run, also in the middle of a batch (an entry with several commands).
+A command handler is a function of the user that applies a command. If it is asynchronous, it is
+awaited in a task, and nothing else is applied until it returns. After 5 ms of applying, the other
+tasks of the event loop can run, also in the middle of a batch (an entry with several commands).
+
+Functions that read the state, such as a capture, are deferred until no command is half applied.
 """
 
 import logging
@@ -17,7 +19,7 @@ from consensual.raft.core.command_batches import unpack
 from consensual.raft.core.effects import Snapshot
 from consensual.raft.core.log import Command, Entry, OpenSession, Reconfiguration, payload_count
 from consensual.raft.core.sessions import CAPACITY, Session, Sessions
-from consensual.raft.driver.apply.capture import Copy, StateCaptures
+from consensual.raft.driver.apply.capture import Capture, StateCaptures
 from consensual.raft.driver.apply.checksums import OutcomeChecksums
 from consensual.raft.driver.apply.entries import Component, EntryCommands
 from consensual.raft.driver.apply.machine import GuardedMachine, PendingRestore
@@ -32,8 +34,6 @@ from consensual.raft.handlers import (
 )
 from consensual.raft.interfaces import Processor, Result, StateMachine
 
-# Defers functions, such as one that copies the state, until no command is half applied.
-
 
 class CallsBetweenCommands:
     """The deferred functions, each with the future for its result and its flag `is_capture`."""
@@ -44,7 +44,7 @@ class CallsBetweenCommands:
     def add(self, call: Callable[[], Result], *, is_capture: bool) -> 'Future[Result]':
         """Add a function; return a future for its result or exception.
 
-        is_capture: the function copies the state, so it also waits for the end of a batch of
+        is_capture: the function captures the state, so it also waits for the end of a batch of
             commands.
         """
         future: Future[Result] = get_running_loop().create_future()
@@ -77,9 +77,6 @@ class CallsBetweenCommands:
         self._waiting.clear()
 
 
-# Applies committed entries to the state machine, one after another, in log order.
-
-
 MAX_LOOP_TIME = 0.005
 """Maximum time of applying without a pause, in seconds.
 
@@ -90,33 +87,34 @@ batches into smaller ones.
 AwaitedEntry = tuple[int, EntryCommands | Reconfiguration, Awaitable[Any]]
 """An entry that is applied asynchronously: its index, its content, and what must be awaited.
 
-Either the processor of a command is asynchronous, or the state machine converts its state because
-a configuration brings a new version of the program into use; see `core.versions`.
+Either the handler of a command is asynchronous, or the state machine converts its state because
+a configuration activates a new version of the application; see `core.versions`.
 """
 
 
 class Applier:
-    """Applies entries, stores their outcomes in the session table, and reports them to `parts`.
+    """Applies entries, stores their outcomes in the session table, and tells `components`.
 
     A node uses the same Applier after a restart, because the state machine keeps its state.
 
     applied_index: the index of the last entry that was applied.
     restored_index: the index of the last entry in the latest snapshot that was restored.
     resets: how often the state was erased.
-    handlers: the processors by action name, with their options.
-    copies: makes copies of the state, for snapshots and for comparisons between members.
+    handlers: the command handlers by command name, with their options.
+    captures: captures the state, for snapshots and for comparisons between members.
     checksums: checksums of the outcomes, by which the members notice that their states differ.
-    parts: the objects to notify of what is applied. Each start sets new ones; see `lifecycle.Run`.
-    session_limit: see `Settings`; set with `parts`.
+    components: the objects to notify of what is applied. Each start sets new ones; see
+        `lifecycle.Run`.
+    session_limit: see `Settings`; set with `components`.
     is_suspect: the log says that this node's state was wrong, and it was not found right since;
-        see `divergence`. Entries are applied, but nothing may be answered from the state.
+        see `divergence`. Entries are applied, but nothing may be served from the state.
     fatal_error: set if the state machine may be half changed, ahead of the stored log, or different
         from other members'. Then nothing can be applied to it any more, not even after a restart.
     """
 
     def __init__(
         self,
-        processors: Mapping[str, Processor],
+        handlers: Mapping[str, Processor],
         state_machine: StateMachine | None,
         logger: logging.Logger,
         on_failure: Callable[[ConsensualError], None],
@@ -124,38 +122,38 @@ class Applier:
         self.applied_index = self.restored_index = self.resets = 0
         self.fatal_error: ConsensualError | None = None
         self.is_suspect = False
-        self.parts: Sequence[Component] = ()
+        self.components: Sequence[Component] = ()
         self.session_limit = CAPACITY
-        self.handlers = {name: handler_of(processor) for name, processor in processors.items()}
+        self.handlers = {name: handler_of(handler) for name, handler in handlers.items()}
         self.machine = GuardedMachine(state_machine)
-        self.copies = StateCaptures(self.machine, self.run)
+        self.captures = StateCaptures(self.machine, self.run)
         self.checksums = OutcomeChecksums()
         self._logger = logger
         self._on_failure = on_failure
         self._sessions: Sessions[Outcome] = Sessions()
-        self._backlog: deque[Entry] = deque()  # the first one comes after `begun_index`
+        self._backlog: deque[Entry] = deque()  # the first one comes after `started_index`
         self._commands: EntryCommands | None = None  # of the entry that is being applied
         self._between = CallsBetweenCommands()
         self._loop: AbstractEventLoop | None = None
         self._drain_task: Task[None] | None = None
-        self._is_awaiting = False  # an asynchronous processor has not returned yet
+        self._is_awaiting = False  # an asynchronous handler has not returned yet
         self._is_scheduled = False  # the event loop will call `_continue`
-        self._is_reset_due = False  # the state is erased when the running processor has returned
+        self._is_reset_due = False  # the state is erased when the running handler has returned
         self._restoring: PendingRestore | None = None
-        # Active while a processor runs. Then the node refuses calls from it that would deadlock.
+        # Active while a handler runs. Then the node rejects calls from it that would deadlock.
         self._handler_call = HandlerCall()
-        protect(logger)  # for all parts of the node
+        protect(logger)  # for all components of the node
 
     @property
-    def begun_index(self) -> int:
+    def started_index(self) -> int:
         """The index of the last entry that was applied, at least in part."""
         return self.applied_index + (self._commands is not None)
 
     @property
     def applied_count(self) -> int:
         """How many entries were applied, if a batch counts as its commands; see `Context`."""
-        begun = 0 if self._commands is None else self._commands.position
-        return self.applied_index + self.batched + begun
+        started = 0 if self._commands is None else self._commands.position
+        return self.applied_index + self.batched + started
 
     @property
     def batched(self) -> int:
@@ -174,11 +172,11 @@ class Applier:
         self._loop = loop
 
     async def stop(self) -> None:
-        """Wait for the running processor. The next start adds the remaining entries again."""
-        self._loop = None  # so `_drain` ends when the running processor has returned
+        """Wait for the running handler. The next start adds the remaining entries again."""
+        self._loop = None  # so `_drain` ends when the running handler has returned
         self._backlog.clear()
         self._cancel_restoring()
-        self.copies.stop()
+        self.captures.stop()
         if self._drain_task is not None:
             await wait([self._drain_task])
         self._between.fail(NodeStopped('the node was stopped'))
@@ -187,7 +185,7 @@ class Applier:
         """Discard all work, because the event loop was closed."""
         if self._is_awaiting:
             self.set_fatal_error('the event loop was closed while a command was being applied')
-        self.copies.stop()
+        self.captures.stop()
         self._loop = self._drain_task = self._restoring = None
         self._is_awaiting = self._is_scheduled = False
         self._backlog.clear()
@@ -195,27 +193,27 @@ class Applier:
 
     def add_committed(self, first: int, entries: Sequence[Entry]) -> None:
         """Add committed entries, which `run` applies. `first` is the index of the first one."""
-        # After a restart, the log is committed again from its beginning, but the state machine
+        # After a restart, the log is committed again from its start, but the state machine
         # still has its state: with entries 1 to 9 applied, skip them and go on with entry 10.
-        skipped = max(0, self.begun_index + 1 - first)
+        skipped = max(0, self.started_index + 1 - first)
         # Not (index, entry) pairs: making a million tuples would block the event loop for 0.5 s.
         self._backlog.extend(entries[skipped:])
 
     def reset(self) -> None:
         """Erase the state machine and all sessions, because the node has erased its log.
 
-        Example: entry 9 is being applied. `applied_index` becomes 0 immediately. When the processor
+        Example: entry 9 is being applied. `applied_index` becomes 0 immediately. When the handler
         of entry 9 has returned, the state is erased, and entry 1 of the new log is applied.
         """
         self._backlog.clear()
         self._cancel_restoring()
-        self.copies.state_changes()
+        self.captures.state_changes()
         self.applied_index = self.restored_index = self._sessions.batched = 0
         self.is_suspect = False
         self._commands = None
         self.resets += 1
-        for part in self.parts:
-            part.was_reset()
+        for component in self.components:
+            component.was_reset()
         if self._is_awaiting:
             self._is_reset_due = True
         else:
@@ -231,23 +229,25 @@ class Applier:
         except Exception as error:  # noqa: BLE001 - user code; the state is undefined now
             self._fail(f'reset() of the state machine raised {describe_error(error)}')
 
-    def copy(self, job: Job, *, has_sessions: bool, only_small: bool = False) -> 'Future[Copy]':
-        """Copy the state. Call this between two commands. See `StateCaptures.begin`."""
-        return self.copies.begin(
+    def capture(
+        self, job: Job, *, has_sessions: bool, only_small: bool = False
+    ) -> 'Future[Capture]':
+        """Capture the state. Call this between two commands. See `StateCaptures.start`."""
+        return self.captures.start(
             job, self._sessions if has_sessions else None, only_small=only_small
         )
 
     def restore(self, snapshot: Snapshot) -> None:
-        """Replace the state with a snapshot, after the running processor has returned.
+        """Replace the state with a snapshot, after the running handler has returned.
 
-        The data are decoded in another thread. Entries that are added meanwhile are applied
+        The data is decoded in another thread. Entries that are added meanwhile are applied
         afterwards.
         """
         # After a restart with entries 1 to 12 applied, a stored snapshot up to 10 is out of date.
         if snapshot.index <= self.applied_index:
             return
         self._cancel_restoring()
-        self.copies.state_changes()
+        self.captures.state_changes()
         self._backlog.clear()  # the snapshot covers these entries
         self._restoring = PendingRestore(snapshot)
         if not self._is_awaiting:
@@ -266,7 +266,7 @@ class Applier:
         self, restoring: PendingRestore, replacing: 'Future[Sessions[Outcome]]'
     ) -> None:
         if self._restoring is not restoring:
-            return None  # this restore was cancelled, and another one may have begun
+            return None  # this restore was cancelled, and another one may have started
         snapshot, self._restoring = restoring.snapshot, None
         try:
             self._sessions = replacing.result()
@@ -279,8 +279,8 @@ class Applier:
         self.checksums.begin(None, self.machine.changes)
         self._commands = None  # not earlier: if a restore is cancelled, the batch goes on
         self.applied_index = self.restored_index = snapshot.index
-        for part in self.parts:
-            part.was_restored(snapshot.index, self._sessions.by_id)
+        for component in self.components:
+            component.was_restored(snapshot.index, self._sessions.by_id)
         self._report_configuration(snapshot.configuration_index, snapshot.configuration)
         self._run_between()
         self._report_index()
@@ -307,7 +307,8 @@ class Applier:
 
         It also waits while `is_suspect`.
 
-        is_capture: the function copies the state at `applied_index`, so it waits for a whole batch.
+        is_capture: the function captures the state at `applied_index`, so it waits for a whole
+            batch.
 
         The returned future receives the function's result or exception, or `NodeStopped` if the
         node stops before the call.
@@ -315,7 +316,7 @@ class Applier:
         future = self._between.add(call, is_capture=is_capture)
         if not self._is_awaiting and not self.is_restoring:
             self._run_between()
-            if self._loop is None:  # a batch that has begun goes on only after the next start
+            if self._loop is None:  # a batch that has started goes on only after the next start
                 self._between.fail(NodeStopped('the node was stopped'))
         return future
 
@@ -324,7 +325,7 @@ class Applier:
             self._between.run(is_in_batch=self._commands is not None)
 
     def trust(self) -> None:
-        """End `is_suspect`, and answer the calls that have waited."""
+        """End `is_suspect`, and complete the calls that have waited."""
         self.is_suspect = False
         if not (self._is_awaiting or self.is_restoring):
             self._run_between()
@@ -332,16 +333,16 @@ class Applier:
 
     @property
     def _can_apply(self) -> bool:
-        """Whether there is something to apply, and no restore or copy of the state prevents it."""
-        if self._loop is None or self._restoring is not None or self.copies.is_pausing:
+        """Whether there is something to apply, and no restore or capture prevents it."""
+        if self._loop is None or self._restoring is not None or self.captures.is_pausing:
             return False
         return bool(self._backlog) or self._commands is not None
 
     def run(self) -> None:
         """Apply added entries for at most `MAX_LOOP_TIME`, and schedule the rest.
 
-        Does nothing while an asynchronous processor is awaited, a snapshot is restored, or the
-        state is copied on the event loop (`state_copies`). The entries are applied afterwards.
+        Does nothing while an asynchronous handler is awaited, a snapshot is restored, or the
+        state is captured on the event loop (`capture`). The entries are applied afterwards.
         """
         if self._drain_task is not None or not self._can_apply:
             return
@@ -397,7 +398,7 @@ class Applier:
         content: EntryCommands | Reconfiguration,
         awaitable: Awaitable[Any],
     ) -> None:
-        """Await one asynchronous processor after another until all entries are applied."""
+        """Await one asynchronous handler after another until all entries are applied."""
         end = loop.time() + MAX_LOOP_TIME
         try:
             while True:
@@ -433,7 +434,7 @@ class Applier:
             self.applied_index = index
 
     def _check_drained(self, task: 'Task[None]') -> None:
-        """Stop the node if the task was cancelled before `_drain` began, so that it did nothing."""
+        """Stop the node if the task was cancelled before `_drain` started, and so did nothing."""
         if self._drain_task is task:
             self._drain_task, self._is_awaiting = None, False
             self._fail_half_applied(self.applied_index + 1)
@@ -441,7 +442,7 @@ class Applier:
     async def _await(
         self, index: int, content: EntryCommands | Reconfiguration, awaitable: Awaitable[Any]
     ) -> Outcome:
-        """Await a processor and return the outcome of its command; see `is_interruption`."""
+        """Await a handler and return the outcome of its command; see `is_interruption`."""
         handler_call = HandlerCall()
         current_handler.set(handler_call)
         handler_call.is_active = self._is_awaiting = True
@@ -453,7 +454,7 @@ class Applier:
                 raise
             if isinstance(content, EntryCommands):
                 return failure_of(content.action, error)
-            text = 'the state could not be changed for the program that came into use'
+            text = 'the state could not be changed for the version that was activated'
             self._fail(f'{text}: {describe_error(error)}')
             return Outcome(None)
         finally:
@@ -481,11 +482,11 @@ class Applier:
             entry = self._backlog.popleft()
             payload = entry.payload
             if type(payload) is Command:
-                self._commands = self._begin_commands(index, entry, payload)
+                self._commands = self._start_commands(index, entry, payload)
             elif type(payload) is OpenSession:
                 self._sessions.open(index, self.session_limit)
-                for part in self.parts:
-                    part.session_opened(index, payload.request_id)
+                for component in self.components:
+                    component.session_opened(index, payload.request_id)
             elif type(payload) is Reconfiguration:
                 changes, converting = self.machine.changes, self.machine.use(payload.program)
                 if changes != self.machine.changes:  # commands may return other results from now on
@@ -507,14 +508,14 @@ class Applier:
         self._run_between()
         return None
 
-    def _begin_commands(self, index: int, entry: Entry, batch: Command) -> EntryCommands | None:
+    def _start_commands(self, index: int, entry: Entry, batch: Command) -> EntryCommands | None:
         """Report the commands that their session rejects. Return the rest; None if none is left."""
         session = self._sessions.find(batch)
         if session is None or batch.sequence < session.lowest_pending:
             for command in unpack(batch):
                 if (reason := self._sessions.rejection_of(command)) is not None:
-                    for part in self.parts:
-                        part.command_rejected(command, reason)
+                    for component in self.components:
+                        component.command_rejected(command, reason)
         if session is None:
             self._sessions.batched += payload_count(batch) - 1
             return None
@@ -523,16 +524,16 @@ class Applier:
     def _report(self, index: int, commands: EntryCommands) -> None:
         """Report the new outcomes. After the entry's last command, mark the entry as applied."""
         if (applied := commands.take_applied()).sequences:
-            for part in self.parts:
-                part.commands_applied(index, applied)
+            for component in self.components:
+                component.commands_applied(index, applied)
         if commands.is_complete:
             self.applied_index, self._commands = index, None
             self._sessions.batched += commands.position - 1
 
     def _report_configuration(self, index: int, applied: Reconfiguration) -> None:
-        for part in self.parts:
-            part.configuration_applied(index, applied)
+        for component in self.components:
+            component.configuration_applied(index, applied)
 
     def _report_index(self) -> None:
-        for part in self.parts:
-            part.index_advanced()
+        for component in self.components:
+            component.index_advanced()

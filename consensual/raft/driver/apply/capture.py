@@ -1,6 +1,6 @@
-"""Copies the state of a node at one entry of its log, without a long pause of the event loop.
+"""Captures the state of a node at one entry of its log, without a long pause of the event loop.
 
-A state is read as lines of JSON (`snapshot_codec`). Reading begins on the event loop, between two
+A state is read as lines of JSON (`snapshot_codec`). Reading starts on the event loop, between two
 commands. After `SLICE_TIME`, the event loop continues in slices: heartbeats and replication go on
 in between, but no command is applied. This *pause* is only for reading the live state. Joining the
 lines, checksums and digests are left to a thread, and so is a copy that the state machine's
@@ -14,7 +14,7 @@ from itertools import chain
 
 from consensual._host.forked_job import (
     IS_SUPPORTED,
-    Copy,
+    Capture,
     ForkedJob,
     Job,
     ProcessEnded,
@@ -29,7 +29,7 @@ from consensual.raft.driver.apply.snapshot_codec import session_lines, without_s
 from consensual.raft.errors import SnapshotFailed
 from consensual.raft.handlers import Outcome
 
-__all__ = ['Copy', 'StateCaptures']
+__all__ = ['Capture', 'StateCaptures']
 
 MAX_FORKED = 2
 """Maximum number of forked processes at a time: each needs a CPU core and memory."""
@@ -39,11 +39,11 @@ LONG_PAUSE = 1.0
 
 
 class StateCaptures:
-    """The copies that are being made of one state machine.
+    """The captures in progress of one state machine.
 
     on_resume: called when commands can be applied again.
-    may_fork: whether the system and the program allow forked processes.
-    is_state_large: the latest copy took longer than `SLICE_TIME`.
+    may_fork: whether the system and the application allow forked processes.
+    is_state_large: the latest capture took longer than `SLICE_TIME`.
     is_pausing: no command can be applied, because the state is being read in slices.
     snapshot_failure: see `NodeStatus`. Set by the `Snapshotter`.
     """
@@ -55,11 +55,11 @@ class StateCaptures:
         self.may_fork = False
         self.is_state_large = False
         self.snapshot_failure: str | None = None
-        self._has_fork_failed = False  # so the next copy is made in slices
-        self._forked: dict[Future[Copy], ForkedJob] = {}
+        self._has_fork_failed = False  # so the next capture is made in slices
+        self._forked: dict[Future[Capture], ForkedJob] = {}
         self._in_slices: set[Future[list[bytes]]] = set()
         self.is_pausing = False
-        self._paused_at = 0.0  # when the current pause began, in the time of the event loop
+        self._paused_at = 0.0  # when the current pause started, in the time of the event loop
         self._paused_before = 0.0  # seconds, without the current pause
         self._has_warned = False
 
@@ -69,14 +69,14 @@ class StateCaptures:
         self.may_fork = may_fork and IS_SUPPORTED
 
     def paused_time(self) -> float:
-        """Return the total seconds for which copies have kept commands from being applied."""
+        """Return the total seconds for which captures have kept commands from being applied."""
         if not self.is_pausing:
             return self._paused_before
         return self._paused_before + get_running_loop().time() - self._paused_at
 
     @property
     def has_forked(self) -> bool:
-        """Whether a forked process is copying the state."""
+        """Whether a forked process is capturing the state."""
         return bool(self._forked)
 
     @property
@@ -88,14 +88,14 @@ class StateCaptures:
         while len(self._forked) >= MAX_FORKED:
             await wait(self._forked, return_when=FIRST_COMPLETED)
 
-    def begin(
+    def start(
         self,
         job: Job,
         sessions: Sessions[Outcome] | None = None,
         *,
         only_small: bool = False,
-    ) -> 'Future[Copy]':
-        """Begin to copy the state, and return a future of `job`'s output. Call it between commands.
+    ) -> 'Future[Capture]':
+        """Start a capture, and return a future of `job`'s output. Call it between commands.
 
         sessions: the client sessions, if their lines should precede the lines of the state.
         only_small: raise `SnapshotFailed` if reading the state takes longer than `SLICE_TIME`.
@@ -106,19 +106,19 @@ class StateCaptures:
         if not self.is_pausing:
             self._paused_at = loop.time()
         try:
-            return self._begin(loop, job, sessions, only_small=only_small)
+            return self._start(loop, job, sessions, only_small=only_small)
         finally:
             if not self.is_pausing:  # `snapshot` alone may have taken long
                 self._paused_before += loop.time() - self._paused_at
 
-    def _begin(
+    def _start(
         self,
         loop: AbstractEventLoop,
         job: Job,
         sessions: Sessions[Outcome] | None,
         *,
         only_small: bool,
-    ) -> 'Future[Copy]':
+    ) -> 'Future[Capture]':
         current, copied, has_long_lines = self._machine.read_state(can_fork=self._can_fork)
         if sessions is not None:
             current = chain(session_lines(sessions), current)
@@ -142,7 +142,7 @@ class StateCaptures:
         lines: list[bytes],
         current: Iterator[bytes],
         copied: Iterator[bytes],
-    ) -> 'Future[Copy]':
+    ) -> 'Future[Capture]':
         """Read the rest of a large state. See `GuardedMachine.read_state` for the two iterators."""
         self.is_state_large = True
         if self._can_fork:
@@ -164,13 +164,13 @@ class StateCaptures:
         self.is_pausing = self.is_pausing or not rest.done()
         rest.add_done_callback(self._end_slices)
 
-        async def finish() -> Copy:
+        async def finish() -> Capture:
             lines.extend(await rest)
             return await loop.run_in_executor(own_threads, _run, job, chain(lines, copied))
 
         return loop.create_task(finish())
 
-    def _end_fork(self, reading: 'Future[Copy]') -> None:
+    def _end_fork(self, reading: 'Future[Capture]') -> None:
         forked = self._forked.pop(reading, None)  # None if the node has stopped
         if reading.cancelled():
             if forked is not None:
@@ -205,7 +205,7 @@ class StateCaptures:
             self._logger.warning('%s', text)
 
     def state_changes(self) -> None:
-        """Fail the copies that are read in slices, because the state is erased or replaced.
+        """Fail the captures that are read in slices, because the state is erased or replaced.
 
         A forked process goes on, because it still has the old state.
         """
@@ -218,14 +218,14 @@ class StateCaptures:
                 reading.set_exception(SnapshotFailed('the state was replaced meanwhile: try again'))
 
     def stop(self) -> None:
-        """End all copies, because the node stops."""
+        """End all captures, because the node stops."""
         self.state_changes()
         for forked in self._forked.values():
             forked.end()
         self._forked.clear()
 
 
-def _run(job: Job, lines: Iterator[bytes]) -> Copy:
+def _run(job: Job, lines: Iterator[bytes]) -> Capture:
     return collect(job(without_steps(lines)))
 
 

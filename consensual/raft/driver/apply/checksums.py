@@ -4,7 +4,7 @@ Raft gives all nodes the same commands. If a command returns another result on o
 node's state probably differs, too. `divergence` adds `@outcomes` entries, which no node applies
 (see `verification`). They divide the log into *intervals*, and carry the checksums. Example:
 
-    40  @outcomes  null          ends the interval that began at the last such entry, say 10
+    40  @outcomes  null          ends the interval that started at the last such entry, say 10
     41  put                      belongs to the next interval
     42  @outcomes  [10, 40, …]   the checksums of entries 10 to 40 on the node that wrote this
 
@@ -16,8 +16,9 @@ many at a time. Any other result is encoded at once. The checksum must not depen
 sets and dicts, and sorting takes many times as long as encoding. So only a short result is sorted.
 Of a long one, the length and the sum of the bytes count.
 
-Protocol 2 sorts every result, and includes the class of an exception. Nodes must do the same while
-it is active, or their checksums would differ from those of release 2.
+Protocol version 2 sorts every result, and includes the class of an exception. Nodes must do the
+same while it is active, or their checksums would differ from those of a node that has only that
+version.
 """
 
 from collections import defaultdict, deque
@@ -51,8 +52,8 @@ _encode_sorted = json.Encoder(order='deterministic').encode
 class Interval(Struct, frozen=True, array_like=True):
     """The checksums of the outcomes in a part of the log.
 
-    start, end: the indexes of the entries that begin and end it.
-    sums: for each action (the name of a command), the CRC-32 of its outcomes.
+    start, end: the indexes of the entries that start and end it.
+    sums: for each command name, the CRC-32 of its outcomes.
     """
 
     start: int
@@ -67,8 +68,8 @@ class Interval(Struct, frozen=True, array_like=True):
 class OutcomeChecksums:
     """The checksums of one node.
 
-    results: the results that are not in a checksum yet, by action. Callers may append a result
-        directly if its type is in `CONSTANTS`; they must call `add` for any other.
+    results: the results that are not in a checksum yet, by command name. Callers may append a
+        result directly if its type is in `CONSTANTS`; they must call `add` for any other.
     on_outcome: called once there are new results and `is_watched` is False, which then turns True.
     on_process_error: called when a command raised an error that may be local, like `MemoryError`.
     """
@@ -134,7 +135,7 @@ class OutcomeChecksums:
         self.results.clear()
 
     def begin(self, index: int | None, changes: frozenset[str]) -> None:
-        """Drop all checksums and begin an interval at `index`. With None, it is never compared.
+        """Drop all checksums and start an interval at `index`. With None, it is never compared.
 
         changes: `Context.changes` from now on.
         """
@@ -144,7 +145,7 @@ class OutcomeChecksums:
         self._ended.clear()
 
     def end_interval(self, index: int) -> None:
-        """End the interval at an entry, and begin the next one."""
+        """End the interval at an entry, and start the next one."""
         self._end_batch()
         start, self._start = self._start, index
         sums, self._sums = self._sums, {}
@@ -166,7 +167,7 @@ class OutcomeChecksums:
         return tuple(self._ended)
 
     def compare(self, other: Interval) -> list[str]:
-        """Return the actions whose checksums differ in `other`; [] if this node lacks its range."""
+        """Return the commands whose checksums differ in `other`; [] if its range is unknown."""
         for own in self._ended:
             if own.has_range_of(other):
                 names = own.sums.keys() | other.sums.keys()
@@ -201,7 +202,7 @@ def _encode_number(number: Any) -> bytes:
 def _is_of_process(error: BaseException) -> bool:
     """Return whether an exception was probably raised only in this process, and not on all nodes.
 
-    An `OSError` without `errno`, such as `PermissionError('no')`, comes from the processor's code.
+    An `OSError` without `errno`, such as `PermissionError('no')`, comes from the handler's code.
     """
     if isinstance(error, OSError):
         return error.errno is not None

@@ -1,4 +1,8 @@
-"""Runs the processors for the commands of one log entry: one command, or a batch of them."""
+"""Runs the command handlers for one log entry, which has one command or a batch of them.
+
+Also defines `Component`, the base class of the objects that `Applier` tells what was applied, and
+that `RaftRuntime` calls in each turn.
+"""
 
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
@@ -72,21 +76,21 @@ class EntryCommands:
 
     @property
     def action(self) -> str:
-        """The action of the next command, or of the one that is being awaited."""
+        """The name of the next command, or of the one that is being awaited."""
         return self._actions[self.position]
 
     def run(  # noqa: C901, PLR0912 - one loop without calls, as it runs for each command
         self,
-        processors: Mapping[str, CommandHandler],
+        handlers: Mapping[str, CommandHandler],
         call: HandlerCall,
         clock: Callable[[], float],
         end: float,
     ) -> Awaitable[Any] | None:
         """Apply commands until all are applied, or the clock has passed `end`.
 
-        If a processor is asynchronous, return what must be awaited. Pass its outcome to `add`.
+        If a handler is asynchronous, return what must be awaited. Pass its outcome to `add`.
 
-        call: this method marks it as active while a processor runs. The caller sets its `changes`.
+        call: this method marks it as active while a handler runs. The caller sets its `changes`.
 
         Raises `UnknownAction` before a command that this node cannot apply.
         """
@@ -96,23 +100,23 @@ class EntryCommands:
         for position in range(self.position, len(actions)):
             self.position, action = position, actions[position]
             if first_sequence + position in outcomes:
-                continue  # a copy that was sent again: it has an outcome, and is not applied twice
-            processor = processors.get(action)
-            if processor is None:
+                continue  # a duplicate: it has an outcome, and is not applied twice
+            handler = handlers.get(action)
+            if handler is None:
                 raise missing_handler(self._index, action)
             try:
-                decoded = processor.decode(texts[position])
+                decoded = handler.decode(texts[position])
             except ValueError as error:
                 raise unknown_parameters(self._index, action, error) from error
             call.is_active, call.index = True, first_number + position
             try:
-                if processor.takes_context:
+                if handler.takes_context:
                     context = Context(call.index, entry.term, entry.time, call.changes)
-                    value = processor.function(decoded, context=context)
+                    value = handler.function(decoded, context=context)
                 else:
-                    value = processor.function(decoded)
+                    value = handler.function(decoded)
             except (KeyboardInterrupt, InvariantViolated):
-                # The program is interrupted, or the state machine asks to stop this node.
+                # The process is interrupted, or the state machine asks to stop this node.
                 raise
             except BaseException as error:  # noqa: BLE001 - the command's outcome
                 outcome = failure_of(action, error)
@@ -153,11 +157,8 @@ class EntryCommands:
         )
 
 
-# `Component`: the base class of the parts of a running node; `RaftRuntime` and `Applier` call it.
-
-
 class Component:
-    """Hooks, called on all parts in the order in `lifecycle.Run`. Override those that you need."""
+    """Hooks, called on all components in the order in `lifecycle.Run`. Override as needed."""
 
     def before_step(self) -> None:
         """Send waiting requests, or add events. Called whenever the core is about to run."""

@@ -1,4 +1,7 @@
-"""Resets, upgrades, reads and restores the user's state machine; see `raft.interfaces`."""
+"""Resets, upgrades, reads and restores the user's state machine; see `raft.interfaces`.
+
+A snapshot is restored without blocking the event loop for long; see `PendingRestore`.
+"""
 
 from asyncio import AbstractEventLoop, Future
 from collections.abc import Awaitable, Callable, Generator, Iterator
@@ -32,13 +35,13 @@ from consensual.raft.interfaces import (
 
 
 class GuardedMachine:
-    """A node's state machine, and the program in use (`core.versions`) at the last applied entry.
+    """A node's state machine, and the active version (`core.versions`) at the last applied entry.
 
-    state_machine: the user's state machine; None if the node has only processors.
+    state_machine: the user's state machine; None if the node has only handlers.
     can_snapshot: the state machine has `snapshot` and `restore`.
     hooks: those of the state machine, or the defaults.
-    has_views: the state machine returns and accepts large values in parts; see `MachineHooks`.
-    changes: the names of the changes in behaviour that are in use; see `Context.changes`.
+    has_views: the state machine returns and accepts large values in chunks; see `MachineHooks`.
+    changes: the names of the active feature flags; see `Context.changes`.
     """
 
     def __init__(self, state_machine: StateMachine | None) -> None:
@@ -56,7 +59,7 @@ class GuardedMachine:
         self.use(None, is_restoring=True)
 
     def use(self, program: Program | None, *, is_restoring: bool = False) -> Awaitable[None] | None:
-        """Tell the state machine which program is in use; return what must be awaited, if anything.
+        """Tell the state machine which version is active; return what must be awaited, if anything.
 
         Raises the exceptions of the state machine. See `MachineHooks`.
         """
@@ -95,7 +98,7 @@ class GuardedMachine:
     def restore(self, state: Any, program: Program | None) -> Generator[None, None, None]:
         """Replace the state by that of a snapshot, in steps. Raises what the state machine raises.
 
-        program: the program that was in use at the snapshot's last entry.
+        program: the version that was active at the snapshot's last entry.
         """
         before, machine = self._program, self.check_snapshot_support()
         self.use(program, is_restoring=True)
@@ -142,13 +145,10 @@ def _failure(error: Exception) -> SnapshotFailed:
     return SnapshotFailed(f'snapshot() of the state machine raised {describe_error(error)}')
 
 
-# Restores a state machine from a snapshot without blocking the event loop for long.
-
-
 class PendingRestore:
     """A snapshot that will replace the state once no command is being applied.
 
-    lines: the snapshot's data. Their read position shows how much is restored.
+    lines: the snapshot's data. Its read position shows how much is restored.
     """
 
     def __init__(self, snapshot: Snapshot) -> None:
@@ -168,9 +168,10 @@ class PendingRestore:
         machine: GuardedMachine,
         on_end: Callable[['PendingRestore', 'Future[Sessions[Outcome]]'], None],
     ) -> None:
-        """Begin to replace the state. `on_end` gets a future with the client sessions or an error.
+        """Start to replace the state. `on_end` gets a future with the client sessions or an error.
 
-        The data are decoded in another thread. Then the state machine restores them; see `slices`.
+        The data is decoded in another thread. Then the state machine restores it; see
+        `run_in_slices`.
         """
 
         def replace(image: DecodedSnapshot) -> Generator[None, None, Sessions[Outcome]]:

@@ -95,17 +95,17 @@ def session_lines(sessions: Sessions[Outcome]) -> Iterator[bytes]:
 
 
 def join_lines(lines: Iterable[bytes]) -> Iterator[bytes]:
-    """Yield the data of a snapshot in pieces. Raises `SnapshotFailed` if they are too large.
+    """Yield the data of a snapshot in chunks. Raises `SnapshotFailed` if it is too large.
 
     lines: the lines of `session_lines`, followed by the lines of the state.
     """
     size = 0
     for line in lines:
-        piece = b'\n' + line if size else line
-        size += len(piece)
+        chunk = b'\n' + line if size else line
+        size += len(chunk)
         if size > SNAPSHOT_LIMIT:
             break
-        yield piece
+        yield chunk
     size += len(END) + 1
     if size > SNAPSHOT_LIMIT:
         raise SnapshotFailed(
@@ -115,7 +115,7 @@ def join_lines(lines: Iterable[bytes]) -> Iterator[bytes]:
 
 
 def read_batched(data: bytes) -> int:
-    """Return `Sessions.batched` from the data of a snapshot, without decoding them."""
+    """Return `Sessions.batched` from the data of a snapshot, without decoding it."""
     found = _BATCHED.match(data)
     return int(found[1]) if found else 0
 
@@ -128,9 +128,9 @@ class DecodedSnapshot(Struct, frozen=True):
 
 
 def decode(lines: BytesIO, *, is_divided: bool = False) -> DecodedSnapshot:
-    """Decode the data of a snapshot. Raises `msgspec.MsgspecError` if they are not valid.
+    """Decode the data of a snapshot. Raises `msgspec.MsgspecError` if it is not valid.
 
-    lines: the data. The caller can read their position to see the progress. They are not `bytes`,
+    lines: the data. The caller can read its position to see the progress. It is not `bytes`,
         because `bytes.split` would hold the GIL until it has copied all lines.
     is_divided: return the state as a `Divided` dict, whose large values are not decoded yet.
     """
@@ -229,15 +229,15 @@ def encode_in_batches(value: Any, depth: int = 4, path: str = 'it') -> Iterator[
     elif depth > 0 and isinstance(value, (list, tuple)) and value:
         yield b'['
         for start in range(0, len(value), BATCH_SIZE):
-            part = value[start : start + BATCH_SIZE]
-            if not _fits_one_line(part):
-                for position, item in enumerate(part, start):
+            chunk = value[start : start + BATCH_SIZE]
+            if not _fits_one_line(chunk):
+                for position, item in enumerate(chunk, start):
                     # This line has no value, so `_read_value` reads the item from the next lines.
                     yield comma
                     yield from encode_in_batches(item, depth - 1, f'{path}[{position}]')
                     comma = b','
             else:
-                yield comma + _encode_checked(part, f'{path}[{start}:]' if start else path)[1:-1]
+                yield comma + _encode_checked(chunk, f'{path}[{start}:]' if start else path)[1:-1]
             comma = b','
         yield b']'
     else:
@@ -324,22 +324,22 @@ def _find_batches(opening: bytes, lines: BytesIO) -> Batches | None:
 
     Skip nothing and return None if it has only one line of items, or an item has lines of its own.
     """
-    begin, places = lines.tell(), list[tuple[int, int]]()
+    start, positions = lines.tell(), list[tuple[int, int]]()
     end = b'}' if opening == b'{' else b']'
     while (line := _next_line(lines)) != end:
         if line.endswith(b':') or line in (b'', b','):
-            places.clear()
+            positions.clear()
             break
-        places.append((lines.tell() - len(line) - 1, len(line)))
-    if len(places) < 2:
-        lines.seek(begin)
+        positions.append((lines.tell() - len(line) - 1, len(line)))
+    if len(positions) < 2:
+        lines.seek(start)
         return None
-    return Batches(_read_texts(opening, lines, places, end), is_dict=opening == b'{')
+    return Batches(_read_texts(opening, lines, positions, end), is_dict=opening == b'{')
 
 
 def _read_texts(
-    opening: bytes, lines: BytesIO, places: Iterable[tuple[int, int]], end: bytes
+    opening: bytes, lines: BytesIO, positions: Iterable[tuple[int, int]], end: bytes
 ) -> Iterator[bytes]:
-    for position, length in places:
+    for position, length in positions:
         lines.seek(position)
         yield opening + lines.read(length).removeprefix(b',') + end

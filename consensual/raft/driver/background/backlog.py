@@ -37,7 +37,7 @@ class BacklogReporter:
         self._applier = runtime.applier
         self._logger = runtime.logger
         self._timer = Timer(runtime.loop, self._report)
-        self._began_at = runtime.loop.time()
+        self._started_at = runtime.loop.time()
         self._is_loaded = False
         self._is_behind = False
         # The commit index and the result of `_measure` at the last report.
@@ -46,8 +46,8 @@ class BacklogReporter:
         self._had_leader = False  # at the last report
         self._silent: set[NodeId] = set()  # the voters in the last warning; a leader clears it
 
-    def begin(self) -> None:
-        """Begin to report that the node is loading its data."""
+    def start(self) -> None:
+        """Start to report that the node is loading its data."""
         self._schedule()
 
     def handle_loaded(self) -> None:
@@ -71,7 +71,7 @@ class BacklogReporter:
         if not self._is_loaded:
             used, _ = self._runtime.measure_disk() or (0, 0)
             size = f' ({used / MEGABYTE:.0f} MB)' if used else ''
-            seconds = self._runtime.loop.time() - self._began_at
+            seconds = self._runtime.loop.time() - self._started_at
             self._logger.info('%s has been loading its data for %.0f s%s', name, seconds, size)
             return
         self._check_leader()
@@ -97,9 +97,9 @@ class BacklogReporter:
         self._last_commit_index, self._last_text, self._last_done = commit_index, text, done
 
     def _check_leader(self) -> None:
-        """If there is still no leader, ask the voters for a reply. Warn if a majority is silent.
+        """If there is still no leader, probe the voters. Warn if a majority is silent.
 
-        While a cluster forms, `founding` reports what the nodes wait for.
+        While a cluster forms, `core.bootstrap` reports what the nodes wait for.
         """
         state = self._runtime.state
         had_leader, self._had_leader = self._had_leader, state.leader is not None

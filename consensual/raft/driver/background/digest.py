@@ -4,7 +4,7 @@ The state is given as the lines that `snapshot_codec` writes. The order of a dic
 affect the digest; the order of a list's items does.
 
 This can run in a worker thread. The JSON encoder and `sorted` hold the GIL, so a large value would
-block the event loop. Therefore only small parts are encoded, and the digests of the entries of a
+block the event loop. Therefore only small chunks are encoded, and the digests of the entries of a
 large dict are added up, which needs no sorting.
 """
 
@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 from msgspec import json
 
 SMALL = 64
-"""Maximum number of values in a part that is encoded at once."""
+"""Maximum number of values in a chunk that is encoded at once."""
 
 SHORT = 2 * SMALL
 """A JSON text of at most this many bytes cannot contain more than `SMALL` values."""
@@ -39,7 +39,7 @@ def compute_digest(lines: Iterator[bytes]) -> str:
 
 
 def write_digest(lines: Iterator[bytes]) -> list[bytes]:
-    """Return the digest as a list of one piece, so that this function is a `forked_job.Job`."""
+    """Return the digest as a list of one chunk, so that this function is a `forked_job.Job`."""
     return [compute_digest(lines).encode()]
 
 

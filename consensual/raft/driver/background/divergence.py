@@ -1,15 +1,15 @@
-"""Notices that a node differs from the others, and stops it (docs/design.md, "Equal copies").
+"""Stops a node whose state differs from the others' (docs/design.md, "Consistency checks").
 
 While commands are applied, the leader writes the checksums of their outcomes every few seconds; see
-`outcome_checksums`. A node whose own checksums differ compares the states of all members:
+`apply.checksums`. A node whose own checksums differ compares the states of all members:
 
 - If a majority of the voters has one state, the log gets the digest of that state. Each node that
   has another digest and had other outcomes stops. The digest alone is not enough: a new version of
   the user's code may write an equal state in another format.
-- If no state has a majority, nothing stops. Logging, the web page and the metrics name the nodes.
+- If no state has a majority, nothing stops. Logging, the dashboard and the metrics name the nodes.
 - If all states are equal, only the results of a command differ. A warning names the command.
 
-A node that finds itself named in the log, for example after a restart, is *suspect*. It answers
+A node that finds itself named in the log, for example after a restart, is *suspect*. It serves
 nothing from its state until a comparison shows that a majority has the same one.
 """
 
@@ -51,8 +51,8 @@ INTERVAL = 3.0
 PAUSE = 60.0
 """Seconds until the states are compared again because of the same command, if they differ."""
 
-IN_USE = 'consensual 2'
-"""The release that must be in use (`core.versions`) for all nodes to compute the same checksums."""
+FIRST_PROTOCOL = 'consensual 2'
+"""The protocol version from which all nodes compute the same checksums; see `core.versions`."""
 
 
 class RightState(Struct, frozen=True, array_like=True):
@@ -96,7 +96,7 @@ class Divergence(Component):
         self._has_read_log = False
         # When a suspect node compares its state next, and how long it waits after that.
         self._recheck_at, self._recheck_delay = -inf, INTERVAL
-        checksums.on_outcome, checksums.on_process_error = self._begin, self._hurry
+        checksums.on_outcome, checksums.on_process_error = self._start, self._hurry
         checksums.is_watched = False
         self._is_stopped = False
 
@@ -116,9 +116,9 @@ class Divergence(Component):
         if not self._applier.is_suspect:
             return
         if state.is_attached and state.configuration.members == (state.me,):
-            self._trust()  # an operator has chosen this copy, for example by `solo`
+            self._trust()  # an operator has chosen this replica, for example by `solo`
         else:
-            self._begin()
+            self._start()
 
     def _trust(self) -> None:
         if self._applier.is_suspect:
@@ -132,8 +132,8 @@ class Divergence(Component):
         elif command.session == 0 and command.action == RIGHT_STATE:
             self._handle_right_state(command.parameters)
 
-    def _begin(self) -> None:
-        if self._task is not None or self._is_stopped or not self._is_in_use:
+    def _start(self) -> None:
+        if self._task is not None or self._is_stopped or not self._is_active:
             return
         self._urgent = self._runtime.loop.create_future()
         task = self._runtime.loop.create_task(self._watch(self._urgent))
@@ -141,14 +141,14 @@ class Divergence(Component):
         self._task = None if task.done() else task  # done with an eager task factory
 
     @property
-    def _is_in_use(self) -> bool:
+    def _is_active(self) -> bool:
         state = self._runtime.state
         has_others = state.is_attached and len(state.configuration.members) > 1
-        return has_others and IN_USE in self._applier.machine.changes
+        return has_others and FIRST_PROTOCOL in self._applier.machine.changes
 
     def _wake(self) -> None:
         """Compare the states without a pause."""
-        self._begin()
+        self._start()
         if self._urgent is not None and not self._urgent.done():
             self._urgent.set_result(None)
 
@@ -176,7 +176,7 @@ class Divergence(Component):
         """Write checksums and compare states until nothing is left to compare."""
         applier, checksums = self._applier, self._checksums
         try:
-            while self._is_in_use and (
+            while self._is_active and (
                 self._suspects or applier.is_suspect or not checksums.is_empty
             ):
                 # Before the pause: a leader may end the interval, and fail to write its sums.
@@ -262,7 +262,7 @@ class Divergence(Component):
     ) -> RightState | None:
         """Return the state that all nodes must have; None if no node may be stopped.
 
-        While nodes run different programs, states may differ for that reason.
+        While nodes run different versions, states may differ for that reason.
 
         disputed: checksums in the log that differ from those of this node.
         """
@@ -315,8 +315,8 @@ class Divergence(Component):
         else:
             error = InvariantViolated(
                 f'the state of {state.id} after log entry {right.index} differs from that of a '
-                f'majority: {", ".join(right.right)}. So this node does not answer any more. Keep '
-                'its files. To get the state from the other nodes, see '
+                f'majority: {", ".join(right.right)}. So this node does not respond any more. '
+                'Keep its files. To get the state from the other nodes, see '
                 '"A node that stopped because its state differs" in the manual'
             )
             self._applier.fatal_error = error  # nothing can be applied to this state any more

@@ -20,7 +20,7 @@ INTERVAL = 0.05
 """Shortest time between two commands, in seconds. So expiries in quick succession share one."""
 
 BACKLOG_INTERVAL = 0.005
-"""Replaces `INTERVAL` while more data have expired than one command deletes.
+"""Replaces `INTERVAL` while more data has expired than one command deletes.
 
 In the pause, the nodes apply the commands of callers."""
 
@@ -39,8 +39,8 @@ class ExpiryRequests(Component):
         self._timer = Timer(runtime.loop, runtime.schedule)
         self._call: PendingCommand | None = None
         self._last_sent = -inf  # in the time of the event loop
-        # Data that expired up to this time of the cluster were due at the last command. If they
-        # still exist, they are a backlog. -inf after a failure, so that a retry waits `INTERVAL`.
+        # Data that expired up to this time of the cluster was due at the last command. If it still
+        # exists, it is a backlog. -inf after a failure, so that a retry waits `INTERVAL`.
         self._backlog_until = -inf
 
     def before_step(self) -> None:

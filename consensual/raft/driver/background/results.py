@@ -10,7 +10,8 @@ Example, with the session 10::
 
 If the command is sent again after that, it is not applied, and its caller gets `OutcomeUnknown`.
 Command 6 is not applied any more either, if 7 has overtaken it; see `CommandRequests`.
-Nodes of any release obey such an entry. It is not sent until release 2 is in use (`core.versions`).
+Nodes of any release obey such an entry. It is not sent until protocol version 2 is active
+(`core.versions`).
 """
 
 from collections import OrderedDict
@@ -35,7 +36,7 @@ SMALL = 1024
 """When a client leaves, results of up to this many characters are not worth a log entry to drop."""
 
 COUNTED_SIZE = 1
-"""Counting of a session begins with results of this many characters. Numbers and None have 0."""
+"""Counting of a session starts with results of this many characters. Numbers and None have 0."""
 
 RETRY_DELAY = 1.0
 """Seconds after which acknowledgements that were not applied are sent again."""
@@ -173,8 +174,9 @@ class RetainedResults(Component):
     def _find_newest_to_drop(self, number: int, kept: KeptSize) -> int | None:
         """Return up to which command the results of a session may be dropped; None for none.
 
-        A node of release 2 takes the rejection of an overtaken command for an eviction, and applies
-        its other pending commands twice. While such a node may be a member, stop before a gap.
+        A node of protocol version 2 takes the rejection of an overtaken command for an eviction,
+        and applies its other pending commands twice. While such a node may be a member, stop before
+        a gap.
         """
         session = self._runtime.applier.sessions.get(number)
         if session is None or number in self._closed or 'consensual 3' in self._changes:

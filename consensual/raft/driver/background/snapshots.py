@@ -1,7 +1,7 @@
 """Takes snapshots of the state machine, so that the log can be compacted (§7).
 
-The core decides when a snapshot is due and which log entries are dropped. A snapshot is copied from
-the state machine between two commands (see `state_copies`), stored, and passed to the core.
+The core decides when a snapshot is due and which log entries are dropped. A snapshot is captured
+from the state machine between two commands (see `apply.capture`), stored, and passed to the core.
 
 A backup is made in the same way, but returned to the caller, and the log is not compacted.
 """
@@ -18,14 +18,14 @@ from consensual.raft.core import routing, snapshots
 from consensual.raft.core.configuration import Incarnation
 from consensual.raft.core.effects import Stored
 from consensual.raft.core.events import SnapshotTaken
-from consensual.raft.driver.apply.capture import Copy
+from consensual.raft.driver.apply.capture import Capture
 from consensual.raft.driver.apply.entries import Component
 from consensual.raft.driver.apply.snapshot_codec import join_lines
 from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.errors import ConsensualError, NotMember, SnapshotFailed
 from consensual.raft.interfaces import has_succeeded
 
-Begun = tuple[int, Incarnation, Future[Copy]] | None
+Started = tuple[int, Incarnation, Future[Capture]] | None
 """A snapshot's last index, the node's incarnation, and the future data; None if none is needed."""
 
 
@@ -50,11 +50,11 @@ class Snapshotter(Component):
             and (
                 self._is_requested or snapshots.is_due(state, applied_index, self._applier.batched)
             )
-            and not self._applier.copies.has_forked
+            and not self._applier.captures.has_forked
         ):
             self._is_requested = False
             if self._applier.machine.can_snapshot:
-                self._begin()
+                self._start()
             elif not self._has_warned:
                 self._has_warned = True
                 self._runtime.logger.warning(
@@ -80,34 +80,34 @@ class Snapshotter(Component):
         # A snapshot in progress may lack the caller's last commands: wait, then take another.
         if self._taking is not None:
             await self._wait_for(self._taking)
-        await self._applier.copies.until_free()
+        await self._applier.captures.until_free()
         state = self._runtime.state
         if self._applier.applied_index > state.commit_index:
             raise SnapshotFailed(
                 f'{state.id} has just started, and does not know yet which entries are committed: '
                 'try again'
             )
-        # Another caller that has waited, too, may have begun one by now: share that.
-        await self._wait_for(self._taking or self._begin())
+        # Another caller that has waited, too, may have started one by now: share that.
+        await self._wait_for(self._taking or self._start())
         await self._runtime.until_durable()
 
     async def back_up(self) -> Stored:
         """Return the present state as the contents of a storage: a snapshot, and no log entries.
 
-        Raises `SnapshotUnsupported`, `SnapshotFailed`, and `NotMember` if the data of the node are
+        Raises `SnapshotUnsupported`, `SnapshotFailed`, and `NotMember` if the data of the node is
         being erased.
         """
         self._runtime.raise_if_stopped()
-        await self._applier.copies.until_free()
-        copying, backup = await self._applier.call_between_commands(
-            self._begin_backup, is_capture=True
+        await self._applier.captures.until_free()
+        capturing, backup = await self._applier.call_between_commands(
+            self._start_backup, is_capture=True
         )
-        data, checksum = await _result_of(copying)
+        data, checksum = await _result_of(capturing)
         snapshot = backup.snapshot and replace(backup.snapshot, data=data, checksum=checksum)
         return replace(backup, snapshot=snapshot)
 
-    def _begin_backup(self) -> 'tuple[Future[Copy], Stored]':
-        """Begin to copy the state. Also return the backup without the data.
+    def _start_backup(self) -> 'tuple[Future[Capture], Stored]':
+        """Start to capture the state. Also return the backup without the data.
 
         Term and time of the last entry are read now, because the log may drop it at any time.
         """
@@ -118,50 +118,50 @@ class Snapshotter(Component):
         # backup must not vote as this node.
         hard_state = routing.assign_to_node(state.hard_state, state.id, token_hex(8))
         snapshot = snapshots.make_snapshot(state, index, b'', 0)
-        copying = self._applier.copy(join_lines, has_sessions=True)
-        return copying, Stored(hard_state, (), snapshot, index + 1)
+        capturing = self._applier.capture(join_lines, has_sessions=True)
+        return capturing, Stored(hard_state, (), snapshot, index + 1)
 
     async def _wait_for(self, taking: 'Task[None]') -> None:
         await wait([taking])  # does not cancel the snapshot if the caller is cancelled
         self._runtime.raise_if_stopped()
         taking.result()
 
-    def _begin(self) -> 'Task[None]':
-        began_at = self._runtime.loop.time()
-        beginning = self._applier.call_between_commands(self._start_capture, is_capture=True)
-        self._taking = self._runtime.loop.create_task(self._take(began_at, beginning))
-        self._taking.add_done_callback(partial(self._end, beginning, self._generation))
+    def _start(self) -> 'Task[None]':
+        started_at = self._runtime.loop.time()
+        starting = self._applier.call_between_commands(self._start_capture, is_capture=True)
+        self._taking = self._runtime.loop.create_task(self._take(started_at, starting))
+        self._taking.add_done_callback(partial(self._end, starting, self._generation))
         return self._taking
 
-    def _start_capture(self) -> Begun:
+    def _start_capture(self) -> Started:
         self._applier.machine.check_snapshot_support()
         state, index = self._runtime.state, self._applier.applied_index
         if not state.snapshot_index < index <= state.commit_index:
             return None  # nothing new to compact, or the core has just been reset
         # A reset changes the incarnation, so the core can tell that the snapshot is out of date.
-        return index, state.incarnation, self._applier.copy(join_lines, has_sessions=True)
+        return index, state.incarnation, self._applier.capture(join_lines, has_sessions=True)
 
-    async def _take(self, began_at: float, beginning: Future[Begun]) -> None:
+    async def _take(self, started_at: float, starting: Future[Started]) -> None:
         runtime = self._runtime
-        if (begun := await beginning) is None:
+        if (started := await starting) is None:
             return
-        index, incarnation, copying = begun
-        data, checksum = await _result_of(copying)
+        index, incarnation, capturing = started
+        data, checksum = await _result_of(capturing)
         await runtime.stage_snapshot(data)
-        runtime.metrics_reporter.record_snapshot(len(data), runtime.loop.time() - began_at)
+        runtime.metrics_reporter.record_snapshot(len(data), runtime.loop.time() - started_at)
         runtime.add_event(SnapshotTaken(incarnation, index, data, checksum))
-        self._applier.copies.snapshot_failure = None
+        self._applier.captures.snapshot_failure = None
         await sleep(0)  # the core processes the event in the next iteration of the event loop
 
-    def _end(self, beginning: Future[Begun], generation: int, taking: 'Task[None]') -> None:
+    def _end(self, starting: Future[Started], generation: int, taking: 'Task[None]') -> None:
         self._taking = None
         if taking.cancelled():
             # A task that is cancelled before its first step has awaited neither future. Cancel
             # them, or asyncio logs their errors as never retrieved.
-            beginning.cancel()
-            if has_succeeded(beginning) and (begun := beginning.result()) is not None:
-                _, _, copying = begun
-                copying.cancel()
+            starting.cancel()
+            if has_succeeded(starting) and (started := starting.result()) is not None:
+                _, _, capturing = started
+                capturing.cancel()
         elif (error := taking.exception()) is not None:
             self._runtime.logger.error('snapshot failed, so the log was not compacted: %s', error)
             if generation == self._generation and self._applier.machine.can_snapshot:
@@ -169,13 +169,13 @@ class Snapshotter(Component):
                 settings = self._runtime.settings
                 self._retry_at_count = self._applier.applied_count + settings.snapshot_every
                 text = shorten(describe_error(error, str), MESSAGE_LIMIT)
-                self._applier.copies.snapshot_failure = text or type(error).__name__
+                self._applier.captures.snapshot_failure = text or type(error).__name__
 
     def was_reset(self) -> None:
         """Forget a failed snapshot, because the state that caused it is gone."""
         self._generation += 1
         self._retry_at_count = 0
-        self._applier.copies.snapshot_failure = None
+        self._applier.captures.snapshot_failure = None
 
     def was_restored(self, _index: int, _sessions: Mapping[int, object]) -> None:
         """Forget a failed snapshot, because another one has replaced the state and the log."""
@@ -187,10 +187,10 @@ class Snapshotter(Component):
             self._taking.cancel()
 
 
-async def _result_of(copying: 'Future[Copy]') -> Copy:
-    """Await a copy. Raises `SnapshotFailed`, also if the system refuses a thread or memory."""
+async def _result_of(capturing: 'Future[Capture]') -> Capture:
+    """Await a capture. Raises `SnapshotFailed`, also if the system denies a thread or memory."""
     try:
-        return await copying
+        return await capturing
     except ConsensualError:
         raise
     except Exception as error:

@@ -1,7 +1,8 @@
-"""Asks the members for their programs, as long as this node's program is not completely in use.
+"""Requests the members' versions, as long as this node's version is not completely active.
 
-`core.versions` explains "in use". The leader's core decides from the answers; see `core.upgrades`.
-Other nodes ask, too, so that errors can name the member that lacks a command; see `admission`.
+`core.versions` explains "active". The leader's core decides from the replies; see `core.upgrades`.
+Other nodes request them, too, so that errors can name the member that lacks a command; see
+`admission`.
 """
 
 from asyncio import Task
@@ -21,11 +22,11 @@ from consensual.raft.schema.compatibility import commands_of
 from consensual.raft.validation import VERIFICATION_TIMEOUT
 
 INTERVAL = 1.0
-"""Seconds between two questions to the members."""
+"""Seconds between two requests to the members."""
 
 
 class Upgrades(Component):
-    """Reports the members' programs to the core, and carries out an operator's `upgrade`."""
+    """Reports the members' versions to the core, and carries out an operator's `upgrade`."""
 
     def __init__(
         self,
@@ -39,15 +40,15 @@ class Upgrades(Component):
         self._verifier = verifier
         self._membership_requests = membership_requests
         self._timer = Timer(runtime.loop, runtime.schedule)
-        self._asking: Task[None] | None = None
+        self._polling: Task[None] | None = None
         self._complete: ConfigurationEntry | None = None  # the last one for which `has_all` held
         self._missing: frozenset[str] = frozenset()  # the commands of the last warning
 
     def before_step(self) -> None:
-        """Ask the members every second, unless this node's own program is in use."""
+        """Poll the members every second, unless this node's own version is active."""
         state = self._runtime.state
         latest = state.latest_configuration
-        if self._asking is not None or self._timer.time is not None or latest is self._complete:
+        if self._polling is not None or self._timer.time is not None or latest is self._complete:
             return
         if not state.is_attached or not latest.index:
             return
@@ -55,13 +56,13 @@ class Upgrades(Component):
         if has_all(latest.change.program, state.settings.program):
             self._complete = latest
             return
-        self._asking = self._runtime.loop.create_task(self._ask())
-        self._asking.add_done_callback(self._end)
+        self._polling = self._runtime.loop.create_task(self._poll())
+        self._polling.add_done_callback(self._end)
 
-    def _warn_of_missing_commands(self, used: Program | None) -> None:
-        if used is None:
+    def _warn_of_missing_commands(self, active: Program | None) -> None:
+        if active is None:
             return
-        missing = commands_of(used.shape).difference(self._runtime.applier.handlers)
+        missing = commands_of(active.shape).difference(self._runtime.applier.handlers)
         if missing - self._missing:
             self._runtime.logger.warning(
                 '%s lacks commands that its cluster has: %s. It stops if the log has one of them. '
@@ -71,53 +72,53 @@ class Upgrades(Component):
             )
         self._missing = missing
 
-    async def _ask(self) -> None:
+    async def _poll(self) -> None:
         state = self._runtime.state
         index = state.latest_configuration.index
         reports = await self._member_reports.collect_by_member()
-        programs = {
+        versions = {
             member.incarnation: MemberProgram(report.program, report.age, report.is_held)
             for member, report in reports.items()
             if not report.error
         }
-        used = state.latest_configuration.change.program
-        chosen = choose_version(used, programs.values(), None) if programs else None
-        is_new_release = chosen is not None and chosen.release > (used.release if used else 1)
-        if is_new_release and state.leader == state.id and not await self._has_equal_replicas():
+        active = state.latest_configuration.change.program
+        chosen = choose_version(active, versions.values(), None) if versions else None
+        is_new_protocol = chosen is not None and chosen.release > (active.release if active else 1)
+        if is_new_protocol and state.leader == state.id and not await self._has_equal_replicas():
             return
-        self._runtime.add_event(ProgramsReported(index, programs))
+        self._runtime.add_event(ProgramsReported(index, versions))
 
     async def _has_equal_replicas(self) -> bool:
-        """Return whether the members have the same state, so that a release can come into use.
+        """Return whether all replicas are equal, so that a protocol version can be activated.
 
-        A release cannot be undone, and a difference found after it would be harder to explain.
+        An activation cannot be undone, and a difference found after it would be harder to explain.
         """
         if not self._runtime.applier.machine.can_snapshot:
             return True
         try:
             return not (await self._verifier.verify(VERIFICATION_TIMEOUT)).differing
         except ConsensualError as error:
-            self._runtime.logger.info('no new release comes into use yet: %s', error)
+            self._runtime.logger.info('no new protocol version is activated yet: %s', error)
             return False
 
-    def _end(self, asking: 'Task[None]') -> None:
-        self._asking = None
+    def _end(self, polling: 'Task[None]') -> None:
+        self._polling = None
         self._runtime.schedule()  # calls may wait for the reports
         self._timer.set(self._runtime.loop.time() + INTERVAL)
-        if not asking.cancelled() and (error := asking.exception()) is not None:
-            self._runtime.logger.warning('the programs of the members are not known: %s', error)
+        if not polling.cancelled() and (error := polling.exception()) is not None:
+            self._runtime.logger.warning('the versions of the members are not known: %s', error)
 
     async def upgrade(self, timeout: float) -> str:
-        """Bring what all members understand into use now; return a description of it.
+        """Activate what all members understand now; return a description of it.
 
-        Raises `NodeUnreachable` if a member does not reply, `NotInUse` if the programs or the
+        Raises `NodeUnreachable` if a member does not reply, `NotInUse` if the versions or the
         states of the members do not fit together, and the errors of `MembershipRequests`.
         """
         reports = await self._member_reports.collect_by_member()
         for member, report in reports.items():
             if report.error:
                 raise NodeUnreachable(
-                    f'nothing was changed, because {member.id} does not report its program '
+                    f'nothing was changed, because {member.id} does not report its version '
                     f'({report.error}): start it, or detach it, then try again'
                 )
             if report.program is None:
@@ -125,15 +126,15 @@ class Upgrades(Component):
                     f'nothing was changed, because {member.id} runs an earlier release: upgrade it '
                     'first'
                 )
-        programs = [report.program for report in reports.values() if report.program is not None]
-        used = self._runtime.state.latest_configuration.change.program
+        versions = [report.program for report in reports.values() if report.program is not None]
+        active = self._runtime.state.latest_configuration.change.program
         own = self._runtime.settings.program or Program()
-        if (target := smallest(programs, used, own.environment)) is None:
+        if (target := smallest(versions, active, own.environment)) is None:
             raise NotInUse(
-                'nothing was changed, because no program of a member has all that the others need: '
+                'nothing was changed, because no version of a member has all that the others need: '
                 'start the same version on all'
             )
-        if target != used:
+        if target != active:
             if self._runtime.applier.machine.can_snapshot:
                 verification = await self._verifier.verify(VERIFICATION_TIMEOUT)
                 if verification.differing:
@@ -142,7 +143,7 @@ class Upgrades(Component):
         return describe(target)
 
     def handle_stop(self, _error: ConsensualError) -> None:
-        """Ask no more, because the node stops."""
+        """Send no more requests, because the node stops."""
         self._timer.set(None)
-        if self._asking is not None:
-            self._asking.cancel()
+        if self._polling is not None:
+            self._polling.cancel()

@@ -1,12 +1,12 @@
 """Finds out whether all members have the same state, by digests at one position of the log.
 
-The copies differ if a command is not deterministic, for example because it uses `random` or the
+The replicas differ if a command is not deterministic, for example because it uses `random` or the
 order of a set. Raft cannot notice that: the logs are the same.
 
-The node that verifies adds a *marker* to the log. Every member that reaches it copies its state,
-see `state_copies`, and computes the digest. The digests are part of the members' reports, which the
-node collects. Example: the marker is entry 41, so the digests are those of the state after entry
-40.
+The node that verifies adds a *marker* to the log. Every member that reaches it captures its state,
+see `apply.capture`, and computes the digest. The digests are part of the members' reports, which
+the node collects. Example: the marker is entry 41, so the digests are those of the state after
+entry 40.
 
 The marker is a command in session 0. That session never exists, so the marker is not applied, and
 changes no state. That is also true for members with an earlier version of this library, which know
@@ -23,7 +23,7 @@ from yarl import URL
 from consensual._host.logs import describe_error
 from consensual.raft.core.log import Command
 from consensual.raft.core.sessions import Rejection
-from consensual.raft.driver.apply.capture import Copy
+from consensual.raft.driver.apply.capture import Capture
 from consensual.raft.driver.apply.checksums import Interval
 from consensual.raft.driver.apply.entries import Component
 from consensual.raft.driver.background.digest import write_digest
@@ -39,7 +39,7 @@ from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.errors import ConsensualError, NoLeader, OutcomeUnknown, SessionLost
 
 MARKER = '@verify'
-"""The name of the command. No processor is called, so a processor can have the same name."""
+"""The name of the command. No handler is called, so a handler can have the same name."""
 
 ANY_STATE, SMALL_STATE = 'null', '"small"'
 """The marker's possible parameters: compare a state of any size, or only a small one."""
@@ -48,7 +48,7 @@ MAX_DIGESTS = 4
 """How many of the latest digests a node keeps, and computes at once (one for a large state)."""
 
 PATIENCE = 5.0
-"""Seconds to wait for members that do not reply at all, when all others have answered."""
+"""Seconds to wait for members that do not reply at all, when all others have replied."""
 
 
 class Verifier(Component):
@@ -65,7 +65,7 @@ class Verifier(Component):
         self._indexes: dict[int, int | None] = {}
 
     def command_rejected(self, command: Command, _reason: Rejection) -> None:
-        """Begin to compute the digest of the state, if the log has a marker here."""
+        """Start to compute the digest of the state, if the log has a marker here."""
         if command.session != 0 or command.action != MARKER:
             return
         index, digests = self._applier.applied_index, self._reports.digests
@@ -73,16 +73,16 @@ class Verifier(Component):
             # The log can contain the marker twice: the first one counts.
             self._indexes[command.sequence] = self._indexes[command.sequence] or index
         else:
-            self._reports.verification = None  # another node has begun a newer verification
+            self._reports.verification = None  # another node has started a newer verification
         # After a restart the log is applied again, and no node waits for the digests in it. A node
-        # that catches up with many markers must not copy its state for each of them.
+        # that catches up with many markers must not capture its state for each of them.
         is_old = index < self._runtime.recovered_index
-        limit = 1 if self._applier.copies.is_state_large else MAX_DIGESTS
+        limit = 1 if self._applier.captures.is_state_large else MAX_DIGESTS
         is_busy = sum(digest.is_pending for digest in digests.values()) >= limit
         if is_old or is_busy or index in digests:
             return
         try:
-            computing = self._applier.copy(
+            computing = self._applier.capture(
                 write_digest, has_sessions=False, only_small=command.parameters == SMALL_STATE
             )
         except ConsensualError as error:
@@ -97,7 +97,9 @@ class Verifier(Component):
         while len(digests) > MAX_DIGESTS:
             del digests[min(digests)]
 
-    def _end(self, index: int, outcomes: tuple[Interval, ...], computing: 'Future[Copy]') -> None:
+    def _end(
+        self, index: int, outcomes: tuple[Interval, ...], computing: 'Future[Capture]'
+    ) -> None:
         if computing.cancelled() or index not in self._reports.digests:
             return
         error = computing.exception()
@@ -108,7 +110,7 @@ class Verifier(Component):
         )
 
     def was_reset(self) -> None:
-        """Forget the digests, because the node was reset and its log begins again."""
+        """Forget the digests, because the node was reset and its log starts again."""
         self._reports.digests.clear()
         self._reports.verification = None
 
@@ -164,13 +166,13 @@ class Verifier(Component):
 
     async def _collect(self, index: int, deadline: float) -> dict[URL, MemberReport]:
         """Return the reports of all members, once they have the digest or cannot have it."""
-        loop, answered = self._runtime.loop, dict[URL, MemberReport]()
+        loop, replied = self._runtime.loop, dict[URL, MemberReport]()
         silence_deadline = min(loop.time() + PATIENCE, deadline)
         while True:
             reports = await self._reports.collect()
-            answered |= {url: it for url, it in reports.items() if _has_replied(it, index)}
-            reports = {url: answered.get(url, report) for url, report in reports.items()}
-            waiting = [report for url, report in reports.items() if url not in answered]
+            replied |= {url: it for url, it in reports.items() if _has_replied(it, index)}
+            reports = {url: replied.get(url, report) for url, report in reports.items()}
+            waiting = [report for url, report in reports.items() if url not in replied]
             is_silent = all(report.error for report in waiting)
             if not waiting or loop.time() >= (silence_deadline if is_silent else deadline):
                 return reports

@@ -1,7 +1,7 @@
 """Checks whether the cluster understands a command before it is sent (docs/design.md §4).
 
-A command must not enter the log before the programs of all members have it: a member without it
-would stop. The log records what all of them have: the *program in use*; see `core.versions`.
+A command must not enter the log before the versions of all members have it: a member without it
+would stop. The log records what all of them have: the *active version*; see `core.versions`.
 """
 
 from consensual.raft.core.events import MemberProgram
@@ -15,7 +15,7 @@ from consensual.raft.schema import compatibility
 
 
 class CommandCheck:
-    """Adapts commands to the program in use, or refuses them, from a node's start to its stop."""
+    """Adapts commands to the active version, or rejects them, from a node's start to its stop."""
 
     def __init__(self, runtime: RaftRuntime, reports: MemberReports) -> None:
         self._runtime = runtime
@@ -42,7 +42,7 @@ class CommandCheck:
         names = [name for name, each in self._handlers.items() if each.release <= release]
         if used is None or own is None:
             return names
-        # A shape describes only the user's commands, so a built-in command is never among these.
+        # A schema describes only the user's commands, so a built-in command is never among these.
         active = compatibility.commands_of(used.shape)
         inactive = compatibility.commands_of(own.shape) - active
         shape = compatibility.keep_commands(own.shape, active)
@@ -86,7 +86,7 @@ class CommandCheck:
         return self._reports.rounds
 
     def is_certain(self, since: int) -> bool:
-        """Return whether this node knows the latest program in use.
+        """Return whether this node knows the latest active version.
 
         After a start, it does not know yet what the leader has committed meanwhile.
 
@@ -99,9 +99,10 @@ class CommandCheck:
         return not report.error and state.commit_index >= report.status['commit_index']
 
     def is_coming(self) -> bool:
-        """Return whether the leader is about to bring more of the user's program into use.
+        """Return whether the leader is about to activate more of the application's version.
 
-        All members must have it, none with `hold`. A new release does not count: it can take a day.
+        All members must have it, none with `hold`. A new protocol version does not count: it can
+        take a day.
         """
         used = self._runtime.state.committed_configuration.change.program
         reports = [
@@ -127,8 +128,8 @@ class CommandCheck:
         reason = (
             f'start the newest version on {", ".join(sorted(behind))}'
             if behind
-            else 'all members have it, and `consensual upgrade` brings it into use'
+            else 'all members have it, and `consensual upgrade` activates it'
         )
         return NotInUse(
-            f'{action!r} was not applied, because {missing} is not in use yet: {reason}'
+            f'{action!r} was not applied, because {missing} is not active yet: {reason}'
         )

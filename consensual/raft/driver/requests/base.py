@@ -2,7 +2,7 @@
 
 A call on this node is sent to the leader. Until its outcome is known here, it is sent again:
 
-- after a heartbeat, if the leader refused it or did not reply;
+- after a heartbeat, if the leader rejected it or did not reply;
 - immediately, if there is another leader or term: the old leader may not have replicated it.
 
 A call fails at its deadline, which moves by the time for which a capture of the state pauses this
@@ -57,14 +57,14 @@ class LeaderRequests(Component, ABC, Generic[AnyCall]):
     _cluster: the id of the cluster that the calls are sent to, and whether it accepts calls yet.
     _leader: term and id of the leader that the calls are sent to.
     _attempt: increases when all calls must be sent again. Replies to earlier requests are ignored.
-    _pause: a timer that is started when a request was refused or got no reply. Nothing is sent
+    _pause: a timer that is started when a request was rejected or got no reply. Nothing is sent
         until it ends.
     """
 
     def __init__(self, runtime: RaftRuntime) -> None:
         self._runtime = runtime
         self._calls: OpenCalls[AnyCall] = OpenCalls(
-            runtime.loop, self._expire, runtime.applier.copies.paused_time
+            runtime.loop, self._expire, runtime.applier.captures.paused_time
         )
         self._pause = Timer(runtime.loop, runtime.schedule)
         self._cluster = '', True
@@ -95,9 +95,9 @@ class LeaderRequests(Component, ABC, Generic[AnyCall]):
         error: the reason. Return it unchanged only if the call cannot have had any effect.
         """
 
-    # The life of a call.
+    # The lifecycle of a call.
 
-    def _begin(self, timeout: float) -> tuple[Future[Any], float, float, str]:
+    def _call_fields(self, timeout: float) -> tuple[Future[Any], float, float, str]:
         """Return the fields of a new `LeaderCall`. Raises the error that has stopped the node."""
         self._runtime.raise_if_stopped()
         loop, state = self._runtime.loop, self._runtime.state
@@ -139,7 +139,7 @@ class LeaderRequests(Component, ABC, Generic[AnyCall]):
     def _not_open_error(self, name: str) -> ClusterForming | None:
         """Return the error for a call that the cluster does not accept yet; None if it does.
 
-        name: the beginning of the error's text, such as "'put' was not applied".
+        name: the start of the error message, such as "'put' was not applied".
         """
         obstacles = '; '.join(bootstrap.find_obstacles(self._runtime.state))
         if not obstacles:
@@ -162,7 +162,7 @@ class LeaderRequests(Component, ABC, Generic[AnyCall]):
         if not state.is_attached:
             self._leader = None
             if bootstrap.is_discovering(state) and not state.discovery.refusal:
-                return None  # this node is about to found or join a cluster
+                return None  # this node is about to bootstrap or join a cluster
             return self._interrupt(self._calls, _not_a_member(state))
         cluster = state.cluster_id, state.is_open
         if cluster != self._cluster:  # no call may go to another cluster
@@ -171,7 +171,8 @@ class LeaderRequests(Component, ABC, Generic[AnyCall]):
             error = NotMember(f'{state.id} joined another cluster during the call')
             self._interrupt(others, error)
             # Bind the calls to the cluster only once it accepts calls (`is_open`). While it is
-            # being founded, another cluster can replace it, and the calls then go to that cluster.
+            # being bootstrapped, another cluster can replace it, and the calls then go to that
+            # cluster.
             for call in self._calls if state.is_open else ():
                 call.cluster_id = state.cluster_id
         leader = self._runtime.find_leader()
@@ -217,7 +218,7 @@ def _not_a_member(state: State) -> NotMember:
         return NotMember(state.discovery.refusal)
     if state.awaits_readmission:
         return NotMember(
-            f'{state.id} does not serve requests because its data are out of date. Use another '
+            f'{state.id} does not serve requests because its data is out of date. Use another '
             f'member; {state.id} joins again once a majority of voters runs, not counting it'
         )
     return NotMember(

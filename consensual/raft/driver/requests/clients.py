@@ -25,7 +25,7 @@ MAX_COUNTER = 2**63 - 1
 
 
 class ClientSessions:
-    """The part of a node that a server for clients uses, such as the HTTP server.
+    """The component of a node that a server for clients uses, such as the HTTP server.
 
     Clients choose the sequence numbers of their commands. `open_session` and `execute` do not wait:
     the `future` of the call that they return receives the result.
@@ -69,7 +69,7 @@ class ClientSessions:
     ) -> PendingCommand:
         """Apply a command once, even if it is sent several times. The future receives its result.
 
-        action: the name of a processor.
+        action: the command name.
         text: the parameters, as JSON text.
         session: the id of a session that was opened on any member.
         sequence: the number of the command in its session. Use each number for one command only.
@@ -113,7 +113,7 @@ class ClientSessions:
         resets: the result of `begin_read`: how often the node's data had been erased by then.
 
         Raises the function's exception, `NodeStopped` if the node stops before the call, and
-        `NotMember` if its data are erased before the call.
+        `NotMember` if its data is erased before the call.
         """
 
         def call_unless_reset() -> Any:

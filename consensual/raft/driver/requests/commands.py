@@ -1,7 +1,7 @@
 """Sends the commands of callers to the leader until they are applied (thesis §6.3).
 
 This node opens a session in the cluster, and numbers its commands in it; see `core.sessions`.
-A command is sent again when it may be lost (see `leader_requests`), with the same session and
+A command is sent again when it may be lost (see `base`), with the same session and
 sequence number. So the log can contain it twice, say in entries 12 and 15. Entry 12 is applied. For
 entry 15 every node finds the outcome in its session table, and does not apply the command again.
 Clients in other processes open sessions of their own and number their commands themselves.
@@ -35,7 +35,7 @@ from consensual.raft.handlers import Outcome, summarise_failure
 MAX_WAITING_SIZE = 1 << 26
 """Maximum size of all commands that callers wait for: characters plus `COMMAND_OVERHEAD` for each.
 
-Further commands are refused with `Overloaded`."""
+Further commands are rejected with `Overloaded`."""
 
 COMMAND_OVERHEAD = 256
 """Approximate bytes of memory that a command needs in addition to its text."""
@@ -126,7 +126,7 @@ class CommandRequests(LeaderRequests[PendingCommand]):
         If the caller stops waiting, it must call `abandon`.
         """
         size = len(action) + len(text)
-        future, timeout, deadline, cluster_id = self._begin(timeout)
+        future, timeout, deadline, cluster_id = self._call_fields(timeout)
         call = PendingCommand(future, timeout, deadline, cluster_id, self, action, text, size)
         if self._waiting_size + call.size + COMMAND_OVERHEAD > MAX_WAITING_SIZE:
             raise Overloaded(
@@ -162,7 +162,7 @@ class CommandRequests(LeaderRequests[PendingCommand]):
         self._unsent = deque(self._pending.values())
 
     def _send(self, leader: Member) -> None:
-        if not self._runtime.state.is_open:  # the cluster is still being founded
+        if not self._runtime.state.is_open:  # the cluster is still being bootstrapped
             return
         self._admit_backlog()
         if self._awaiting_session and not self._is_session_requested:
@@ -206,7 +206,7 @@ class CommandRequests(LeaderRequests[PendingCommand]):
                 if self._session is None:
                     self._awaiting_session[call] = None
                     continue
-                # The numbers do not begin again at 0 when this node changes its session.
+                # The numbers do not start again at 0 when this node changes its session.
                 session, sequence = call.key = self._session, self._next_sequence
                 call.payload = Command(session, sequence, self._lowest, call.action, text)
                 self._next_sequence += 1
@@ -227,7 +227,7 @@ class CommandRequests(LeaderRequests[PendingCommand]):
         """Return the parameters in a form that all members understand; see `CommandCheck.fit`.
 
         Returns None if there is no such form. The call has then failed, unless it has to wait: this
-        node may not know the latest program in use (`core.versions`), or an upgrade is imminent.
+        node may not know the latest active version (`core.versions`), or an upgrade is imminent.
         """
         if isinstance(call.payload, OpenSession):
             return call.text

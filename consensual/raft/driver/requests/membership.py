@@ -1,8 +1,8 @@
-"""Asks the leader for membership changes, upgrades and leadership transfers, and waits for them.
+"""Requests membership changes, upgrades and leadership transfers of the leader, and awaits them.
 
 A leader only replies that it has accepted a change. The change is complete when this node has
 applied the configuration that results from it, so a call also survives a change of leader. Until
-then the request is repeated every heartbeat. If the change has failed meanwhile, the leader refuses
+then the request is repeated every heartbeat. If the change has failed meanwhile, the leader rejects
 it with the reason.
 """
 
@@ -49,7 +49,7 @@ class MembershipCall(LeaderCall, kw_only=True):
     is_in_flight: the current leader has not replied to the last request yet.
     accepted_index: None until a leader has accepted the request. Then the index in its reply: the
         configuration that shows the outcome is at this index of the log, or later.
-    unanswered: number of requests without a reply. Each of them may still take effect.
+    unreplied: number of requests without a reply. Each of them may still take effect.
     """
 
     name: ClassVar[str]
@@ -57,7 +57,7 @@ class MembershipCall(LeaderCall, kw_only=True):
     state: State
     is_in_flight: bool = False
     accepted_index: int | None = None
-    unanswered: int = 0
+    unreplied: int = 0
 
     def make_request(self, route: Route) -> Request:
         """Return the request to the leader."""
@@ -68,24 +68,24 @@ class MembershipCall(LeaderCall, kw_only=True):
         raise NotImplementedError
 
     @property
-    def may_have_begun(self) -> bool:
-        """Whether a leader has begun to carry out the request, or may have."""
-        return self.accepted_index is not None or self.unanswered > 0
+    def may_have_started(self) -> bool:
+        """Whether a leader has started to carry out the request, or may have."""
+        return self.accepted_index is not None or self.unreplied > 0
 
-    def refuse(self, refusal: Refused) -> None:
-        """Fail the call if the refusal is final. Otherwise the request can be repeated.
+    def reject(self, rejection: Refused) -> None:
+        """Fail the call if the rejection is final. Otherwise the request can be repeated.
 
-        A refusal in `_MAY_BE_DONE` may mean success. Example: one leader attaches the node, and the
-        next leader refuses the repeated request with `AlreadyMember`. So these refusals are ignored
-        if a leader has accepted the request. If no leader has accepted it, but one did not reply,
-        they fail the call with `OutcomeUnknown`.
+        A rejection in `_MAY_BE_DONE` may mean success. Example: one leader attaches the node, and
+        the next leader rejects the repeated request with `AlreadyMember`. So these rejections are
+        ignored if a leader has accepted the request. If no leader has accepted it, but one did not
+        reply, they fail the call with `OutcomeUnknown`.
         """
-        # A final refusal has the name of an error class as its reason. Others, such as 'busy', say
-        # that the request can be repeated; see `messages.Reason`.
-        error_type = getattr(errors, refusal.reason, None)
+        # A final rejection has the name of an error class as its reason. Others, such as 'busy',
+        # say that the request can be repeated; see `messages.Reason`.
+        error_type = getattr(errors, rejection.reason, None)
         if not (isinstance(error_type, type) and issubclass(error_type, ConsensualError)):
             return
-        error = error_type(refusal.detail)
+        error = error_type(rejection.detail)
         if isinstance(error, _MAY_BE_DONE):
             if self.accepted_index is not None:
                 return
@@ -95,9 +95,9 @@ class MembershipCall(LeaderCall, kw_only=True):
     def interruption_error(self, error: ConsensualError) -> ConsensualError:
         """Return the error for a caller that can no longer see the outcome. `error` is the reason.
 
-        If the change may have begun, that is `OutcomeUnknown`, with the reason in its text.
+        If the change may have started, that is `OutcomeUnknown`, with the reason in its text.
         """
-        if not self.may_have_begun:
+        if not self.may_have_started:
             return error
         return OutcomeUnknown(
             f'{self.name} was requested and may or may not complete: {error}; check the status'
@@ -105,24 +105,25 @@ class MembershipCall(LeaderCall, kw_only=True):
 
     def timeout_error(self) -> ConsensualError:
         """Return the error for a request that was not seen completed before the timeout."""
-        if self.may_have_begun:
+        if self.may_have_started:
             return OutcomeUnknown(
                 f'{self.name} was requested, but not seen to complete within {self.timeout:g} s; '
                 'it may have completed, or may still complete: check the status'
             )
         return NoLeader(
-            f'{self.name} was not begun: no leader accepted it within {self.timeout:g} s'
+            f'{self.name} was not started: no leader accepted it within {self.timeout:g} s'
         )
 
 
 _MAY_BE_DONE = AlreadyMember, MembershipChangeInProgress, NotMember, UnknownMember
-"""Refusals that can be a consequence of the same request, sent to an earlier leader."""
+"""Rejections that can be a consequence of the same request, sent to an earlier leader."""
 
 
 class PendingChange(MembershipCall):
     """A membership change. Either `attach` or `detach` is empty.
 
-    request_id: the same in every repetition of the request, so that the change is begun only once.
+    request_id: the same in every repetition of the request, so that the change is started only
+        once.
     was_added: an applied configuration has had the new nodes, but not yet all of them as voters.
     """
 
@@ -172,7 +173,7 @@ class PendingChange(MembershipCall):
 
 
 class PendingUpgrade(MembershipCall):
-    """A request that the cluster begins to use a newer program; see `core.versions`."""
+    """A request that the cluster activates a newer version; see `core.versions`."""
 
     name = 'the upgrade'
 
@@ -184,9 +185,9 @@ class PendingUpgrade(MembershipCall):
         return ChangeMembership(route, self.request_id, program=self.program)
 
     def update(self, applied: Applied) -> None:
-        """Complete the upgrade if the latest applied configuration has the program."""
-        is_in_use = not find_missing(applied[1].program, self.program)
-        if is_in_use and not self.future.done():
+        """Complete the upgrade if the latest applied configuration has the version."""
+        is_active = not find_missing(applied[1].program, self.program)
+        if is_active and not self.future.done():
             self.future.set_result(None)
 
 
@@ -210,8 +211,8 @@ class PendingTransfer(MembershipCall):
     def update(self, _applied: Applied) -> None:
         """Complete the transfer if the new leader is known.
 
-        Out-of-date information may name the target as the leader before the transfer has begun. So
-        a transfer to a target is complete only after a leader has also accepted the request.
+        Out-of-date information may name the target as the leader before the transfer has started.
+        So a transfer to a target is complete only after a leader has also accepted the request.
         """
         if self.old_leader is None:
             self.old_leader, self.old_term = self.state.leader, self.state.current_term
@@ -248,15 +249,15 @@ class MembershipRequests(LeaderRequests[MembershipCall]):
 
         timeout: seconds.
 
-        Raises the error with which the leader refused the change, `NoLeader`, `NotMember`, or
-        `OutcomeUnknown` if the change may have begun but was not seen completed.
+        Raises the error with which the leader rejected the change, `NoLeader`, `NotMember`, or
+        `OutcomeUnknown` if the change may have started but was not seen completed.
         """
         state, request_id = self._runtime.state, f'{self._runtime.random.getrandbits(64):016x}'
-        call = PendingChange(*self._begin(timeout), attach, detach, request_id, state=state)
+        call = PendingChange(*self._call_fields(timeout), attach, detach, request_id, state=state)
         await self._wait_for(call)
 
     async def activate(self, program: Program, timeout: float) -> None:
-        """Bring a program into use that all members understand; return when that is applied.
+        """Activate a version that all members understand; return when that is applied.
 
         timeout: seconds.
 
@@ -265,7 +266,7 @@ class MembershipRequests(LeaderRequests[MembershipCall]):
         """
         state, request_id = self._runtime.state, f'{self._runtime.random.getrandbits(64):016x}'
         await self._wait_for(
-            PendingUpgrade(*self._begin(timeout), program, request_id, state=state)
+            PendingUpgrade(*self._call_fields(timeout), program, request_id, state=state)
         )
 
     async def transfer(self, target: NodeId, timeout: float) -> None:
@@ -277,7 +278,7 @@ class MembershipRequests(LeaderRequests[MembershipCall]):
         Raises `TransferFailed`, `UnknownMember`, `NoLeader`, `NotMember` or `OutcomeUnknown`.
         """
         await self._wait_for(
-            PendingTransfer(*self._begin(timeout), target, state=self._runtime.state)
+            PendingTransfer(*self._call_fields(timeout), target, state=self._runtime.state)
         )
 
     def configuration_applied(self, index: int, applied: Reconfiguration) -> None:
@@ -321,7 +322,7 @@ class MembershipRequests(LeaderRequests[MembershipCall]):
         attempt = self._attempt
 
         def handle_reply(_: Request, reply: Reply | None) -> None:
-            """Handle the reply, also that of a former leader, which may have begun the change."""
+            """Handle the reply, also that of a former leader, which may have started the change."""
             is_current = self._attempt == attempt
             if is_current:
                 call.is_in_flight = False
@@ -329,22 +330,24 @@ class MembershipRequests(LeaderRequests[MembershipCall]):
             if call.future.done():
                 return
             if isinstance(reply, Accepted):
-                call.unanswered -= 1
+                call.unreplied -= 1
                 call.accepted_index = reply.index
                 call.update(self._applied)
             elif isinstance(reply, Refused) and reply.reason != NodeStopped.__name__:
-                call.unanswered -= 1
-                if is_current:  # otherwise the next leader may have begun the change already
-                    call.refuse(reply)
+                call.unreplied -= 1
+                if is_current:  # otherwise the next leader may have started the change already
+                    call.reject(reply)
 
-        # Until there is a reply, the leader may have begun the change. A refusal proves that it
-        # has not, except `NodeStopped`: the leader may have begun it before it stopped.
+        # Until there is a reply, the leader may have started the change. A rejection proves that it
+        # has not, except `NodeStopped`: the leader may have started it before it stopped.
         call.is_in_flight = True
-        call.unanswered += 1
+        call.unreplied += 1
         self._runtime.send_to_member(leader, call.make_request, handle_reply)
 
     def _timeout_error(self, call: MembershipCall) -> ConsensualError:
-        error = None if call.may_have_begun else self._not_open_error(f'{call.name} was not begun')
+        error = (
+            None if call.may_have_started else self._not_open_error(f'{call.name} was not started')
+        )
         return error or call.timeout_error()
 
     def _interruption_error(self, call: MembershipCall, error: ConsensualError) -> ConsensualError:

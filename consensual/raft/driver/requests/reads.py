@@ -1,12 +1,12 @@
-"""Linearizable reads: ask the leader for a read index, then wait until that entry is applied.
+"""Linearizable reads: request a read index from the leader, then wait until it is applied.
 
 The read index is the index of a log entry. Once this node has applied it, its state contains every
-command that was completed before the read began; see `core.reads`.
+command that was completed before the read started; see `core.reads`.
 
 One request at a time is sent to the leader. Reads that arrive meanwhile are batched, and share the
 next request (thesis §6.4). They cannot share the current one. Example: the leader has replied with
 index 20, but the reply has not arrived yet. Meanwhile the command in entry 21 is completed, and
-after that another read begins here. It must see this command, so index 20 is too low for it.
+after that another read starts here. It must see this command, so index 20 is too low for it.
 """
 
 from collections import deque
@@ -42,8 +42,8 @@ _Batch = dict[_Read, None]
 class ReadRequests(LeaderRequests[_Read]):
     """The linearizable reads of one run of a node (from a start to the next stop).
 
-    A read is first in `_new_reads`, then in `_requested_reads` while the leader is asked for an
-    index, then in `_applying` until this node has applied the entry with that index.
+    A read is first in `_new_reads`, then in `_requested_reads` while an index is requested from the
+    leader, then in `_applying` until this node has applied the entry with that index.
 
     `_applying` has the batches in the order of the leader's replies. Their indexes ascend, because
     a commit index never decreases, except after this node was reset and joined another cluster.
@@ -63,7 +63,7 @@ class ReadRequests(LeaderRequests[_Read]):
 
         timeout: seconds. See `Node.ensure_linearizable` for the errors.
         """
-        read = _Read(*self._begin(timeout))
+        read = _Read(*self._call_fields(timeout))
         self._new_reads[read] = None
         await self._wait_for(read)
         resets: int = read.future.result()
@@ -75,7 +75,7 @@ class ReadRequests(LeaderRequests[_Read]):
         Raises `NotMember` if the node leaves its cluster before that. If the node stops before
         that, raises the error that stopped it.
         """
-        read = _Read(*self._begin(timeout))  # the index is known, so the leader is not asked
+        read = _Read(*self._call_fields(timeout))  # the index is known, so it is not requested
         self._complete_when_applied(index, {read: None})
         await self._wait_for(read)
 
@@ -85,14 +85,14 @@ class ReadRequests(LeaderRequests[_Read]):
         self._new_reads.pop(call, None)
         self._requested_reads.pop(call, None)
 
-    # Asking the leader for a read index.
+    # Requesting a read index from the leader.
 
     def _requeue(self) -> None:
         self._new_reads = self._requested_reads | self._new_reads
         self._requested_reads = {}
 
     def _send(self, leader: Member) -> None:
-        is_open = self._runtime.state.is_open  # False while the cluster is being founded
+        is_open = self._runtime.state.is_open  # False while the cluster is being bootstrapped
         if is_open and self._new_reads and not self._requested_reads:
             self._requested_reads, self._new_reads = self._new_reads, {}
             batch = self._requested_reads
@@ -142,7 +142,7 @@ class ReadRequests(LeaderRequests[_Read]):
     # Errors.
 
     def _timeout_error(self, call: _Read) -> ConsensualError:
-        # The texts avoid the word "read": sending a command can also begin with such a call.
+        # The texts avoid the word "read": sending a command can also start with such a call.
         seconds = f'{call.timeout:g} s'
         if self._applier.is_suspect:
             return Overloaded(f'timed out after {seconds}: {SUSPECT}; use another member')

@@ -214,7 +214,7 @@ async def _(cluster: Cluster) -> Any:
     return await cluster['b'].attach_nodes(urls_of('d'))
 
 
-@raises(errors.NotInUse, "'new' is not in use yet: start the newest version on a, b, c")
+@raises(errors.NotInUse, "'new' is not active yet: start the newest version on a, b, c")
 async def _(cluster: Cluster) -> Any:
     cluster.make('e', processors={'new': str})
     assert await cluster['b'].attach_nodes(urls_of('e')) is None

@@ -93,5 +93,5 @@ async def test_node_without_a_command_stops_only_when_the_log_has_it(caplog):
         assert "c lacks commands that its cluster has: 'rare'" in caplog.text
         await cluster['a'].execute('rare', '')
         await cluster.until(lambda: cluster['c'].status.failure)
-        with pytest.raises(UnknownAction, match="no processor for the command 'rare'"):
+        with pytest.raises(UnknownAction, match="no handler for the command 'rare'"):
             await cluster['c'].execute('go', '')

@@ -123,7 +123,7 @@ async def test_lost_reply_to_a_membership_change_makes_its_outcome_unknown() -> 
         assert cluster.leader is cluster['a']
         cluster.network.add(deliver_and_cut, sender='b', kinds=[MessageKind.CHANGE_MEMBERSHIP])
         text = await cluster['b'].attach_nodes(urls_of('d'), timeout=5)
-        assert 'not begun' not in str(text)
+        assert 'not started' not in str(text)
         assert 'may still complete' in str(text)
         assert url_of('d') in cluster['a'].status.voters
 

@@ -108,7 +108,7 @@ async def test_processor_can_have_a_size_limit_of_its_own() -> None:
     measure.size_limit = 2 * MEBIBYTE  # type: ignore[attr-defined]
     async with Cluster('ab', processors={'measure': measure}) as cluster:
         assert await cluster['b'].execute('measure', 'x' * (MEBIBYTE + 1)) == MEBIBYTE + 1
-        with pytest.raises(InvalidParameters, match=r'too large.*\(2 MiB less the name'):
+        with pytest.raises(InvalidParameters, match=r'too large.*\(2 MiB less the command name'):
             await cluster['b'].execute('measure', 'x' * 2 * MEBIBYTE)
 
 
