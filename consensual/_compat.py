@@ -1,4 +1,12 @@
-"""`load_lazily`: lets a package import each of its public names when that name is first used."""
+"""Lazy imports, and the names of earlier releases.
+
+`load_lazily` lets a package import each of its public names when that name is first used.
+
+Names that have changed still work, with a `DeprecationWarning`. `RENAMED` maps a module, class or
+function to its old names, and each old name to the new one. `load_lazily` calls `find_renamed` for
+names in modules. The decorator `with_old_names` adds old attributes to classes, and old parameters
+to functions. Neither `dir()` nor a signature shows them.
+"""
 
 import sys
 from collections.abc import Callable, Mapping
@@ -7,14 +15,6 @@ from importlib import import_module
 from importlib.util import find_spec
 from typing import Any, TypeVar
 from warnings import warn
-
-# Names of earlier releases that have changed. They still work, with a `DeprecationWarning`.
-#
-# `RENAMED` maps a module, class or function to its old names, and each old name to the new one.
-# `_compat` calls `find_renamed` for names in modules. The decorator `with_old_names` adds old
-# attributes to classes, and old parameters to functions. Neither `dir()` nor a signature shows
-# them.
-
 
 Item = TypeVar('Item', bound=Callable[..., Any])
 
@@ -119,16 +119,13 @@ def _warn(old: str, new: str, level: int) -> None:
     warn(f'{old} is an old name: {advice}', DeprecationWarning, stacklevel=level)
 
 
-# `load_lazily`: lets a package import each of its public names when that name is first used.
-
-
 def load_lazily(
     package: str, modules: Mapping[str, str]
 ) -> tuple[Callable[[str], Any], Callable[[], list[str]]]:
     """Return the functions `__getattr__` and `__dir__` of a package (PEP 562).
 
-    A program then loads only what it uses. For example, a client does not load the code of a node.
-    `__getattr__` also finds submodules, and the names of earlier releases; see `old_names`.
+    An application then loads only what it uses. For example, a client does not load the code of a
+    node. `__getattr__` also finds submodules, and the names of earlier releases.
 
     modules: maps each public name to the module that defines it. If that module has no attribute
         with this name, the name stands for the module itself.

@@ -1,4 +1,4 @@
-"""State machines that are ready to use: pass one to `Node.from_url` as its `main`.
+"""Built-in state machines: pass one to `Node.from_url` as its `main`.
 
 Each has queries, and supports snapshots.
 """

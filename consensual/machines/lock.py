@@ -3,8 +3,20 @@
 A lease ends by itself after some time, so a lock is not held for ever if its owner fails. A fencing
 token is a number by which the protected resource recognises an earlier owner.
 
-Actions are replicated commands. Queries only read, on one node. See `table` for how leases are
-stored and expire, and `queues` for the order in which waiting callers get a lock.
+Commands are replicated. Queries only read, on one node.
+
+`Lock` keeps its locks in a `Table`, whose keys expire. The table does not read a clock: its time is
+that of the latest command. So a key expires at the same command on every node.
+
+`Queues` decides which of the waiting callers gets a free lock. A queue has a slot for each caller
+that waits, in the order of their requests. When the lock is free, it is kept for the first caller
+for two seconds. After two seconds, the second caller can take the lock, too, after four the third
+and the fourth, after six the next four, and so on. The caller that takes the lock removes its own
+slot and all earlier ones. So waiting callers need not renew their slots, and the lock is not kept
+for long, even if many of them have vanished together.
+
+Callers that do not join the queue share one slot, `ANYONE`. It is added when one of them is
+rejected. Without it, they would never get a lock for which others always wait.
 """
 
 from collections.abc import Mapping
@@ -20,19 +32,6 @@ from consensual.raft.errors import InvalidParameters
 from consensual.raft.handlers import CommandHandler
 from consensual.raft.interfaces import Context, MachineHooks, Processor
 
-# The queues of locks: which of the waiting callers gets a free lock.
-#
-# A queue has a place for each caller that waits, in the order in which they asked. When the lock is
-# free, it is kept for the first caller for two seconds. After two seconds, the second caller can
-# take the lock, too, after four the third and the fourth, after six the next four, and so on. The
-# caller that takes the lock removes its own place and all earlier ones. So waiting callers need not
-# renew their places, and the lock is not kept for long, even if many of them have vanished
-# together.
-#
-# Callers that do not join the queue have one place together, `ANYONE`. It is added when one of them
-# is refused. Without it, they would never get a lock for which others always wait.
-
-
 TURN = 2.0
 """Seconds for which a free lock is kept for the first caller, and then for each further group.
 
@@ -40,123 +39,117 @@ A distant client needs some of this time to notice that the lock is free, and to
 """
 
 WAITING_LIMIT = 10_000
-"""Maximum number of places in a queue. One more removes the oldest place."""
+"""Maximum number of slots in a queue. One more removes the oldest slot."""
 
 ANYONE = ''
-"""The place of all callers that do not join the queue. No owner of a lock has this name."""
+"""The slot of all callers that do not join the queue. No owner of a lock has this name."""
 
 
 class Queues:
-    """The queues of all locks by name. A queue without places does not exist.
+    """The queues of all locks by name. A queue without slots does not exist.
 
-    A place is named after its caller. All three attributes are by the name of the lock:
-    `_places`: the places in order, each with a serial number. A number minus the first number is
-    how many places are ahead, including those that were removed from the middle.
+    A slot is named after its caller. All three attributes are by the name of the lock:
+    `_slots`: the slots in order, each with a serial number. A number minus the first number is
+    how many slots are ahead, including those that were removed from the middle.
     `_free_at`: when the lock becomes free, or became free.
-    `_ends`: when all places will have had their turn, so that the queue can be removed.
+    `_ends`: when all slots will have had their turn, so that the queue can be removed.
     """
 
     def __init__(self) -> None:
-        self._places: dict[str, dict[str, int]] = {}
+        self._slots: dict[str, dict[str, int]] = {}
         self._free_at: dict[str, float] = {}
         self._ends = ExpiryTimes()
 
-    def has_place(self, name: str, place: str) -> bool:
-        """Return whether that place is in the queue of a lock."""
-        return place in self._places.get(name, ())
+    def has_slot(self, name: str, slot: str) -> bool:
+        """Return whether that slot is in the queue of a lock."""
+        return slot in self._slots.get(name, ())
 
     def first(self, name: str) -> str:
-        """Return the first place in the queue of a lock, which must exist."""
-        return next(iter(self._places[name]))
+        """Return the first slot in the queue of a lock, which must exist."""
+        return next(iter(self._slots[name]))
 
-    def turn(self, name: str, place: str) -> float | None:
-        """Return when a place can have the lock if nothing else happens; None without a queue.
+    def turn(self, name: str, slot: str) -> float | None:
+        """Return when a slot can have the lock if nothing else happens; None without a queue.
 
-        place: if it is not in the queue, it counts as coming after all others.
+        slot: if it is not in the queue, it counts as coming after all others.
         """
-        places = self._places.get(name)
-        if places is None:
+        slots = self._slots.get(name)
+        if slots is None:
             return None
-        return self._free_at[name] + _delay(places, places.get(place))
+        return self._free_at[name] + _delay(slots, slots.get(slot))
 
-    def add(self, name: str, place: str, free_at: float = 0.0) -> None:
-        """Add a place at the end of the queue of a lock, unless the queue has it already.
+    def add(self, name: str, slot: str, free_at: float = 0.0) -> None:
+        """Add a slot at the end of the queue of a lock, unless the queue has it already.
 
         free_at: when the lock becomes free. This counts only if there is no queue yet.
         """
-        places = self._places.setdefault(name, {})
+        slots = self._slots.setdefault(name, {})
         self._free_at.setdefault(name, free_at)
-        if place not in places:
-            places[place] = next(reversed(places.values()), 0) + 1
-            if len(places) > WAITING_LIMIT:
-                del places[next(iter(places))]
+        if slot not in slots:
+            slots[slot] = next(reversed(slots.values()), 0) + 1
+            if len(slots) > WAITING_LIMIT:
+                del slots[next(iter(slots))]
         self._update(name)
 
-    def remove(self, name: str, place: str) -> bool:
-        """Remove a place. Return whether the queue had it."""
-        if not self.has_place(name, place):
+    def remove(self, name: str, slot: str) -> bool:
+        """Remove a slot. Return whether the queue had it."""
+        if not self.has_slot(name, slot):
             return False
-        del self._places[name][place]
+        del self._slots[name][slot]
         self._update(name)
         return True
 
-    def remove_up_to(self, name: str, place: str) -> None:
-        """Remove a place, and all that come before it."""
-        if (places := self._places.get(name)) is None:
+    def remove_up_to(self, name: str, slot: str) -> None:
+        """Remove a slot, and all that come before it."""
+        if (slots := self._slots.get(name)) is None:
             return
-        number = places.get(place, inf)
-        while places and places[first := next(iter(places))] <= number:
-            del places[first]
+        number = slots.get(slot, inf)
+        while slots and slots[first := next(iter(slots))] <= number:
+            del slots[first]
         self._update(name)
 
     def set_free_at(self, name: str, free_at: float) -> None:
         """Set the time at which a lock becomes free."""
-        if name in self._places:
+        if name in self._slots:
             self._free_at[name] = free_at
             self._update(name)
 
     def remove_ended(self, time: float) -> None:
-        """Remove the queues whose places have all had their turn by that time."""
-        if self._places:
+        """Remove the queues whose slots have all had their turn by that time."""
+        if self._slots:
             for name in self._ends.pop_expired(time):
-                del self._places[name], self._free_at[name]
+                del self._slots[name], self._free_at[name]
 
     def _update(self, name: str) -> None:
         """Set when the queue ends. Remove it if it is empty."""
-        if places := self._places.get(name):
-            self._ends.put(name, self._free_at[name] + _delay(places, None))
-        elif places is not None:
-            del self._places[name], self._free_at[name]
+        if slots := self._slots.get(name):
+            self._ends.put(name, self._free_at[name] + _delay(slots, None))
+        elif slots is not None:
+            del self._slots[name], self._free_at[name]
             self._ends.discard(name)
 
     def snapshot(self) -> dict[str, Any]:
         """Return a copy as JSON types."""
-        return {name: [self._free_at[name], {**places}] for name, places in self._places.items()}
+        return {name: [self._free_at[name], {**slots}] for name, slots in self._slots.items()}
 
     def restore(self, value: Any) -> None:
         """Add the queues of a snapshot. Raises `InvalidParameters` if it is not valid."""
         try:
-            for name, (free_at, places) in value.items():
-                self._places[name], self._free_at[name] = dict(places), float(free_at)
+            for name, (free_at, slots) in value.items():
+                self._slots[name], self._free_at[name] = dict(slots), float(free_at)
                 self._update(name)
         except (AttributeError, TypeError, ValueError) as error:
             raise InvalidParameters(f'invalid queues in the snapshot of a Lock: {error}') from error
 
 
-def _delay(places: dict[str, int], number: int | None) -> float:
-    """Return for how many seconds a free lock is kept for earlier places.
+def _delay(slots: dict[str, int], number: int | None) -> float:
+    """Return for how many seconds a free lock is kept for earlier slots.
 
-    number: the serial number of the place; None for a place after all others.
+    number: the serial number of the slot; None for a slot after all others.
     """
-    first = next(iter(places.values()))
-    last = next(reversed(places.values()))
+    first = next(iter(slots.values()))
+    last = next(reversed(slots.values()))
     return TURN * ((last + 1 if number is None else number) - first).bit_length()
-
-
-# A table with keys that expire, in which `Lock` keeps its locks.
-#
-# The table does not read a clock: its time is that of the latest command. So a key expires at the
-# same command on every node.
 
 
 MAX_EXPIRED_PER_COMMAND = 64
@@ -262,9 +255,6 @@ def is_table_snapshot(value: Any) -> bool:
     return False
 
 
-# Replicated locks with leases and fencing tokens.
-
-
 class _Name(Struct, forbid_unknown_fields=True):
     name: str
 
@@ -300,27 +290,27 @@ class _Release(_Name):
 class Lock:
     """A `StateMachine` of locks by name. See `docs/guides/key-value-and-locks.md` for details.
 
-    Actions and their results:
+    Commands and their results:
         acquire {name, owner, ttl}: {acquired, owner, token, remaining}. The last three describe
             the present holder; `remaining` is in seconds.
         join_queue {name, owner, ttl}: the same, but an owner that does not get the lock gets a
-            place in the queue. It must repeat the command when its turn comes: see `lease`. If the
+            slot in the queue. It must repeat the command when its turn comes: see `lease`. If the
             lock is free, but kept for an owner earlier in the queue, then `owner` is that owner,
             the token is 0, and `remaining` is the time until the caller can get the lock.
-        leave_queue {name, owner}: {left}. The owner gives up its place in the queue, or the lock.
+        leave_queue {name, owner}: {left}. The owner gives up its slot in the queue, or the lock.
         renew {name, token, ttl}: {renewed}.
         release {name, token}: {released}.
 
     Queries:
         holder {name}: {owner, token}, or None.
-        lease {name, owner?}: {end, time}, or None if that owner should ask for the lock now. `end`
+        lease {name, owner?}: {end, time}, or None if that owner should request the lock now. `end`
             is when the owner can get the lock if nothing else happens. `time` is the time of the
             latest command. Both are in seconds of the cluster's clock. Without `owner`, the result
             is for callers of `acquire`.
 
     A lock is held for `ttl` seconds of the cluster's clock (see `Context.time`), unless it is
     renewed or released before. A token is `Context.index` of the command that acquired the lock, so
-    each holder has a higher token than all earlier holders. A new cluster that begins with old data
+    each holder has a higher token than all earlier holders. A new cluster that starts with old data
     may use indexes again, so it adds a large offset; see `raft.core.epochs`. The protected resource
     must reject requests with a lower token than it has already seen: a paused holder may not notice
     that its lease has expired.
@@ -328,9 +318,9 @@ class Lock:
     Names and owners are str of 1 to 1024 bytes of UTF-8. Invalid parameters raise
     `InvalidParameters` and change nothing. Queries use the time of the latest command.
 
-    Queues and the offset need release 2 (`consensual 2`) in use; see `raft.core.versions`.
+    Queues and the offset need protocol version 2 to be active; see `raft.core.versions`.
 
-    processors, queries: the functions of the actions and the queries by name. The node calls them.
+    processors, queries: the handlers of the commands and the queries by name. The node calls them.
     """
 
     consensual_hooks = MachineHooks()
@@ -359,12 +349,12 @@ class Lock:
         """Return the time at which an owner can get a lock, if nothing else happens.
 
         That is when the present lease ends, or later if the owner is not the next one in the queue.
-        Return None if the owner should ask for the lock now: it is the owner's turn, or the owner
-        has no place in the queue, or has the lock already.
+        Return None if the owner should request the lock now: it is the owner's turn, or the owner
+        has no slot in the queue, or has the lock already.
 
         owner: of `join_queue`; by default, any owner that uses `acquire`.
         """
-        if owner != ANYONE and not self._queues.has_place(name, owner):
+        if owner != ANYONE and not self._queues.has_slot(name, owner):
             return None
         turn = self._queues.turn(name, owner)
         if self._table.find(name) is not None:
@@ -374,7 +364,7 @@ class Lock:
     def snapshot(self) -> Any:
         """Return a copy of the state as JSON types. Later commands do not change it."""
         queues = self._queues.snapshot()
-        # `consensual 1` has no queues, and cannot read them.
+        # Protocol version 1 has no queues, and cannot read them.
         return self._table.snapshot() | ({'queues': queues} if queues else {})
 
     def restore(self, value: Any) -> None:
@@ -394,7 +384,7 @@ class Lock:
         self._table = Table()  # by the name of the lock: its token and its owner
         self._queues = Queues()
 
-    def _begin(self, context: Context) -> None:
+    def _start_command(self, context: Context) -> None:
         self._table.advance(context.time)
         self._queues.remove_ended(context.time)
 
@@ -410,18 +400,18 @@ class Lock:
         request = decode('join_queue', parameters, _Acquire)
         return self._handle_request(request, request.owner, context)
 
-    def _handle_request(self, request: _Acquire, place: str, context: Context) -> Any:
+    def _handle_request(self, request: _Acquire, slot: str, context: Context) -> Any:
         """Grant or renew the lock if the caller may have it now; otherwise queue the caller.
 
-        place: the caller's name in the queue: the owner for `join_queue`, `ANYONE` for `acquire`.
+        slot: the caller's name in the queue: the owner for `join_queue`, `ANYONE` for `acquire`.
         """
-        self._begin(context)
+        self._start_command(context)
         name, owner = request.name, request.owner
         holder = self._table.find(name)
         if holder is None:
-            turn = self._queues.turn(name, place)
+            turn = self._queues.turn(name, slot)
             if turn is not None and turn > context.time:
-                self._queues.add(name, place)
+                self._queues.add(name, slot)
                 return {
                     'acquired': False,
                     'owner': self._queues.first(name),
@@ -430,13 +420,13 @@ class Lock:
                 }
             # The caller becomes the owner of the free lock, and this command's number the token.
             holder = context.index + first_number(context), owner
-            self._queues.remove_up_to(name, place)
+            self._queues.remove_up_to(name, slot)
         token, present_owner = holder
         if present_owner == owner:
             self._table.write(name, owner, token, request.ttl)
             self._queues.set_free_at(name, self._table.expires_at(name))
         elif 'consensual 2' in context.changes:
-            self._queues.add(name, place, self._table.expires_at(name))
+            self._queues.add(name, slot, self._table.expires_at(name))
         return {
             'acquired': present_owner == owner,
             'owner': present_owner,
@@ -446,7 +436,7 @@ class Lock:
 
     def _leave_queue(self, parameters: Any, *, context: Context) -> Any:
         request = decode('leave_queue', parameters, _Owner)
-        self._begin(context)
+        self._start_command(context)
         token, owner = self._table.find(request.name) or (0, '')
         if token and owner == request.owner:
             return {'left': self._free(request.name)}
@@ -454,7 +444,7 @@ class Lock:
 
     def _renew(self, parameters: Any, *, context: Context) -> Any:
         request = decode('renew', parameters, _Renew)
-        self._begin(context)
+        self._start_command(context)
         token, owner = self._table.find(request.name) or (0, '')  # no request has the token 0
         if token != request.token:
             return {'renewed': False}
@@ -464,7 +454,7 @@ class Lock:
 
     def _release(self, parameters: Any, *, context: Context) -> Any:
         request = decode('release', parameters, _Release)
-        self._begin(context)
+        self._start_command(context)
         token, _ = self._table.find(request.name) or (0, '')  # as in `_renew`
         return {'released': token == request.token and self._free(request.name)}
 

@@ -1,4 +1,4 @@
-"""Validation of the parameters of actions and queries, shared by the state machines.
+"""Validation of the parameters of commands and queries, shared by the state machines.
 
 Error messages show the parameters that are expected.
 """
@@ -34,9 +34,9 @@ Parameters = TypeVar('Parameters', bound=Struct)
 
 
 def decode(name: str, parameters: Any, record_type: type[Parameters]) -> Parameters:
-    """Validate the parameters of an action or a query, and return them as a record.
+    """Validate the parameters of a command or a query, and return them as a record.
 
-    name: the name of the action or the query, for the error message.
+    name: the name of the command or the query, for the error message.
 
     Raises `InvalidParameters`, which names the expected fields, if the parameters are invalid.
     """
@@ -84,6 +84,6 @@ def check_key(key: str, field: str = 'key') -> None:
 def first_number(context: Context) -> int:
     """Return the offset of tokens and revisions, so that they never go back after a loss of data.
 
-    See `raft.core.epochs`. The offset is 0 until the cluster uses release 2 (`consensual 2`).
+    See `raft.core.epochs`. The offset is 0 until protocol version 2 is active.
     """
     return first_number_of(context.term) if 'consensual 2' in context.changes else 0

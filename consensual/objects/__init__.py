@@ -1,7 +1,8 @@
 """Replicated Python objects: the easiest way to use the library.
 
-`Cluster` keeps an ordinary object the same on several nodes. Its methods that change it are marked
-with `command`, and those that read it with `query`. See `docs/tutorial/replicated-object.md`.
+`Cluster` keeps an ordinary object the same on several nodes. Its methods that change it are
+decorated with `command`, and those that read it with `query`. See
+`docs/tutorial/replicated-object.md`.
 """
 
 from typing import TYPE_CHECKING

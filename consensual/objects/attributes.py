@@ -99,7 +99,7 @@ class Attributes:
 
     @property
     def described(self) -> list[Attribute] | None:
-        """The attributes for `description.describe`; None if the object has its own snapshots."""
+        """The attributes for `schema.describe`; None if the object has its own snapshots."""
         if isinstance(self._instance, SupportsSnapshot):
             return None
         return [
@@ -138,7 +138,7 @@ class Attributes:
         if isinstance(self._instance, SupportsSnapshot):
             if state is msgspec.UNSET:
                 raise ValueError(
-                    f'the stored data have no state for {self._class}.restore(): remove snapshot() '
+                    f'the stored data has no state for {self._class}.restore(): remove snapshot() '
                     'and restore(), and use annotated attributes with defaults'
                 )
             return join(state)
@@ -171,10 +171,10 @@ class Attributes:
             for name, copier in self._copiers.items()
         } or state  # an object with its own snapshots has no copiers
 
-    async def convert(self, name: str, narrow: Downgrade | None, protocol: int) -> Any:
+    async def convert(self, name: str, downgrade: Downgrade | None, protocol: int) -> Any:
         """Return the value that an attribute must have after an upgrade: new fields get defaults.
 
-        narrow: removes the new fields; None if the attribute is new. See
+        downgrade: removes the new fields; None if the attribute is new. See
             `ActiveSchema.find_changes`.
         protocol: the active protocol version.
 
@@ -182,24 +182,24 @@ class Attributes:
         represent is returned unchanged; it is in no snapshot either.
         """
         copier, value = self._copiers[name], getattr(self._instance, name)
-        if narrow is None:
+        if downgrade is None:
             text = run_in(self._context(), self._encode_default, name)
             return run_in(self._context(), copier.decode, text)
 
-        def convert(part: Any) -> Any:
-            state = msgspec.json.decode(copier.describe(part))
-            return copier.restore(msgspec.json.encode(narrow(state)), protocol)
+        def convert(chunk: Any) -> Any:
+            state = msgspec.json.decode(copier.describe(chunk))
+            return copier.restore(msgspec.json.encode(downgrade(state)), protocol)
 
         try:
             if type(value) not in (dict, list, set) or len(value) <= SLICE_SIZE:
                 return convert(value)
             converted = type(value)()
             items = iter(value.items() if isinstance(value, dict) else value)
-            while part := type(value)(islice(items, SLICE_SIZE)):
+            while chunk := type(value)(islice(items, SLICE_SIZE)):
                 if isinstance(value, list):
-                    converted += convert(part)
+                    converted += convert(chunk)
                 else:
-                    converted |= convert(part)
+                    converted |= convert(chunk)
                 await sleep(0)
         except (TypeError, ValueError, OverflowError, RecursionError):
             return value
@@ -230,7 +230,7 @@ def _default_of(type_: type, name: str, copier: Copier[Any]) -> bytes:
     """Return the default of an attribute as JSON text.
 
     Raises `ValueError` if there is none, or if it can differ between nodes. The value in the object
-    itself is not used, because each program can pass another one to `__init__`.
+    itself is not used, because each process can pass another one to `__init__`.
     """
     default = default_of_attribute(type_, name)
     # Make the default twice: one such as `uuid4` gives two different texts.

@@ -1,4 +1,4 @@
-"""`BlockingCluster`: a `Cluster` for programs without an event loop."""
+"""`BlockingCluster`: a `Cluster` for applications without an event loop."""
 
 from collections.abc import Collection, Coroutine
 from pathlib import Path
@@ -20,7 +20,7 @@ T = TypeVar('T')
 
 
 class BlockingCluster(BlockingLocks, Generic[S]):
-    """A `Cluster` for programs without an event loop. Threads may share it.
+    """A `Cluster` for applications without an event loop. Threads may share it.
 
     url, peers, state, data, token, tls, timeout, heartbeat, verify_every, changes, hold, may_fork:
         see `Cluster`, also for the errors raised.
@@ -29,7 +29,7 @@ class BlockingCluster(BlockingLocks, Generic[S]):
     framework with hooks for the start and the end of a process can call `start` and `stop` instead.
 
     The node runs in a thread of its own, which changes `state`, the replicated object. So do not
-    read the attributes of `state` directly. Call a method that is marked with `@query`: for a
+    read the attributes of `state` directly. Call a method that is decorated with `@query`: for a
     method `total`, that is `cluster.run(cluster.state.total())`.
 
     The methods `lock` and `run_exclusively` come from `BlockingLocks`.

@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from consensual.tls import TLS
 
 # The code of a node is imported only when a `Cluster` is created. This halves the time of
-# `from consensual import Cluster`, which matters to a program that only prints its help.
+# `from consensual import Cluster`, which matters to an application that only prints its help.
 
 S = TypeVar('S')
 
@@ -45,43 +45,43 @@ EXIT_CHECK_INTERVAL = 0.1
 logger = logging.getLogger('consensual')
 
 _memory_nodes: 'dict[str, raft.Endpoint]' = {}
-"""The nodes of this process whose URLs begin with `memory://`, by host and port."""
+"""The nodes of this process whose URLs start with `memory://`, by host and port."""
 
 
 class Cluster(Locks, Generic[S]):
     """One node of a cluster that keeps an object the same on all its nodes.
 
-    Every process runs the same program, with the same list of peers. Only its own URL differs. The
-    cluster forms by itself when all of them run; from then on, a majority is enough. A process that
-    is restarted catches up. It may even have lost its files, if a majority still has them.
+    Every process runs the same application, with the same list of peers. Only its own URL differs.
+    The cluster forms by itself when all of them run; from then on, a majority is enough. A process
+    that is restarted catches up. It may even have lost its files, if a majority still has them.
 
     url: the address of this process, such as `http://10.0.0.1:7000`. With `memory://NAME`, all
         nodes are in this process, for tests.
     peers: the addresses of all processes, including this one.
-    state: the object. Its methods that are marked with `@command` change it on all nodes, and its
-        methods with `@query` read it. Do not change it in any other way. `state` can also be an
+    state: the object. Its methods that are decorated with `@command` change it on all nodes, and
+        its methods with `@query` read it. Do not change it in any other way. `state` can also be an
         object whose attributes are such objects.
-    data: the folder for the files of this node. Nodes on the same host can share it. With None, the
-        data are kept in memory only, and are lost if a majority of the nodes stops.
+    data: the directory for the files of this node. Nodes on the same host can share it. With None,
+        the data is kept in memory only, and is lost if a majority of the nodes stops.
     token: a secret that all nodes share. It is required if other hosts can reach `url`. It is
         optional for 127.0.0.1.
-    tls: the certificate files of this node, for addresses with `https://`. If they include a
-        certificate authority, no token is required, except with `TLS(mutual=False)`.
+    tls: the certificate files of this node, for addresses with `https://`. If they include a CA, no
+        token is required, except with `TLS(mutual=False)`.
     timeout: seconds to wait for a command or query. After `OutcomeUnknown`, a command may still be
         applied.
     heartbeat: seconds between two messages of the leader; the same on all nodes. Nodes that are far
         apart need a longer heartbeat; a log message then suggests a value.
     changes, hold, may_fork: see `Node.from_url`.
-    verify_every: seconds between two comparisons of the copies, made by the leader; see `verify`.
+    verify_every: seconds between two comparisons of the replicas, made by the leader; see `verify`.
         Default: a day, and a few times after the start while the object is small. Without
         `may_fork`, the daily comparison skips a large object. With `math.inf`, they are never
         compared in this way.
 
     Use it as `async with Cluster(…) as cluster`: this waits until the cluster is ready.
 
-    Raises `InvalidAddress`, `InvalidParameters`, `StorageFailed` if the folder cannot be created,
-    `StorageMismatch` if the folder has data of nodes that are not peers and no data of this node,
-    and `TypeError` or `ValueError` if the object cannot be replicated.
+    Raises `InvalidAddress`, `InvalidParameters`, `StorageFailed` if the directory cannot be
+    created, `StorageMismatch` if the directory has data of nodes that are not peers and no data of
+    this node, and `TypeError` or `ValueError` if the object cannot be replicated.
     """
 
     def __init__(  # noqa: PLR0913 - most have defaults
@@ -114,10 +114,10 @@ class Cluster(Locks, Generic[S]):
             )
         self._verify_every = verify_every
         self._verifying: asyncio.Task[None] | None = None
-        self._home: OwningLoop | None = None  # the node's event loop, from `start` until `stop`
-        self._owner_lock = Lock()  # held for a moment by a thread that sets `_home`
+        self._owning_loop: OwningLoop | None = None  # from `start` until `stop`
+        self._owner_lock = Lock()  # held for a moment by a thread that sets `_owning_loop`
         # Held during a start or stop. One lock per event loop: loops cannot share an asyncio lock.
-        self._turns: WeakKeyDictionary[AbstractEventLoop, asyncio.Lock] = WeakKeyDictionary()
+        self._start_locks: WeakKeyDictionary[AbstractEventLoop, asyncio.Lock] = WeakKeyDictionary()
         if (tls is not None) is not (url.scheme == 'https'):
             raise InvalidParameters(
                 f'tls does not match {url}: pass tls=TLS(…) for https addresses, and only for them'
@@ -173,7 +173,7 @@ class Cluster(Locks, Generic[S]):
         `WrongLoop` if the node runs on another event loop. If uvicorn has to exit meanwhile,
         this returns early; see `ready`.
         """
-        async with _until_exit(), self._turn:
+        async with _until_exit(), self._start_lock:
             await self._start()
 
     async def _start(self) -> None:
@@ -181,11 +181,11 @@ class Cluster(Locks, Generic[S]):
             verify_regularly,
         )
 
-        if self._home is not None and self._home.loop.is_closed():
+        if self._owning_loop is not None and self._owning_loop.loop.is_closed():
             await self._stop()
             logger.warning(
-                '%s starts again, because its event loop was closed without stop(). If the program '
-                'has several event loops, use BlockingCluster',
+                '%s starts again, because its event loop was closed without stop(). If the '
+                'application has several event loops, use BlockingCluster',
                 self.node.status.id,
             )
         if not self._claim_loop():  # started already, but an error may have stopped the node
@@ -193,8 +193,8 @@ class Cluster(Locks, Generic[S]):
             self._preparation.begin()
             return
         try:
-            for part in self._machine.parts:
-                part.connect(self)
+            for component in self._machine.parts:
+                component.connect(self)
             await _wait_for(self._receiver.start())
             await self.node.start()
             self._verifying = get_running_loop().create_task(
@@ -209,9 +209,9 @@ class Cluster(Locks, Generic[S]):
         self._preparation.begin()
 
     @property
-    def _turn(self) -> asyncio.Lock:
+    def _start_lock(self) -> asyncio.Lock:
         """The lock for starts and stops on the running event loop."""
-        return self._turns.setdefault(get_running_loop(), asyncio.Lock())
+        return self._start_locks.setdefault(get_running_loop(), asyncio.Lock())
 
     def _claim_loop(self) -> bool:
         """Bind the node to the running event loop. Return False if it runs there already.
@@ -219,12 +219,12 @@ class Cluster(Locks, Generic[S]):
         Raises `WrongLoop` if it runs on another one. Threads may call this at the same time.
         """
         with self._owner_lock:
-            home = self._home
-            if home is not None and home.is_current:
+            owner = self._owning_loop
+            if owner is not None and owner.is_current:
                 return False
-            if home is not None and (home.is_forked or not home.loop.is_closed()):
-                raise wrong_loop_error(self.node.status.id, home)
-            self._home = OwningLoop()
+            if owner is not None and (owner.is_forked or not owner.loop.is_closed()):
+                raise wrong_loop_error(self.node.status.id, owner)
+            self._owning_loop = OwningLoop()
             return True
 
     async def ready(self) -> None:
@@ -233,20 +233,20 @@ class Cluster(Locks, Generic[S]):
         There is no timeout. Log messages say what the node waits for. If uvicorn has to exit while
         it starts the application, this returns early, so that uvicorn can shut down.
 
-        Raises `NotMember` if an operator has detached this node, `NodeStopped` if it stops, and
+        Raises `NotMember` if an operator has removed this node, `NodeStopped` if it stops, and
         `WrongLoop`.
         """
-        if self._home is not None and not self._home.is_current:
-            raise wrong_loop_error(self.node.status.id, self._home)
+        if self._owning_loop is not None and not self._owning_loop.is_current:
+            raise wrong_loop_error(self.node.status.id, self._owning_loop)
         async with _until_exit():
             preparation = self._preparation.begin()
             await wait([preparation])  # `shield` would log its error if the caller was cancelled
             preparation.result()
 
     async def verify(self) -> 'raft.Verification':
-        """Compare all nodes' copies of the object at one moment; return which nodes differ.
+        """Compare all nodes' replicas of the object at one moment; return which nodes differ.
 
-        Copies differ if a command is not deterministic. Waits until the cluster is ready. Raises
+        Replicas differ if a command is not deterministic. Waits until the cluster is ready. Raises
         the errors of `Node.verify`.
         """
         await self.ready()
@@ -256,7 +256,7 @@ class Cluster(Locks, Generic[S]):
         """Stop the node, and release its address. It remains a member of the cluster."""
 
         async def run() -> None:
-            async with self._turn:
+            async with self._start_lock:
                 await self._stop()
 
         await shield(get_running_loop().create_task(run()))  # completes even after a cancellation
@@ -269,11 +269,11 @@ class Cluster(Locks, Generic[S]):
         try:
             await self.node.stop()
         finally:
-            for part in self._machine.parts:
-                part.disconnect()
+            for component in self._machine.parts:
+                component.disconnect()
             await _wait_for(self._receiver.stop())
             await self._preparation.wait_stopped()
-            self._home = None
+            self._owning_loop = None
 
     async def __aenter__(self) -> Self:
         await self.start()
@@ -288,7 +288,7 @@ class Cluster(Locks, Generic[S]):
         await self.stop()
 
     async def call(self, action: str, method: 'Method', packed: Any) -> Any:
-        """Run a command or query on the cluster. Called by its decorator; see `methods.Caller`."""
+        """Run a command or query on the cluster. Called by its decorator; see `Caller`."""
         if not self._preparation.allows(action):
             await self._preparation.attempt()  # other nodes may have been upgraded meanwhile
         if method.is_command:
@@ -309,8 +309,8 @@ async def _until_exit() -> AsyncIterator[None]:
     the cluster. The body ends without an exception: after an exception, gunicorn would end the
     whole service, and not only this worker.
 
-    The flag is polled, because another signal handler could interfere with the program's handler.
-    Hypercorn and the ASGI worker of gunicorn end a long startup by themselves.
+    The flag is polled, because another signal handler could interfere with the application's
+    handler. Hypercorn and the ASGI worker of gunicorn end a long startup by themselves.
     """
     loop = get_running_loop()
 
@@ -360,7 +360,7 @@ def _check_addresses(url: str | URL, peers: Collection[str | URL]) -> tuple[URL,
     return url, addresses
 
 
-def _storage(folder: Path, url: URL, peers: Collection[URL]) -> Any:
+def _storage(directory: Path, url: URL, peers: Collection[URL]) -> Any:
     """Return the storage of a node. Its file is named after the node's address.
 
     Raises `StorageMismatch` if that file is missing, but there are files of nodes that are not
@@ -369,20 +369,22 @@ def _storage(folder: Path, url: URL, peers: Collection[URL]) -> Any:
     from consensual.storage import SQLiteStorage  # noqa: PLC0415 - not needed without files
 
     try:
-        folder.mkdir(parents=True, exist_ok=True)
+        directory.mkdir(parents=True, exist_ok=True)
     except OSError as error:
-        raise StorageFailed(f'data={str(folder)!r} cannot be used as a folder: {error}') from error
-    file = folder / file_name(url)
-    strangers = {each.name for each in folder.glob('*.db')} - {file_name(peer) for peer in peers}
+        raise StorageFailed(
+            f'data={str(directory)!r} cannot be used as a directory: {error}'
+        ) from error
+    file = directory / file_name(url)
+    strangers = {each.name for each in directory.glob('*.db')} - {file_name(peer) for peer in peers}
     if strangers and not file.exists():
         raise StorageMismatch(
-            f'{folder} has data of other nodes ({", ".join(sorted(strangers))}), but not of {url}. '
-            'If the address of this node has changed, use the former one. If the node is new, use '
-            'another folder'
+            f'{directory} has data of other nodes ({", ".join(sorted(strangers))}), but not of '
+            f'{url}. If the address of this node has changed, use the former one. If the node is '
+            'new, use another directory'
         )
     return SQLiteStorage(file)
 
 
 def file_name(url: URL) -> str:
-    """Return the name of the file of the node with that URL, in the folder `data`."""
+    """Return the name of the file of the node with that URL, in the directory `data`."""
     return url.authority.replace(':', '-').replace('[', '').replace(']', '') + '.db'

@@ -5,8 +5,9 @@ on the protocol version of the log entry:
 
 1. That of the process.
 2. Python's default.
-3. The one in `Program.environment`: the default if the cluster has used protocol 2, otherwise that
-   of the node which proposed the first program. The hooks of classes (see `restoring`) use it, too.
+3. The one in `Program.environment`: the default if the cluster has used protocol version 2,
+   otherwise that of the node which proposed the first version. The hooks of classes (see
+   `restoring`) use it, too.
 """
 
 import decimal

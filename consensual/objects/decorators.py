@@ -1,7 +1,8 @@
-"""The decorators `command` and `query`, which mark the methods that go through a cluster.
+"""The decorators `command` and `query`, for the methods that go through a cluster.
 
-The call of a marked method is forwarded to the cluster through the `ReplicatedPart` of its object.
-Every node (for a query, one node) then calls the original function with arguments copied as JSON.
+The call of a decorated method is forwarded to the cluster through the `ReplicatedPart` of its
+object. Every node (for a query, one node) then calls the original function with arguments copied as
+JSON.
 """
 
 import inspect
@@ -30,7 +31,7 @@ R = TypeVar('R')
 def command(
     method: Callable[Concatenate[S, P], R],
 ) -> Callable[Concatenate[S, P], Coroutine[Any, Any, R]]:
-    """Mark a method that changes a replicated object.
+    """Decorate a method that changes a replicated object.
 
     When the method is awaited, every node of the cluster runs it. All nodes run the same commands
     in the same order, and the method must be deterministic: see docs/guides/state-machine.md. The
@@ -46,11 +47,11 @@ def command(
 def query(
     method: Callable[Concatenate[S, P], R],
 ) -> Callable[Concatenate[S, P], Coroutine[Any, Any, R]]:
-    """Mark a method that reads a replicated object.
+    """Decorate a method that reads a replicated object.
 
     When the method is awaited, its result reflects every command that was completed before the
-    call, on any node. The method must not change anything. In contrast, a method without a mark
-    reads the state of this node, which may be out of date.
+    call, on any node. The method must not change anything. In contrast, a method without a
+    decorator reads the state of this node, which may be out of date.
 
     Raises `InvalidParameters` for arguments that do not fit, and the errors of `Node.query`.
     """
@@ -69,7 +70,7 @@ def context() -> Context:
 
 
 class Method:
-    """A method with the mark `command` or `query`.
+    """A method with the decorator `command` or `query`.
 
     function: the original function, without the decorator.
     """
@@ -77,7 +78,7 @@ class Method:
     def __init__(self, function: Callable[..., Any], *, is_command: bool) -> None:
         if not inspect.isfunction(function):
             raise TypeError(
-                f'{function!r} is not an ordinary method: remove other marks, such as '
+                f'{function!r} is not an ordinary method: remove other decorators, such as '
                 '@staticmethod and @property'
             )
         self.function = function
@@ -153,7 +154,7 @@ class Method:
         `InvalidParameters` for values that do not fit to the annotations.
         """
         # Not `self.arguments`: since Python 3.12, two threads can compute that at the same time and
-        # get different record types. The packer would refuse a record of the other type.
+        # get different record types. The packer would reject a record of the other type.
         packer = self.packer
         try:
             bound = packer.type(*arguments, **keywords)
@@ -210,7 +211,7 @@ class Method:
 
 
 class Caller(Protocol):
-    """Carries out the calls of marked methods; see `Cluster`."""
+    """Carries out the calls of decorated methods; see `Cluster`."""
 
     async def call(self, action: str, method: Method, packed: Any) -> Any:
         """Run a method on the cluster.
@@ -221,12 +222,12 @@ class Caller(Protocol):
 
 
 class ReplicatedPart:
-    """An object whose marked methods go through a cluster.
+    """A component: an object whose decorated methods go through a cluster.
 
-    A part is either the whole `state` of a `Cluster`, or one attribute of that state.
+    A component is either the whole `state` of a `Cluster`, or one attribute of that state.
 
     prefix: precedes the names of its methods: 'orders.' for `state.orders`, '' for the whole state.
-    methods: its marked methods by name, with the prefix. A method with an alias has two names.
+    methods: its decorated methods by name, with the prefix. A method with an alias has two names.
     actions: for each method, the name that calls use.
     """
 
@@ -239,53 +240,56 @@ class ReplicatedPart:
         self.methods = {prefix + name: method for name, method in methods.items()}
         self.actions: dict[Method, str] = {}
         for name, method in methods.items():
-            # Prefer the name in `def` to an alias, which an older program on other nodes may lack.
+            # Prefer the name in `def` to an alias, which an older version on other nodes may lack.
             if method not in self.actions or name == method.function.__name__:
                 self.actions[method] = prefix + name
-        _parts.setdefault(id(instance), self)
+        _components.setdefault(id(instance), self)
 
     def __repr__(self) -> str:
         return f'ReplicatedPart({self.prefix}{type(self.instance).__name__})'
 
     def connect(self, caller: Caller) -> None:
         """Send the calls of the object's methods to `caller`, until `disconnect`."""
-        last = _parts.get(id(self.instance))
-        is_in_use = last is not None and last.caller is not None
-        if last is not self and (is_in_use or self._was_connected):
+        last = _components.get(id(self.instance))
+        is_connected = last is not None and last.caller is not None
+        if last is not self and (is_connected or self._was_connected):
             raise ValueError(
                 f'{self.instance!r} is used by another Cluster, or was used by one since this one '
                 'stopped: create an object for each'
             )
         self.caller, self._was_connected = caller, True
-        _parts[id(self.instance)] = self
+        _components[id(self.instance)] = self
 
     def disconnect(self) -> None:
-        """From now on, the marked methods raise `NodeStopped`, as before `connect`."""
+        """From now on, the decorated methods raise `NodeStopped`, as before `connect`."""
         self.caller = None
 
 
-_parts: WeakValueDictionary[int, ReplicatedPart] = WeakValueDictionary()
-"""By the id of an object: its part that was connected last, or else the first part made for it.
+_components: WeakValueDictionary[int, ReplicatedPart] = WeakValueDictionary()
+"""By the id of an object: its component that was connected last, or else the first one made for it.
 
-The id is not reused while the part exists, because the part keeps the object alive.
+The id is not reused while the component exists, because the component keeps the object alive.
 
-The part is not stored in the object, which may have slots, and whose attributes go into snapshots.
+The component is not stored in the object, which may have slots, and whose attributes go into
+snapshots.
 """
 
 
 def _methods_of(type_: type) -> dict[str, Method]:
-    """Return the marked methods of a class and its base classes by name."""
+    """Return the decorated methods of a class and its base classes by name."""
     found = {}
     for name in dir(type_):
         value = inspect.getattr_static(type_, name, None)
         if isinstance(value, staticmethod | classmethod) and hasattr(value.__func__, MARK):
-            raise TypeError(f'{type_.__name__}.{name} is marked, so it must be an ordinary method')
+            raise TypeError(
+                f'{type_.__name__}.{name} is decorated, so it must be an ordinary method'
+            )
         if hasattr(value, MARK):
             found[name] = getattr(value, MARK)
         elif any(hasattr(vars(base).get(name), MARK) for base in type_.__mro__):
             raise TypeError(
-                f'{type_.__name__}.{name} replaces a command or query: mark it as well, or give '
-                'it another name'
+                f'{type_.__name__}.{name} replaces a command or query: decorate it as well, or '
+                'give it another name'
             )
     return found
 
@@ -305,7 +309,7 @@ def type_hints(annotated: Any, name: str) -> dict[str, Any]:
 
 
 def has_methods(instance: object) -> bool:
-    """Return whether the object has a method with a mark."""
+    """Return whether the object has a method with `@command` or `@query`."""
     return bool(_methods_of(type(instance)))
 
 
@@ -317,27 +321,27 @@ def _decorate(
     # Not async, so that a wrong call raises at once, and not only when it is awaited.
     @wraps(function)
     def call(self: S, /, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R]:
-        if is_in_handler():
+        if is_in_handler():  # a snapshot can store this text as an outcome, so it must not change
             raise WaitingInsideProcessor(
                 f'{method.name}() goes through the cluster, so a command or query cannot call it: '
                 'move the code that both need to a method without a mark'
             )
-        part = _parts.get(id(self))
-        if part is None:
+        component = _components.get(id(self))
+        if component is None:
             raise RuntimeError(
                 f'{method.name}() needs a cluster: pass the object to Cluster(state=…)'
             )
-        if part.caller is None:
+        if component.caller is None:
             raise NodeStopped(
                 f'{method.name}() needs a cluster that runs: call it inside `async with cluster`, '
                 'or after `await cluster.start()`. In a test of a web application, first let its '
                 'startup code run: `with TestClient(app) as client`'
             )
-        if method not in part.actions:
+        if method not in component.actions:
             raise RuntimeError(
                 f'{method.name}() is overridden by {type(self).__name__}, so it cannot be called'
             )
-        return part.caller.call(part.actions[method], method, method.pack(args, kwargs))
+        return component.caller.call(component.actions[method], method, method.pack(args, kwargs))
 
     setattr(call, MARK, method)
     return call

@@ -1,9 +1,13 @@
 """The state machine of a replicated object.
 
-Marked methods have `@command` or `@query`, and a part is an object with such methods; see
-`methods`. The "program in use" is the version of the code that all members understand; see
-`raft.core.versions`. To "narrow" a value is to leave out what that program lacks; see `used_shape`.
-`consensual N` means release N of this library.
+Decorated methods have `@command` or `@query`, and a component (`ReplicatedPart`) is an object with
+such methods; see `decorators`. The active version (a `Program`) is what all members understand; see
+`raft.core.versions`. To downgrade a value is to leave out what that version lacks; see
+`active_schema`. `consensual N` is how protocol version N is stored.
+
+The nodes of a cluster are upgraded one after the other. A node stops at a command that its version
+does not have, so such a command must not enter the log. `Programs` records which commands the
+version of each node has.
 """
 
 import logging
@@ -35,24 +39,18 @@ from consensual.raft.interfaces import MachineHooks
 from consensual.raft.parameters import SIZE_LIMIT
 from consensual.raft.records import Program
 
-# `Programs`: which commands the program of each node has.
-#
-# The nodes of a cluster are upgraded one after the other. A node stops at a command that its
-# program does not have, so such a command must not enter the log.
-
-
 LACKS = ' lacks'
-"""Follows the id of a node that announces the commands in use that it lacks, and not those it has.
+"""Follows the id of a node that announces the active commands that it lacks, and not those it has.
 
-Release 2 stores any announcement, but makes none while a program is in use. So the announcements of
-what a node has are out of date from then on, and these need keys of their own.
+Protocol version 2 stores any announcement, but makes none while a version is active. So the
+announcements of what a node has are out of date from then on, and these need keys of their own.
 """
 
 
 class Programs:
     """A state machine that records which commands each node has announced.
 
-    Action: announce {node, commands}. It replaces what that node has announced before.
+    Command: announce {node, commands}. It replaces what that node has announced before.
 
     nodes_without: for each command that some node lacks, the ids of those nodes. A node that has
         not announced its commands is not among them.
@@ -111,53 +109,51 @@ class Programs:
         }
 
 
-# The state machine of a replicated object.
-
-
 logger = logging.getLogger('consensual')
 
 SET_INITIAL_STATE = '@begin'
 """The name of the first command in the log. No method has such a name."""
 
 State = dict[str, Any]
-"""The attributes of each part: `{prefix of the part: {attribute name: value as JSON types}}`."""
+"""The attributes of each component: `{its prefix: {attribute name: value as JSON types}}`."""
 
 
 class MethodMachine:
-    """A state machine whose commands and queries are the marked methods of an object.
+    """A state machine whose commands and queries are the decorated methods of an object.
 
-    state: the object. Either it has marked methods itself, or its attributes have.
-    parts: the objects with marked methods.
+    state: the object. Either it has decorated methods itself, or its attributes have.
+    parts: the components, which are the objects with decorated methods.
     has_initial_state: False while the nodes may still have different states; see `ObjectMachine`.
     """
 
     def __init__(self, state: object) -> None:
-        self.parts = _parts_of(state)
+        self.parts = _components_of(state)
         self.has_initial_state = True
-        self._used: ActiveSchema | None = None  # None while no program is in use
+        self._active: ActiveSchema | None = None  # None while no version is active
         self._protocol = 1  # the active protocol version
-        self._decimal: Context | None = None  # None: that of the process, as in release 1
+        self._decimal: Context | None = None  # None: the process's, as in protocol version 1
         self._run_command = isolate(None)
         self.processors: dict[str, Processor] = {}
         self.queries: dict[str, Processor] = {}
         self._attributes = {
-            part.prefix: Attributes(part.instance, self._context_of_hooks) for part in self.parts
+            component.prefix: Attributes(component.instance, self._context_of_hooks)
+            for component in self.parts
         }
-        self._owners = {  # the name of each part by its id, for `Comparison`
-            id(part.instance): f'{type(state).__name__}.{part.prefix}'.rstrip('.')
-            for part in self.parts
+        self._owners = {  # the name of each component by its id, for `Comparison`
+            id(component.instance): f'{type(state).__name__}.{component.prefix}'.rstrip('.')
+            for component in self.parts
         }
-        for part in self.parts:
-            for name, method in part.methods.items():
+        for component in self.parts:
+            for name, method in component.methods.items():
                 if method.is_command:
-                    self.processors[name] = self._processor(part.instance, method, name)
+                    self.processors[name] = self._handler(component.instance, method, name)
                 else:
-                    self.queries[name] = self._query(part.instance, method)
+                    self.queries[name] = self._query(component.instance, method)
         self._initial = msgspec.json.encode(self._read_initial())
         if len(self._initial) + len(SET_INITIAL_STATE) > SIZE_LIMIT:
             raise ValueError(
                 f'the initial state is too large: {len(self._initial)} bytes as JSON, and at most '
-                '1 MiB is allowed; begin with less, and add the rest by commands'
+                '1 MiB is allowed; start with less, and add the rest by commands'
             )
         self._replace(self.initial)  # with copies, so that no outside reference can change it
 
@@ -166,8 +162,10 @@ class MethodMachine:
 
     @cached_property
     def shape(self) -> str:
-        """What the commands and the state look like; see `raft.schema.compatibility`."""
-        methods = {name: each for part in self.parts for name, each in part.methods.items()}
+        """The schema of the commands and the state; see `raft.schema.compatibility`."""
+        methods = {
+            name: each for component in self.parts for name, each in component.methods.items()
+        }
         return describe(
             {name: method for name, method in methods.items() if method.is_command},
             {prefix: attributes.described for prefix, attributes in self._attributes.items()},
@@ -182,44 +180,44 @@ class MethodMachine:
 
     @property
     def has_active_version(self) -> bool:
-        """Whether a program is in use, so that all nodes have `consensual 2` or later."""
-        return self._used is not None
+        """Whether a version is active, so that all nodes have protocol version 2 or later."""
+        return self._active is not None
 
     def use(self, program: Program | None, *, is_restoring: bool = False) -> Awaitable[None] | None:
-        """Switch to the program that comes into use; see `MachineHooks.use`.
+        """Switch to the version that is activated; see `MachineHooks.use`.
 
-        Attributes and fields that come into use are reset to their defaults, so that all nodes have
+        Attributes and fields that are activated are reset to their defaults, so that all nodes have
         the same state: a node with the newer code may have written other values to them already.
         Returns an awaitable if there is something to reset.
 
-        program: None while a node of `consensual 1` may be a member.
+        program: None while a node of protocol version 1 may be a member.
         is_restoring: `restore` follows, with a state that was written under `program`.
         """
         self._protocol = 1 if program is None else program.release
-        before, context = self._used, None if program is None else context_of(program.environment)
+        before, context = self._active, None if program is None else context_of(program.environment)
         if context is not None and context is not self._decimal and '"decimal"' in self.shape:
             warn_if_different(context)
         self._decimal, self._run_command = context, isolate(context)
-        used = None if program is None else find_active_schema(self.shape, program.shape)
-        if is_restoring or before is None or used is None or not self.has_initial_state:
-            self._used = used
+        active = None if program is None else find_active_schema(self.shape, program.shape)
+        if is_restoring or before is None or active is None or not self.has_initial_state:
+            self._active = active
             return None
-        changes = [*before.find_changes(used)]
+        changes = [*before.find_changes(active)]
         if not changes:
-            self._used = used
+            self._active = active
             return None
-        return self._activate(used, changes)
+        return self._activate(active, changes)
 
     async def _activate(
-        self, used: ActiveSchema, changes: Iterable[tuple[str, str, Downgrade | None]]
+        self, active: ActiveSchema, changes: Iterable[tuple[str, str, Downgrade | None]]
     ) -> None:
         converted: Changes = []
-        for prefix, name, narrow in changes:
+        for prefix, name, downgrade in changes:
             attributes = self._attributes[prefix]
-            value = await attributes.convert(name, narrow, self._protocol)
+            value = await attributes.convert(name, downgrade, self._protocol)
             converted.append((attributes, {name: value}))
         _write(converted)
-        self._used = used
+        self._active = active
 
     @property
     def initial(self) -> State:
@@ -234,7 +232,7 @@ class MethodMachine:
     def view(self) -> Any:
         """Return the state; see `MachineHooks.view`."""
         state = self._view(Comparison(self._owners))
-        return state.get('', state)  # if the object itself is the only part, omit its prefix ''
+        return state.get('', state)  # if the object is its only component, omit its prefix ''
 
     def restore(self, value: Any) -> None:
         """Replace the state by that of a snapshot."""
@@ -246,7 +244,7 @@ class MethodMachine:
         _write((yield from self._decode(value if self.parts[0].prefix else {'': value})))
 
     def reset(self) -> None:
-        """Return to the initial state. No program is in use then."""
+        """Return to the initial state. No version is active then."""
         self.use(None)
         self._replace(self.initial)
 
@@ -255,7 +253,7 @@ class MethodMachine:
         self._initial = msgspec.json.encode(initial)
         self.reset()
 
-    def _processor(self, instance: object, method: Method, name: str) -> CommandHandler:
+    def _handler(self, instance: object, method: Method, name: str) -> CommandHandler:
         """Return the handler of a command."""
         run, packer = method.bind(instance), method.packer
 
@@ -265,8 +263,8 @@ class MethodMachine:
                     'the replicated object has no initial state yet: wait for Cluster.ready()'
                 )
             result = self._run_command(run, packed)
-            if self._used is not None and name in self._used.downgraded_results:
-                return self._used.downgrade_result(name, result)
+            if self._active is not None and name in self._active.downgraded_results:
+                return self._active.downgrade_result(name, result)
             return result
 
         def decode(text: str) -> Any:
@@ -275,11 +273,11 @@ class MethodMachine:
         def complete(text: str) -> str:
             return packer.complete('{}' if text.strip() == 'null' else text)
 
-        def narrow(text: str, used: str) -> str:
-            shape = find_active_schema(self.shape, used)
-            if name in shape.unchanged_commands:
+        def downgrade(text: str, active: str) -> str:
+            schema = find_active_schema(self.shape, active)
+            if name in schema.unchanged_commands:
                 return text
-            return shape.downgrade_command(name, packer.describe(packer.restore(text)))
+            return schema.downgrade_command(name, packer.describe(packer.restore(text)))
 
         return CommandHandler(
             apply,
@@ -287,7 +285,7 @@ class MethodMachine:
             check=partial(self._check, name),
             empty='{}',
             complete=self._with_hooks(method, complete),
-            narrow=narrow,
+            narrow=downgrade,
             validate=self._with_hooks(method, method.validate),
         )
 
@@ -300,14 +298,14 @@ class MethodMachine:
             return read
         return lambda text: run_in(self._context_of_hooks(), read, text)
 
-    def _check(self, action: str) -> None:
+    def _check(self, command: str) -> None:
         """Raise an error if a command must not enter the log."""
 
     def _query(self, instance: object, method: Method) -> Processor:
         """Return a function that runs a query with its arguments: a record, or a dict."""
         run, decode = method.bind(instance), self._with_hooks(method, method.packer.decode)
 
-        def answer(arguments: Any) -> Any:
+        def handle(arguments: Any) -> Any:
             if type(arguments) is not method.packer.type:  # from `Client`, REST or `Node.query`
                 text = msgspec.json.encode({} if arguments is None else arguments)
                 try:
@@ -318,17 +316,18 @@ class MethodMachine:
                     ) from error
             return run_in(self._decimal, run, arguments)
 
-        return answer
+        return handle
 
     def _read_initial(self) -> State:
         """Return the state. Raises `ValueError` if a copy could behave differently."""
         try:
             return self._view(Comparison(self._owners)).join()
         except ValueError as error:
-            # Programs of release 1 may begin with a part, or a frozen record without `==`, in two
-            # places. The nodes do not differ by that, because all of them begin with a copy.
+            # Applications of protocol version 1 may start with a component, or a frozen record
+            # without `==`, in two places. The nodes do not differ by that, because all of them
+            # start with a copy.
             state = self._view(Comparison(shares_frozen=True)).join()
-            logger.warning('the object begins with a copy of its initial state: %s', error)
+            logger.warning('the object starts with a copy of its initial state: %s', error)
             return state
 
     def _view(self, comparison: Comparison) -> Divided:
@@ -337,10 +336,12 @@ class MethodMachine:
             (prefix, attributes.view(comparison, self._protocol))
             for prefix, attributes in self._attributes.items()
         )
-        used = self._used
-        if used is None or used.has_whole_state:
+        schema = self._active
+        if schema is None or schema.has_whole_state:
             return state
-        return Divided((name, used.downgrade_view(name, state[name])) for name in used.used.state)
+        return Divided(
+            (name, schema.downgrade_view(name, state[name])) for name in schema.active.state
+        )
 
     def _decode(self, state: Mapping[str, Any]) -> Generator[None, None, 'Changes']:
         """Return the values for `_write`, in steps. Attributes that `state` lacks get defaults.
@@ -348,7 +349,7 @@ class MethodMachine:
         Raises `ValueError` if the state does not fit to this node's classes.
         """
         if unknown := sorted(state.keys() - self._attributes.keys()):
-            raise ValueError(f'the stored state has {unknown}, which this program does not have')
+            raise ValueError(f'the stored state has {unknown}, which this version does not have')
         changes = []
         for prefix, attributes in self._attributes.items():
             values = yield from attributes.decode(state.get(prefix, msgspec.UNSET), self._protocol)
@@ -360,7 +361,7 @@ class MethodMachine:
 
 
 class ObjectMachine(MethodMachine):
-    """The state machine of a `Cluster`: the object, its locks, and the programs of the nodes.
+    """The state machine of a `Cluster`: the object, its locks, and the versions of the nodes.
 
     The first command in the log contains the initial state of the node that sent it. All nodes
     adopt that state.
@@ -368,16 +369,16 @@ class ObjectMachine(MethodMachine):
     has_initial_state: the first command was applied on this node.
     commands: the names of the object's commands, sorted.
     check_command: raises an error if a command of the object must not enter the log. Set by the
-        `Preparation` of the node. Until then, all commands of the object are refused.
-    locks, programs: state machines beside the object. Their actions are named `@locks.acquire`, for
-        example.
+        `Preparation` of the node. Until then, all commands of the object are rejected.
+    locks, programs: state machines beside the object. Their commands are named `@locks.acquire`,
+        for example.
     """
 
     def __init__(self, state: object) -> None:
         super().__init__(state)
         self.has_initial_state = False
         self.commands = sorted(self.processors)
-        self.check_command = _refuse
+        self.check_command = _reject
         self.locks = Lock()
         self.programs = Programs()
         self._services: dict[str, Lock | Programs] = {
@@ -386,17 +387,17 @@ class ObjectMachine(MethodMachine):
         }
         self.processors[SET_INITIAL_STATE] = self._initial_handler()
         for name, service in self._services.items():
-            for action, processor in service.processors.items():
-                self.processors[f'@{name}.{action}'] = processor
+            for command, handler in service.processors.items():
+                self.processors[f'@{name}.{command}'] = handler
         self.queries['@locks.lease'] = self.locks.queries['lease']  # for clients that wait
 
     @property
     def missing_commands(self) -> list[str]:
-        """The commands in use that the object lacks, sorted."""
-        return [] if self._used is None else self._used.missing_commands
+        """The active commands that the object lacks, sorted."""
+        return [] if self._active is None else self._active.missing_commands
 
-    def _check(self, action: str) -> None:
-        self.check_command(action)  # looked up at each call, because `Preparation` replaces it
+    def _check(self, command: str) -> None:
+        self.check_command(command)  # looked up at each call, because `Preparation` replaces it
 
     def view(self) -> Any:
         """Return the state; see `MachineHooks.view`."""
@@ -422,7 +423,7 @@ class ObjectMachine(MethodMachine):
         # If `decode` or `apply` fails, the node stops: its state would differ from the other nodes.
         def decode(text: str) -> Changes:
             # Several nodes can send this command, and only the first command counts. Do not decode
-            # a later one: it may come from a newer program, whose state this node cannot decode.
+            # a later one: it may come from a newer version, whose state this node cannot decode.
             return [] if self.has_initial_state else finish(self._decode(msgspec.json.decode(text)))
 
         def apply(changes: Changes) -> None:
@@ -443,19 +444,19 @@ class ObjectMachine(MethodMachine):
                 }
             ).decode()
 
-        def narrow(text: str, used: str) -> str:
-            state = find_active_schema(self.shape, used).downgrade_state(msgspec.json.decode(text))
-            return msgspec.json.encode(state).decode()
+        def downgrade(text: str, active: str) -> str:
+            schema = find_active_schema(self.shape, active)
+            return msgspec.json.encode(schema.downgrade_state(msgspec.json.decode(text))).decode()
 
-        return CommandHandler(apply, decode=decode, complete=complete, narrow=narrow)
+        return CommandHandler(apply, decode=decode, complete=complete, narrow=downgrade)
 
 
-def _refuse(action: str) -> None:
-    raise ClusterForming(f'{action!r} was not applied: this node is starting; retry later')
+def _reject(command: str) -> None:
+    raise ClusterForming(f'{command!r} was not applied: this node is starting; retry later')
 
 
 Changes = list[tuple['Attributes', Any]]
-"""Pairs of the attributes of a part, and the decoded values to write to them."""
+"""Pairs of the attributes of a component, and the decoded values to write to them."""
 
 
 def _write(changes: Changes) -> None:
@@ -463,26 +464,27 @@ def _write(changes: Changes) -> None:
         attributes.write(values)
 
 
-def _parts_of(state: object) -> list[ReplicatedPart]:
+def _components_of(state: object) -> list[ReplicatedPart]:
     attributes = attributes_of(state)
-    marked = [name for name, value in attributes.items() if has_methods(value)]
+    decorated = [name for name, value in attributes.items() if has_methods(value)]
     if has_methods(state):
-        if marked:
+        if decorated:
             raise TypeError(
-                f'{type(state).__name__} has marked methods, and so has its attribute {marked[0]}: '
-                'mark methods in only one of the two'
+                f'{type(state).__name__} has decorated methods, and so has its attribute '
+                f'{decorated[0]}: decorate methods in only one of the two'
             )
         return [ReplicatedPart(state, '')]
-    if not marked:
+    if not decorated:
         raise TypeError(
-            f'{type(state).__name__} has no commands: mark the methods that change it with @command'
+            f'{type(state).__name__} has no commands: decorate the methods that change it with '
+            '@command'
         )
-    if len(marked) < len(attributes):
-        other = next(name for name in attributes if name not in marked)
+    if len(decorated) < len(attributes):
+        other = next(name for name in attributes if name not in decorated)
         raise TypeError(
-            f'{type(state).__name__}.{other} has no marked methods, so it would not be replicated: '
-            'move it into an object that has'
+            f'{type(state).__name__}.{other} has no decorated methods, so it would not be '
+            'replicated: move it into an object that has'
         )
-    if len({id(attributes[name]) for name in marked}) < len(marked):
+    if len({id(attributes[name]) for name in decorated}) < len(decorated):
         raise TypeError(f'two attributes of {type(state).__name__} are the same object')
-    return [ReplicatedPart(attributes[name], f'{name}.') for name in marked]
+    return [ReplicatedPart(attributes[name], f'{name}.') for name in decorated]

@@ -1,7 +1,7 @@
 """Prepares a node for the commands and queries of a replicated object.
 
-During an upgrade, the nodes run different versions of the user's program. "The program in use" is
-what all members understand, as recorded in the log; see `raft.core.versions`.
+During an upgrade, the nodes run different versions of the application. The active version is what
+all members understand, as recorded in the log; see `raft.core.versions`.
 """
 
 import logging
@@ -48,11 +48,11 @@ async def keep_prepared(node: Node, machine: object) -> None:
 
 
 class Preparation:
-    """Sets the initial state of the object, and announces the commands of this program.
+    """Sets the initial state of the object, and announces the commands of this version.
 
-    Until both are done, the node refuses the commands of the object. After that, it refuses those
-    that a voter does not have, because they would stop that voter; see `Programs`. Once there is a
-    program in use (`machine.has_active_version`), the log says which commands all members had. A
+    Until both are done, the node rejects the commands of the object. After that, it rejects those
+    that a voter does not have, because they would stop that voter; see `Programs`. Once there is an
+    active version (`machine.has_active_version`), the log says which commands all members had. A
     node then announces only those that it lacks, after a rollback.
 
     timeout: seconds for one attempt.
@@ -82,12 +82,12 @@ class Preparation:
     def _has_announced(self) -> bool:
         return self._machine.programs.has_announced(*self._announcement)
 
-    def allows(self, action: str) -> bool:
+    def allows(self, command: str) -> bool:
         """Return whether this command or query can be called without a further `attempt`."""
         machine = self._machine
         if self._is_current and machine.has_active_version and not machine.programs.nodes_lacking:
             return machine.has_initial_state  # the usual case
-        return self.is_complete and not self.voters_without(action)
+        return self.is_complete and not self.voters_without(command)
 
     def begin(self) -> Task[None]:
         """Repeat `attempt` in a task until it succeeds. Return that task, which may run already.
@@ -122,7 +122,7 @@ class Preparation:
                 text, status = str(error), self._node.status
                 is_detached = isinstance(error, NotMember) and not status.awaits_readmission
                 # `obstacles` are what an empty node waits for while it looks for its cluster: it
-                # can still join. But if this error is one of them, the cluster has refused it.
+                # can still join. But if this error is one of them, the cluster has rejected it.
                 if is_detached and (not status.obstacles or text in status.obstacles):
                     raise
                 # The node itself logs what it waits for while the cluster forms.
@@ -167,28 +167,28 @@ class Preparation:
     def _voter_ids(self) -> set[str]:
         return set(map(id_of, self._node.status.voters))
 
-    def voters_without(self, action: str) -> list[str]:
-        """Return the ids of the voters whose programs do not have a command."""
+    def voters_without(self, command: str) -> list[str]:
+        """Return the ids of the voters whose versions do not have a command."""
         programs = self._machine.programs
         by_command = (
             programs.nodes_lacking if self._machine.has_active_version else programs.nodes_without
         )
-        nodes = by_command.get(action)
+        nodes = by_command.get(command)
         # This node has the command, whatever it has announced before its last start.
         return sorted(self._voter_ids.intersection(nodes) - {self._node_id}) if nodes else []
 
-    def _check_command(self, action: str) -> None:
+    def _check_command(self, command: str) -> None:
         """Raise an error if the command must not enter the log. Nothing was done then."""
-        # With a program in use, the node itself compares each command with it.
+        # With an active version, the node itself compares each command with it.
         is_ready = self._machine.has_active_version and self._machine.has_initial_state
         if not is_ready and not self.is_complete:
             self.begin()
             raise ClusterForming(
-                f'{action!r} was not applied: {self._node_id} does not know yet which commands '
-                'the programs of the other nodes have; retry later'
+                f'{command!r} was not applied: {self._node_id} does not know yet which commands '
+                'the versions of the other nodes have; retry later'
             )
-        if outdated := ', '.join(self.voters_without(action)):
+        if outdated := ', '.join(self.voters_without(command)):
             raise UnknownAction(
-                f'the command {action!r} was not sent, because it would stop {outdated}: the '
-                'program there does not have it. Start the newest version there, then retry'
+                f'the command {command!r} was not sent, because it would stop {outdated}: the '
+                'application there does not have it. Start the newest version there, then retry'
             )

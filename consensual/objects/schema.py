@@ -1,10 +1,11 @@
 """Describes the commands and the state of a Python object as a schema; see `raft.schema`.
 
-A shape is a JSON text with the types of the commands and of the state. Nodes compare their shapes
-during an upgrade.
+A schema (`shape`) is a JSON text with the types of the commands and of the state. Nodes compare
+their schemas during an upgrade.
 
-An unchanged program must always get the same text, in all releases and on all versions of Python.
-So nothing here depends on names of classes, on the order of definitions, or on the `repr` of types.
+An unchanged application must always get the same text, in all releases and on all versions of
+Python. So nothing here depends on names of classes, on the order of definitions, or on the `repr`
+of types.
 """
 
 import enum
@@ -67,11 +68,12 @@ def describe(
     commands: Mapping[str, Method],
     state: Mapping[str, Iterable[Attribute] | None],
 ) -> str:
-    """Return the shape of a replicated object.
+    """Return the schema of a replicated object.
 
     commands: by name.
-    state: the attributes of each part by its prefix; None if the part writes its own snapshots. A
-        part is the object itself (prefix ''), or an attribute with marked methods (prefix 'name.').
+    state: the attributes of each component by its prefix; None if the component writes its own
+        snapshots. A component is the object itself (prefix ''), or an attribute with decorated
+        methods (prefix 'name.').
     """
     description = Description()
     described = {
@@ -80,11 +82,11 @@ def describe(
         )
         for name, method in sorted(commands.items())
     }
-    parts = {
+    components = {
         prefix: None if attributes is None else description.describe_attributes(attributes)
         for prefix, attributes in sorted(state.items())
     }
-    return Schema(described, parts, tuple(description.types)).encode()
+    return Schema(described, components, tuple(description.types)).encode()
 
 
 class Description:
@@ -129,7 +131,7 @@ class Description:
         }
         if None in literals:
             members.append(inspect.NoneType())
-        # The order can depend on the rest of the program, because `typing` caches equal unions.
+        # The order can depend on the rest of the application, because `typing` caches equal unions.
         others = [each for each in members if not isinstance(each, inspect.LiteralType)]
         types = [self._describe_member(each) for each in sorted(others, key=_order)]
         for kind in int, str:
@@ -191,7 +193,7 @@ def _unwrap(info: Any) -> Any:
 
 
 def _order(info: Any) -> str:
-    """Return a sort key that differs between the members of a union, but not between programs."""
+    """Return a sort key that differs between the members of a union, but not between processes."""
     if isinstance(info, inspect.EnumType):
         return type(next(iter(info.cls)).value).__name__
     return _NAMES.get(type(info)) or f'record {getattr(info, "tag", None)!r}'

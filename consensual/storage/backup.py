@@ -1,6 +1,6 @@
 """Backup files. A backup has the format of a node's SQLite file, with a snapshot and no entries.
 
-`Operations.back_up` returns the data of such a file, and `Operations.restore` takes them.
+`Operations.back_up` returns the data of such a file, and `Operations.restore` takes it.
 """
 
 from contextlib import closing, suppress
@@ -21,7 +21,7 @@ from consensual.storage.sqlite.writer import Database
 def write_backup(path: Path, backup: Stored, *, replace: bool = False) -> None:
     """Write a backup to a file. This blocks: call it in a thread.
 
-    The data are written to a temporary file in the same folder, synced, and read again. Only then
+    The data is written to a temporary file in the same directory, synced, and read again. Only then
     does the file get its name. So a file with that name is always complete.
 
     backup: from `Operations.back_up`.
@@ -39,7 +39,7 @@ def write_backup(path: Path, backup: Stored, *, replace: bool = False) -> None:
         if has_frame(wal_of(temporary)):
             raise StorageFull(
                 f'writing {path} failed: for a short time, a backup needs about twice the size of '
-                'its data. Free some space, or choose another folder'
+                'its data. Free some space, or choose another directory'
             )
         read_backup(temporary)
         check_writable(path, replace=replace)  # again, because writing may have taken long
@@ -56,15 +56,15 @@ def write_backup(path: Path, backup: Stored, *, replace: bool = False) -> None:
 def check_writable(path: Path, *, replace: bool) -> None:
     """Raise `StorageFailed` if `write_backup` cannot give a file that name."""
     if not path.parent.is_dir():
-        raise StorageFailed(f'the folder {path.parent} does not exist: create it first')
+        raise StorageFailed(f'the directory {path.parent} does not exist: create it first')
     if path.is_dir():
-        raise StorageFailed(f'{path} is a folder: give the name of a file')
+        raise StorageFailed(f'{path} is a directory: give the name of a file')
     if path.exists() and not path.is_file():
         raise StorageFailed(f'{path} is not a regular file: choose another name')
     if path.exists() and not replace:
         raise StorageFailed(
             f'{path} exists already, and was not changed: choose another name, or replace it with '
-            '--force (in a program: replace=True)'
+            '--force (in Python: replace=True)'
         )
     if wal_of(path).exists() or _belongs_to_node(path):
         raise StorageFailed(
@@ -80,7 +80,7 @@ def _belongs_to_node(path: Path) -> bool:
     """
     try:
         connection = open_read_only(path)
-    except StorageError:  # missing, damaged, or a file of another program
+    except StorageError:  # missing, damaged, or a file of another application
         if not path.is_file():
             return False
         with path.open('rb') as file:
@@ -102,11 +102,11 @@ def _write(path: Path, backup: Stored) -> None:
     # Check now: the file gets new checksums, which would make damaged data look valid.
     if crc32(snapshot.data) != snapshot.checksum:
         raise StorageCorrupted('the backup was damaged before it was written: request it again')
-    end, program = snapshot.index + 1, snapshot.configuration.program
-    release = 1 if program is None else program.release
+    end, version = snapshot.index + 1, snapshot.configuration.program
+    protocol = 1 if version is None else version.release
     with closing(Database(path)) as database:
         database.load()
-        database.write(Write(1, backup.hard_state, end, (), snapshot, end, release))
+        database.write(Write(1, backup.hard_state, end, (), snapshot, end, protocol))
 
 
 def read_backup(path: Path) -> Stored:

@@ -13,7 +13,7 @@ from consensual.raft.errors import InvariantViolated
 class LogRange(NamedTuple):
     """The indexes of a log without gaps: from `first` up to, but not including, `end`.
 
-    `end` is the index of the next entry. An empty log has `first == end`; a new log begins at 1.
+    `end` is the index of the next entry. An empty log has `first == end`; a new log starts at 1.
     """
 
     first: int = 1
@@ -35,7 +35,7 @@ class LogRange(NamedTuple):
                     f'invalid write at index {write.first_index}: the next index of the log is '
                     f'{end}'
                 )
-            # After a reset of the node, the log begins at an earlier index than before.
+            # After a reset of the node, the log starts at an earlier index than before.
             first, end = min(first, write.first_index), write.first_index + len(write.entries)
         if write.log_start is not None:
             first = max(first, write.log_start)

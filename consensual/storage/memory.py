@@ -1,6 +1,9 @@
 """A storage in memory. Tests can control when its writes become durable.
 
-Implements the driver's `Storage` interface. Contains no Raft logic.
+Implements the `Storage` interface. Contains no Raft logic.
+
+`MemoryStorage` and the simulated disks of `consensual.testing` keep their data in a `StoredState`.
+That class defines what a write changes; the storage decides when a write is durable.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -12,11 +15,6 @@ from consensual.raft import Entry, HardState, Snapshot
 from consensual.raft.errors import StorageLocked
 from consensual.raft.interfaces import Stored, Write
 from consensual.storage.log_range import LogRange, erases_snapshot
-
-# The state of a storage, held in memory and updated by each write.
-#
-# `MemoryStorage` and the simulated disks of `consensual.testing` keep their data in it. This module
-# defines what a write changes; the storage decides when a write is durable.
 
 
 class StoredState:
@@ -72,7 +70,7 @@ class StoredState:
             self.snapshot = None
         if write.first_index is not None:
             # Keep the entries before `write.first_index`. After a reset of the node there are none:
-            # the log then begins at an earlier index than before.
+            # the log then starts at an earlier index than before.
             kept = max(0, write.first_index - self._log_range.first)
             del self._entries[kept:]
             self._entries.extend(write.entries)
@@ -83,15 +81,12 @@ class StoredState:
         self._log_range = new_range
 
 
-# A storage in memory. Tests can control when its writes become durable.
-
-
 DurableAfter = Callable[[], Awaitable[None]]
 
 
 @with_old_names
 class MemoryStorage:
-    """Keeps a node's data in memory. The data survive `Node.stop`, but not the end of the process.
+    """Keeps a node's data in memory. The data survives `Node.stop`, but not the end of the process.
 
     durable_after: a function that is called for each write and returns an awaitable. The write is
         durable when the awaitable is done, and fails if the awaitable raises an error. Tests use
@@ -129,7 +124,7 @@ class MemoryStorage:
         self._is_in_use = False
 
     def copy_after_crash(self) -> 'MemoryStorage':
-        """Return a copy with the data that are durable now, as after a crash at this moment."""
+        """Return a copy with the data that is durable now, as after a crash at this moment."""
         copy = MemoryStorage(durable_after=self._durable_after)
         copy._state = self._state.copy()
         return copy

@@ -10,11 +10,9 @@ from typing import Any, NamedTuple
 
 from consensual.machines.kv.sorted_keys import SortedKeys
 
-# An index of a key-value store's `history` by key, to find the changes of a few keys quickly.
-
 
 class ChangeNumbers:
-    """The numbers of the changes of each key.
+    """An index of the history by key, to find the changes of a few keys quickly.
 
     The history is a list with the key of each change, from which the oldest are dropped. The number
     of a change is its position in the list plus the number of changes that were dropped before.
@@ -68,9 +66,6 @@ class ChangeNumbers:
                 self._keys.remove(key)
         self._first += len(keys)
         self._end = max(self._end, self._first)
-
-
-# The latest changes of a key-value store, for watches and for reads of earlier revisions.
 
 
 HISTORY_LENGTH, HISTORY_SIZE = 10_000, 1 << 24

@@ -1,9 +1,9 @@
 """A replicated key-value store with versions, compare-and-set, expiry and watches.
 
-Its actions are replicated commands. Its queries only read, on one node. See `store` for how the
-data are stored and expire, and for the terms "revision", "record" and "lease". Clients of etcd use
-the same data through `consensual.etcd`. `consensual 2` is release 2 of this library. It is in
-`Context.changes` once all members run that release.
+Its commands are replicated. Its queries only read, on one node. See `store` for how the data is
+stored and expires, and for the terms "revision", "record" and "lease". Clients of etcd use the same
+data through `consensual.etcd`. `consensual 2` is how protocol version 2 is stored. It is in
+`Context.changes` once that version is active.
 """
 
 from collections.abc import Generator, Mapping
@@ -50,7 +50,7 @@ RANGE_SIZE = 1 << 20
 RESULT_LIMIT, OLD_RESULT_LIMIT = 2 << 20, 1 << 20
 """Characters of all records that a transaction may read if it also writes. There is a limit because
 all nodes keep the result for some time. `RESULT_LIMIT` is enough for the largest value.
-`OLD_RESULT_LIMIT` applies until `consensual 2` is in use."""
+`OLD_RESULT_LIMIT` applies until protocol version 2 is active."""
 
 WAIT_LIMIT = 60.0
 """Longest time for which `changes` waits, in seconds."""
@@ -59,7 +59,7 @@ LEASE_LIMIT = 9e9
 """Longest time to live of a lease, in seconds: as in etcd."""
 
 FIRST_LEASE = 1 << 62
-"""The ids of leases begin here if the caller does not choose them."""
+"""The ids of leases start here if the caller does not choose them."""
 
 LEASE_EXISTS = 'lease already exists'
 
@@ -139,7 +139,7 @@ _transaction_decoder = msgspec.json.Decoder(Transaction)
 class KeyValueStore:
     """A `StateMachine` that stores values by key. See `docs/guides/key-value-and-locks.md`.
 
-    Actions and their results:
+    Commands and their results:
         put {key, value, ttl?}: {version}.
         delete {key}: {deleted}.
         cas {key, value, expected | version, ttl?}: {succeeded, version}.
@@ -148,7 +148,7 @@ class KeyValueStore:
         get {key}: {value, version}, or None.
         range {prefix, after?, limit?}: {items: [{key, value, version}], more}.
 
-    The other actions and queries are for transactions, leases, the history and watches.
+    The other commands and queries are for transactions, leases, the history and watches.
 
     A key is a str of 1 to 1024 bytes of UTF-8. A value is any JSON value. A version is the
     revision of the command that wrote the value. A `cas` that did not succeed returns the present
@@ -159,9 +159,9 @@ class KeyValueStore:
     time is the time of the latest command.
 
     Invalid parameters raise `InvalidParameters` and change nothing. The caller of a query gets this
-    error. The caller of an action gets `ProcessorFailed`, which contains the message.
+    error. The caller of a command gets `ProcessorFailed`, which contains the message.
 
-    processors, queries: the functions of the actions and the queries by name. The node calls them.
+    processors, queries: the handlers of the commands and the queries by name. The node calls them.
     """
 
     consensual_hooks = MachineHooks()
@@ -231,22 +231,22 @@ class KeyValueStore:
         """Delete everything."""
         self._store.reset()
 
-    # actions
+    # commands
 
     def _put(self, parameters: Any, *, context: Context) -> Any:
         request = decode_text('put', parameters, _put_decoder)
-        self._store.begin(context, counts_revisions=False)
+        self._store.start_command(context, counts_revisions=False)
         return {'version': self._write(request)}
 
     def _delete(self, parameters: Any, *, context: Context) -> Any:
         request = decode('delete', parameters, _Key)
-        self._store.begin(context, counts_revisions=False)
+        self._store.start_command(context, counts_revisions=False)
         self._store.expire_key(key := to_latin(request.key), context)
         return {'deleted': self._store.delete(key)}
 
     def _cas(self, parameters: Any, *, context: Context) -> Any:
         request = decode_text('cas', parameters, _cas_decoder)
-        self._store.begin(context, counts_revisions=False)
+        self._store.start_command(context, counts_revisions=False)
         self._store.expire_key(key := to_latin(request.key), context)
         record = self._store.find(key)
         if not _is_as_expected(record, request):
@@ -260,14 +260,14 @@ class KeyValueStore:
 
     def _transaction(self, parameters: Any, *, context: Context) -> Any:
         request = decode_text('transaction', parameters, _transaction_decoder)
-        self._store.begin(context)
+        self._store.start_command(context)
         limit = RESULT_LIMIT if 'consensual 2' in context.changes else OLD_RESULT_LIMIT
         return self._run(request, limit)
 
     def _base64_put(self, parameters: Any, *, context: Context) -> int:
         """Do the same as a `base64_transaction` with one plain put. Return only the revision."""
         request = decode_text('base64_put', parameters, _base64_put_decoder)
-        self._store.begin(context)
+        self._store.start_command(context)
         return self._store.write(request.key.decode('latin-1'), request.value.decode('latin-1'))
 
     def _base64_transaction(self, parameters: Any, *, context: Context) -> Any:
@@ -279,12 +279,12 @@ class KeyValueStore:
             raise InvalidParameters(
                 f'base64_transaction takes all keys and values as base64: {error}'
             ) from error
-        self._store.begin(context)
+        self._store.start_command(context)
         return self._run(request, RESULT_LIMIT)
 
     def _grant(self, parameters: Any, *, context: Context) -> Any:
         request = decode('grant', parameters, _Grant)
-        self._store.begin(context)
+        self._store.start_command(context)
         lease = request.id or FIRST_LEASE + first_number(context) + context.index
         if self._store.lease(str(lease)) is not None:
             return {'error': LEASE_EXISTS}
@@ -293,7 +293,7 @@ class KeyValueStore:
 
     def _keep_alive(self, parameters: Any, *, context: Context) -> Any:
         lease = str(decode('keep_alive', parameters, _LeaseId).id)
-        self._store.begin(context)
+        self._store.start_command(context)
         present = self._store.lease(lease)
         if present is not None:
             self._store.grant(lease, present.ttl)
@@ -301,7 +301,7 @@ class KeyValueStore:
 
     def _revoke(self, parameters: Any, *, context: Context) -> Any:
         lease = str(decode('revoke', parameters, _LeaseId).id)
-        self._store.begin(context)
+        self._store.start_command(context)
         if self._store.lease(lease) is None:
             return {'error': NO_LEASE}
         self._store.revoke(lease)
@@ -310,7 +310,7 @@ class KeyValueStore:
     def _compact(self, parameters: Any, *, context: Context) -> Any:
         revision = decode('compact', parameters, _Compact).revision
         store = self._store
-        store.begin(context)
+        store.start_command(context)
         if revision > store.revision:
             return {'error': FUTURE}
         if store.compacted_revision and revision <= store.compacted_revision:
@@ -321,7 +321,7 @@ class KeyValueStore:
 
     def _expire(self, _: Any, *, context: Context) -> None:
         """Delete what has expired. Every other command does the same before its own work."""
-        self._store.begin(context)
+        self._store.start_command(context)
 
     # queries
 

@@ -1,7 +1,7 @@
 """The data of a key-value store: records, leases and a history of changes, with etcd's data model.
 
 A revision is a number that increases by one with each command that changes something. All changes
-of one command have the same revision. A store begins with revision 1. After a disaster recovery
+of one command have the same revision. A store starts with revision 1. After a disaster recovery
 (`Node.solo`, or a backup), the revisions jump to a much higher number; see `raft.core.epochs`.
 
 A record is the value of a key, with four numbers:
@@ -85,15 +85,15 @@ class Store:
     time: the time of the latest command, in seconds of the cluster's clock (see `Context.time`).
     revision: the revision of the latest change.
     records: the record of each key as text, see `parse_record`. Change it only with the methods.
-    on_change: called when a command begins to change something, and when a snapshot was restored.
+    on_change: called when a command starts to change something, and when a snapshot was restored.
 
-    Call `begin` at the beginning of each command.
+    Call `start_command` at the start of each command.
 
     Earlier versions of this library had only `put`, `delete` and `cas`, and their snapshots have
     one number per key: the log index of its latest write. A node that restores such a snapshot must
     get the same state as a node that applies the whole log. So at first, `_counts_revisions` is
     False: a revision is the log index of its command, and each write creates its key anew. Counting
-    begins with the first command of any other kind, or with a new epoch.
+    starts with the first command of any other kind, or with a new epoch.
     """
 
     def __init__(self) -> None:
@@ -120,17 +120,17 @@ class Store:
 
     # commands
 
-    def begin(self, context: Context, *, counts_revisions: bool = True) -> None:
-        """Begin a command: set the time, then delete expired keys, and the keys of expired leases.
+    def start_command(self, context: Context, *, counts_revisions: bool = True) -> None:
+        """Start a command: set the time, then delete expired keys, and the keys of expired leases.
 
-        Once all members run release 2 of this library ('consensual 2' in `Context.changes`), one
-        command deletes only some expired keys, the earliest first. The other expired keys stay
-        visible until a later command deletes them; but see `expire_key`.
+        Once protocol version 2 is active ('consensual 2' in `Context.changes`), one command deletes
+        only some expired keys, the earliest first. The other expired keys stay visible until a
+        later command deletes them; but see `expire_key`.
 
         counts_revisions: False for `put`, `delete` and `cas`; see the docstring of the class.
         """
         if context.term >= TERMS or (counts_revisions and not self._counts_revisions):
-            self._begin_numbers(context, counts_revisions=counts_revisions)
+            self._start_numbering(context, counts_revisions=counts_revisions)
         time = self.time = context.time
         self._index = context.index
         key_end, lease_end = self._key_ends.earliest, self._lease_ends.earliest
@@ -146,16 +146,18 @@ class Store:
             self._history.trim()  # not while a command runs, as it may read the history
 
     def expire_key(self, key: str, context: Context) -> None:
-        """Delete a key ahead of the other expired ones if its `ttl` is over. Call it after `begin`.
+        """Delete a key ahead of the other expired ones if its `ttl` is over.
 
-        Protocol 1 leaves no expired key. In protocol 2, commands find those that are left.
+        Call it after `start_command`.
+
+        Protocol version 1 leaves no expired key. In version 2, commands find those that are left.
         """
         if 'consensual 3' in context.changes and self._key_ends.is_expired(key, self.time):
             self.delete(key)
             self._is_changed = False  # each expiry has a revision of its own
 
-    def _begin_numbers(self, context: Context, *, counts_revisions: bool) -> None:
-        """Begin to count revisions if that is due. In a new epoch, jump to its first revision."""
+    def _start_numbering(self, context: Context, *, counts_revisions: bool) -> None:
+        """Start counting revisions if that is due. In a new epoch, jump to its first revision."""
         first_revision = first_number(context)
         is_new_epoch = self.revision < first_revision
         if (counts_revisions or is_new_epoch) and not self._counts_revisions:
@@ -171,7 +173,7 @@ class Store:
             self.on_change()
 
     def _delete_all_expired(self) -> None:
-        """Delete all expired keys, then end all expired leases, as release 1 does."""
+        """Delete all expired keys, then end all expired leases, as protocol version 1 does."""
         for key in self._key_ends.pop_expired(self.time):
             self._is_changed = False  # each expiry has a revision of its own
             self._remove(key)
@@ -204,7 +206,7 @@ class Store:
     def next_expiry(self) -> float | None:
         """The time at which something expires; None for never."""
         if not self._counts_revisions:
-            return 0.0  # due now: the leader's command `expire` then begins the counting
+            return 0.0  # due now: the leader's command `expire` then starts the counting
         ends = [end for end in (self._key_ends.earliest, self._lease_ends.earliest) if end]
         return min(ends, default=None)
 

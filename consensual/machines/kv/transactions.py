@@ -347,7 +347,7 @@ def _convert_bytes(request: Request, function: Callable[[str], str]) -> Request:
 
 
 def to_base64(transaction: Transaction) -> Transaction:
-    """Return a copy with all keys and values as base64, for the action `base64_transaction`."""
+    """Return a copy with all keys and values as base64, for the command `base64_transaction`."""
     return _convert_bytes(transaction, lambda text: to_builtins(text.encode('latin-1')))
 
 
@@ -374,7 +374,7 @@ class _Plan(Struct, frozen=True):
         return {'succeeded': self.succeeded, 'responses': responses}
 
 
-# Reads the values of a key-value store, which are bytes, as JSON types, and compares them.
+# stored values, which are bytes, as JSON types
 
 
 def decode_value(characters: str) -> Any:

@@ -1,7 +1,7 @@
 """Watches of keys in the key-value store. A watcher misses no change, and sees none twice.
 
-A watcher asks for the changes after a revision (see `store`), then for those after the last one it
-got. So it can go on at another node after a failure. `watch` is the client, `Watches` the server.
+A watcher requests the changes after a revision (see `store`), then those after the last one it got.
+So it can go on at another node after a failure. `watch` is the client, `Watches` the server.
 """
 
 from asyncio import Future, get_running_loop, sleep
@@ -17,14 +17,13 @@ from consensual.machines.kv.history import Change
 from consensual.machines.kv.store import Store
 from consensual.raft.errors import ClusterError, HistoryCompacted, OutcomeUnknown, Overloaded
 
-# An index of watchers by their ranges of keys, to find the watchers of a changed key quickly.
-
-
 Watcher = TypeVar('Watcher', bound=Hashable)
 
 
 class WatchedRanges(Generic[Watcher]):
     """Watchers, each with a range of keys: from `low` up to, but not including, `high`.
+
+    This index finds the watchers of a changed key quickly.
 
     The stem of a range is a prefix that all its keys have in common. So a key can only be in ranges
     whose stem is a prefix of that key. The stem of a range with a single key is that key, and the
@@ -106,29 +105,26 @@ def has_key_in(keys: list[str], low: str, high: str | None) -> bool:
     return position < len(keys) and (high is None or keys[position] < high)
 
 
-# Watches of keys in the key-value store. A watcher misses no change, and sees none twice.
-
-
 WATCH_LIMIT = 10_000
 """Maximum number of calls of `Watches.find` that wait."""
 
 
 POLL_TIME = 20.0
-"""Seconds after which a watcher that has seen no change asks again.
+"""Seconds after which a watcher that has seen no change repeats its request.
 
 This finds out whether its node is cut off from the others.
 """
 
 
-PART_SIZE = 1 << 20
+CHUNK_SIZE = 1 << 20
 """Characters of changes after which a result ends. The next call returns the rest."""
 
-TURN = 100
-"""Maximum number of calls of `Watches.find` that resume in one turn of the event loop."""
+BATCH_SIZE = 100
+"""Maximum number of calls of `Watches.find` that resume in one loop iteration."""
 
 FAR = 1000
 """A call is far behind if the store is more than this many revisions ahead of it. Once such calls
-have found more than this many changes in one turn of the event loop, the remaining calls wait."""
+have found more than this many changes in one loop iteration, the remaining calls wait."""
 
 STALE = 4000
 """After this many revisions without a change of its keys, a watch returns the present revision.
@@ -220,8 +216,8 @@ class Watches:
     """The calls that wait for changes of a store.
 
     `_waiting`: the calls that wait for a change of their keys.
-    `_due`: the calls that wait for their turn to look at the changes. Only some resume in each turn
-    of the event loop: one change, or the failure of another node, can make all calls due at once.
+    `_due`: the calls that wait for their turn to look at the changes. Only some resume in each loop
+    iteration: one change, or the failure of another node, can make all calls due at once.
     `_seen_revision`: `wake` has handled the changes up to this revision.
     """
 
@@ -255,7 +251,7 @@ class Watches:
             changes = self._store.changes_after(call.revision, low, high)
             remaining = end - get_running_loop().time()
             if changes or remaining <= 0 or self._store.revision >= call.stale_at:
-                return _first_part(changes, max(since, self._store.revision))
+                return _first_chunk(changes, max(since, self._store.revision))
             await self._wait(call, remaining)
         return None
 
@@ -310,13 +306,13 @@ class Watches:
     def _continue_soon(self, calls: list[_Call]) -> None:
         """Let these calls look at the changes, after those that are due already."""
         if calls and not self._due:
-            get_running_loop().call_soon(self._begin_turn)
+            get_running_loop().call_soon(self._resume_batch)
         self._due += calls
 
-    def _begin_turn(self) -> None:
-        """Let the next calls look at the changes in this turn of the event loop."""
+    def _resume_batch(self) -> None:
+        """Let the next calls look at the changes in this loop iteration."""
         found = 0
-        for _ in range(min(TURN, len(self._due))):
+        for _ in range(min(BATCH_SIZE, len(self._due))):
             call = self._due.popleft()
             call.go_on()
             if self._is_far_behind(call) and call.revision + 1 >= self._store.compacted_revision:
@@ -325,17 +321,17 @@ class Watches:
                 if (found := found + len(changes)) > FAR:
                     break
         if self._due:
-            get_running_loop().call_soon(self._begin_turn)
+            get_running_loop().call_soon(self._resume_batch)
 
 
-def _first_part(changes: list[Change], revision: int) -> tuple[list[Change], int]:
-    """Return the first changes, up to `PART_SIZE`, and the revision up to which they are complete.
+def _first_chunk(changes: list[Change], revision: int) -> tuple[list[Change], int]:
+    """Return the first changes, up to `CHUNK_SIZE`, and the revision up to which they are complete.
 
     revision: up to which `changes` is complete. The changes of one revision are never split.
     """
     size = 0
     for number, change in enumerate(changes):
-        if size > PART_SIZE and change.revision != changes[number - 1].revision:
+        if size > CHUNK_SIZE and change.revision != changes[number - 1].revision:
             return changes[:number], changes[number - 1].revision
         size += len(change.key) + len(change.before or '') + len(change.after or '')
     return changes, revision

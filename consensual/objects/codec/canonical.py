@@ -34,7 +34,7 @@ def fill_in_defaults(value: Any) -> None:
     """Give all dataclass objects in a value their own attributes, so that the encoder writes them.
 
     The decoder does not set a field that the text lacks if the class has a default for it. The
-    value is then read from the class, and a later version of the program can change it there.
+    value is then read from the class, and a later version of the application can change it there.
     """
     kind: Any = type(value)
     if kind is dict:
@@ -110,7 +110,8 @@ def describe_state(
 
     state: the value as JSON types, in which each set has the order in which Python iterates it.
     is_complete: also add fields that were left out because of `omit_defaults`, and sort sets of
-        records regardless of the order of their fields. Versions of a program may differ in both.
+        records regardless of the order of their fields. Versions of an application may differ in
+        both.
     may_add: returns whether to add such a field. It gets the class and the name of the field.
     """
     return _describe(value, state, may_add if is_complete else None)

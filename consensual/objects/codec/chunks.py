@@ -1,6 +1,6 @@
 """How a large value is taken apart, so that it can be copied and restored in short steps.
 
-A collection is divided into parts with a few items each, and a record (a dataclass or `Struct`)
+A collection is divided into chunks with a few items each, and a record (a dataclass or `Struct`)
 into its fields. An item or a field that is large itself is divided in the same way.
 """
 
@@ -43,7 +43,7 @@ class Layout:
     max_length: int | None = None
 
     def can_divide(self, value: Any) -> bool:
-        """Return whether a collection is valid if its parts are. They do not show its length."""
+        """Return whether a collection is valid if its chunks are. They do not show its length."""
         return type(value) is self.kind and (
             self.max_length is None or len(value) <= self.max_length
         )
@@ -106,7 +106,7 @@ def find_layout(type_: Any) -> Layout:
         return find_layout(getattr(type_, '__supertype__', None) or type_.__value__)
     info: Any = inspect.type_info(type_)
     described = info.type if isinstance(info, inspect.Metadata) else info  # it has a title
-    if getattr(described, 'min_length', None):  # a part would be too short
+    if getattr(described, 'min_length', None):  # a chunk would be too short
         return Layout()
     limit = getattr(described, 'max_length', None)
     if origin is Annotated:
@@ -141,11 +141,11 @@ def _is_plain_record(info: Any) -> bool:
 def divide(
     value: Any, survey: Callable[[Any], Found | None] = lambda _: None
 ) -> Iterator[tuple[Any, bool, Found | None]]:
-    """Yield `(part, is_large, found)`. Each part is a new dict, list or tuple with a few items.
+    """Yield `(chunk, is_large, found)`. Each chunk is a new dict, list or tuple with a few items.
 
-    `is_large` is True for a part with a single item that is too large to be copied at once.
+    `is_large` is True for a chunk with a single item that is too large to be copied at once.
 
-    survey: returns `found` for a part, which must be None if the part is large.
+    survey: returns `found` for a chunk, which must be None if the chunk is large.
     """
     is_dict = isinstance(value, dict)
     items, waiting = iter(value.items() if is_dict else ()), dict[Any, Any]()
@@ -153,15 +153,15 @@ def divide(
     while start < len(value):
         if is_dict:
             waiting.update(islice(items, max(size - len(waiting), 0)))
-            part: Any = waiting if len(waiting) <= size else dict(islice(waiting.items(), size))
+            chunk: Any = waiting if len(waiting) <= size else dict(islice(waiting.items(), size))
         else:
-            part = value[start : start + size]
-        found = survey(part)
-        is_large = found is None and not is_small(part)
-        if is_large and len(part) > 1:
-            size = len(part) // 2
+            chunk = value[start : start + size]
+        found = survey(chunk)
+        is_large = found is None and not is_small(chunk)
+        if is_large and len(chunk) > 1:
+            size = len(chunk) // 2
             continue
-        start += len(part)
-        waiting = {} if part is waiting else dict(islice(waiting.items(), len(part), None))
+        start += len(chunk)
+        waiting = {} if chunk is waiting else dict(islice(waiting.items(), len(chunk), None))
         size = min(size + size // 4 + 1, SIZE)
-        yield part, is_large, found
+        yield chunk, is_large, found

@@ -161,7 +161,7 @@ class Copier(Generic[T]):
         """Return a stored value as it was, whatever hooks say now; see `restoring`.
 
         Raises `ValueError` if the text does not fit to the type. In protocol version 1, also if it
-        has a field that its class does not have: later versions compare the shapes instead.
+        has a field that its class does not have: later versions compare the schemas instead.
         """
         if not self.has_hooks:
             return self.decode(text) if protocol == 1 else self._decode(text)
@@ -192,8 +192,8 @@ class Copier(Generic[T]):
         is_large = not is_small(value)
         if type(value) in (dict, list, tuple) and (is_large or len(value) > SIZE):  # type: ignore[arg-type]
             if self._layout.can_divide(value):
-                parts = self._view_parts(value, comparison, protocol)
-                return Batches(parts, is_dict=isinstance(value, dict))
+                chunks = self._view_chunks(value, comparison, protocol)
+                return Batches(chunks, is_dict=isinstance(value, dict))
         elif is_large and isinstance(value, set | frozenset) and self._layout.can_divide(value):
             return SortedBatches(self._view_set(value, comparison, protocol), is_dict=False)
         elif (
@@ -208,7 +208,7 @@ class Copier(Generic[T]):
             )
 
         def view() -> Any:
-            state = self._view_part(value, comparison.check, protocol)
+            state = self._view_chunk(value, comparison.check, protocol)
             return msgspec.json.decode(state) if isinstance(state, bytes) else state
 
         return Deferred(view) if is_large else view()
@@ -233,35 +233,35 @@ class Copier(Generic[T]):
         except TypeError:  # an annotation cannot be evaluated, or it has `Any`
             return {}
 
-    def _view_parts(
+    def _view_chunks(
         self, value: Any, comparison: Comparison, protocol: int
     ) -> Iterator[bytes | LargeItem]:
         comparison.check_owners(self.name, [value])
-        for part, is_large, objects in divide(value, self._exact_types.find_objects):
-            if objects is not None and (text := self._encode_exact(part, protocol)):
-                for values in objects[1:]:  # the part itself is not in the state
+        for chunk, is_large, objects in divide(value, self._exact_types.find_objects):
+            if objects is not None and (text := self._encode_exact(chunk, protocol)):
+                for values in objects[1:]:  # the chunk itself is not in the state
                     comparison.check_owners(self.name, values)
                 yield text
                 continue
             if not is_large or not self._inner:
-                state = self._view_part(part, comparison.check_part, protocol)
+                state = self._view_chunk(chunk, comparison.check_chunk, protocol)
                 yield state if isinstance(state, bytes) else _encode(state)
                 continue
             key = b''
-            if isinstance(part, dict):  # cut `"key":` out of the text `{"key":null}`
-                keys = join(self._inner['keys'].view(dict.fromkeys(part), Comparison()))
+            if isinstance(chunk, dict):  # cut `"key":` out of the text `{"key":null}`
+                keys = join(self._inner['keys'].view(dict.fromkeys(chunk), Comparison()))
                 key = _encode(keys).removeprefix(b'{').removesuffix(b'null}')
-            (item,) = part.values() if isinstance(part, dict) else part
+            (item,) = chunk.values() if isinstance(chunk, dict) else chunk
             yield LargeItem(key, self._inner['item'].view(item, comparison, protocol))
 
     def _view_set(self, value: Any, comparison: Comparison, protocol: int) -> Iterator[bytes]:
-        """Yield the parts of a large set, in the order of `describe_state`: a merge sort."""
+        """Yield the chunks of a large set, in the order of `describe_state`: a merge sort."""
         comparison.check_owners(self.name, [value])
         items, runs, are_strings = iter(value), list[list[Any]](), True
-        while chunk := [*islice(items, RUN_SIZE)]:
+        while batch := [*islice(items, RUN_SIZE)]:
             runs.append([])
-            for part, _, _ in divide(chunk):
-                runs[-1] += self._view_part(type(value)(part), comparison.check_part, protocol)
+            for chunk, _, _ in divide(batch):
+                runs[-1] += self._view_chunk(type(value)(chunk), comparison.check_chunk, protocol)
                 yield STEP
             are_strings = are_strings and {*map(type, runs[-1])} == {str}
         key = None if are_strings else encode_sorted if protocol > 1 else _encode
@@ -270,11 +270,11 @@ class Copier(Generic[T]):
             yield STEP
         # Take the items out of the runs, or they would all be freed in the last step.
         merged = merge(*(map(list.pop, repeat(run, len(run))) for run in runs), key=key)
-        while chunk := [*islice(merged, SIZE)]:
-            yield from (_encode(part) for part, _, _ in divide(chunk))
+        while batch := [*islice(merged, SIZE)]:
+            yield from (_encode(chunk) for chunk, _, _ in divide(batch))
 
     def _encode_exact(self, value: Any, protocol: int) -> bytes:
-        """Return the text of a value that has exact types; b'' to let `_view_part` say why not."""
+        """Return the text of a value that has exact types; b'' to let `_view_chunk` say why not."""
         try:
             text = _encode(value)
         except (TypeError, ValueError, OverflowError, RecursionError):  # such as a lone surrogate
@@ -283,7 +283,7 @@ class Copier(Generic[T]):
             return text
         return _encode(describe_state(value, msgspec.json.decode(text), is_complete=protocol > 1))
 
-    def _view_part(self, value: Any, check: Callable[[str, Any, Any], None], protocol: int) -> Any:
+    def _view_chunk(self, value: Any, check: Callable[[str, Any, Any], None], protocol: int) -> Any:
         """Return a value as JSON text, or as JSON types."""
         is_complete = protocol > 1
         if is_complete and self._can_lack_defaults:
@@ -343,15 +343,15 @@ class Copier(Generic[T]):
                 add(decode(text if isinstance(text, bytes) else _encode(decode_part(text))))
                 yield
         else:
-            for part, is_large, _ in divide(state):
+            for chunk, is_large, _ in divide(state):
                 if not is_large or not self._inner:
-                    add(decode(_encode(Divided(part).join() if kind is dict else part)))
+                    add(decode(_encode(Divided(chunk).join() if kind is dict else chunk)))
                     yield
                     continue
-                (item,) = part.values() if kind is dict else part
+                (item,) = chunk.values() if kind is dict else chunk
                 item = yield from self._inner['item'].restore_in_steps(item, protocol)
                 if kind is dict:
-                    (key,) = self._inner['keys'].decode(_encode(dict.fromkeys(part)))
+                    (key,) = self._inner['keys'].decode(_encode(dict.fromkeys(chunk)))
                     value[key] = item
                 else:
                     add([item])
@@ -369,7 +369,7 @@ class Copier(Generic[T]):
     def _decode_all(self, text: str | bytes) -> T:
         """Return the value of a text. Raises `ValueError` for a field that a class does not have.
 
-        The decoder alone would drop it, for example after the field was renamed in the program.
+        The decoder alone would drop it, for example after the field was renamed in the application.
         """
         value = self._decode(text)
         self._check_fields(value, text)
@@ -382,7 +382,7 @@ class Copier(Generic[T]):
             if lost:
                 raise ValueError(
                     f'{self.name}: the field {".".join(min(lost))} is stored, but missing in this '
-                    'program: keep it in its class, also if it is not used any more'
+                    'version: keep it in its class, also if it is not used any more'
                 )
 
 

@@ -1,4 +1,9 @@
-"""`Comparison`: checks that a copy of a value would behave as the value does; see `copying`."""
+"""`Comparison`: checks that a copy of a value would behave as the value does; see `Copier`.
+
+Many values are measured and compared at once, column by column. A thousand records of one class are
+taken apart into one list for each field: a column. Built-in functions work through each list, which
+is several times as fast as a Python loop over the records.
+"""
 
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
@@ -16,13 +21,6 @@ from consensual.objects.codec.canonical import CONSTANTS, SCALARS
 from consensual.objects.codec.defaults import default_of
 from consensual.objects.codec.inspection import attributes_of, is_cached, slots_of
 from consensual.raft.chunks import Batches
-
-# Measures and compares many values at once, column by column: see `comparison`.
-#
-# A thousand records of one class are taken apart into one list for each field: a column. Built-in
-# functions work through each list, which is several times as fast as a Python loop over the
-# records.
-
 
 FEW = 4000
 """Number of values that can be copied at once, which takes a few milliseconds."""
@@ -129,11 +127,8 @@ def select(values: list[Any], types: list[type], kind: type) -> list[Any]:
     return [*compress(values, map(is_, types, repeat(kind)))]
 
 
-# `Comparison`: checks that a copy of a value would behave as the value does; see `copying`.
-
-
 MANY = 16
-"""If a container has more values than this, they are compared all at once; see `columns`."""
+"""If a container has more values than this, they are compared all at once, column by column."""
 
 _OBJECT_SIZE = object.__basicsize__
 """No two objects are closer in memory than this many bytes."""
@@ -200,11 +195,11 @@ class Comparison:
         except RecursionError as error:
             raise ValueError(f'{name} is nested too deeply') from error
 
-    def check_part(self, name: str, part: Any, copy: Any) -> None:
-        """Like `check`, for some items of a large value. `part` is a new dict or list of them."""
+    def check_chunk(self, name: str, chunk: Any, copy: Any) -> None:
+        """Like `check`, for some items of a large value. `chunk` is a new dict or list."""
         self._name = name
         try:
-            self._compare_contents(part, copy)
+            self._compare_contents(chunk, copy)
         except RecursionError as error:
             raise ValueError(f'{name} is nested too deeply') from error
 

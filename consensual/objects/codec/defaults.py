@@ -41,7 +41,7 @@ class Default(NamedTuple):
 def default_of(field: Any) -> Default | None:
     """Return the default of a field of `dataclasses`, `msgspec.structs` or `msgspec.inspect`."""
     factory, value = field.default_factory, field.default
-    # `methods.Method` wraps the default of a parameter in this way.
+    # `decorators.Method` wraps the default of a parameter in this way.
     if isinstance(factory, partial) and factory.func is deepcopy:
         return Default(factory, is_constant=True)
     if factory not in (MISSING, msgspec.NODEFAULT):
@@ -69,8 +69,8 @@ def _is_constant(value: Any, seen: set[int]) -> bool:
     """Return whether a value, or what a function or class returns, is the same in all processes.
 
     False if that is not certain. It is certain for literals, containers, records, and functions
-    that use nothing else. The answer is a part of the shape, which logs contain: with another
-    answer for the same factory, an unchanged program would not open its data.
+    that use nothing else. The result is a part of the schema, which logs contain: with another
+    result for the same factory, an unchanged application would not open its data.
 
     seen: the ids of the functions and classes that were visited, to end recursion.
     """

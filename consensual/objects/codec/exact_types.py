@@ -3,7 +3,7 @@
 Commands wait while a state is read, and most of that time would go into decoding a copy and
 comparing it. But if a value has exactly the types of its annotation, and no code of the user runs
 when it is decoded, then its copy is exact. So it is enough to check the types, column by column;
-see `columns`. In any other case, the copy is made and compared.
+see `comparison`. In any other case, the copy is made and compared.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -110,7 +110,7 @@ class ExactTypes:
             }
         if kind in _LEAVES or kind is inspect.EnumType:
             cls = _LEAVES.get(kind) or info.cls
-            return {cls: partial(_check_replicas, msgspec.json.Decoder(GenericAlias(list, cls)))}
+            return {cls: partial(_check_copies, msgspec.json.Decoder(GenericAlias(list, cls)))}
         return self._find_container_checks(info)
 
     def _find_container_checks(self, info: Any) -> Checks:
@@ -195,7 +195,7 @@ def _check_members(members: frozenset[Any], values: list[Any], _: _Survey) -> No
     _require(members.issuperset(values))
 
 
-def _check_replicas(decoder: msgspec.json.Decoder[Any], values: list[Any], survey: _Survey) -> None:
+def _check_copies(decoder: msgspec.json.Decoder[Any], values: list[Any], survey: _Survey) -> None:
     if type(values[0]) is bytes:
         _check_strings(values, survey)
     try:

@@ -65,10 +65,10 @@ def missing_wal(path: Path) -> StorageCorrupted:
 
 
 def locked(path: Path) -> StorageLocked:
-    """Return the error for a file that another node or program has open."""
+    """Return the error for a file that another node or process has open."""
     return StorageLocked(
-        f'{path} is in use by a node, or by a program that reads it: give each node its own '
-        'storage, and close other programs first'
+        f'{path} is in use by a node, or by a process that reads it: give each node its own '
+        'storage, and close other processes first'
     )
 
 

@@ -1,8 +1,9 @@
-"""Files that only the user of this process can read, because they contain replicated data.
+"""The paths and modes of the files of a database. Importing this does not need SQLite.
 
-SQLite gives the write-ahead log and the shared memory file the mode of the main file. So it is
-enough if the main file has the right mode from the beginning. On Windows, files inherit the
-permissions of their folder, and these functions have no effect on them.
+Only the user of this process can read the files, because they contain replicated data. SQLite gives
+the write-ahead log and the shared memory file the mode of the main file. So it is enough if the
+main file has the right mode from the beginning. On Windows, files inherit the permissions of their
+directory, and these functions have no effect on them.
 """
 
 import os
@@ -53,9 +54,6 @@ def make_private(*paths: Path) -> None:
                 path.chmod(mode & 0o700)
 
 
-# The paths of the files that SQLite keeps for a database. Importing this does not need SQLite.
-
-
 def target_of(path: Path) -> Path:
     """Return the path after which SQLite names the other files of a database.
 
@@ -63,9 +61,10 @@ def target_of(path: Path) -> Path:
     done so since version 3.10, and this package needs 3.24. On Windows, it uses the link itself.
 
     Any other path is returned unchanged, so that messages show it as the user wrote it. A link to
-    one of its folders makes no difference: it leads to the other files, too.
+    one of its directories makes no difference: it leads to the other files, too.
     """
-    # The methods of `Path` would raise errors, for a folder without access and for a loop of links.
+    # The methods of `Path` would raise errors, for a directory without access and for a loop of
+    # links.
     is_followed = os.name == 'posix' and os.path.islink(path)  # noqa: PTH114
     return Path(os.path.realpath(path)) if is_followed else path
 
@@ -76,5 +75,5 @@ def wal_of(path: Path) -> Path:
 
 
 def shared_memory_of(path: Path) -> Path:
-    """Return the path of SQLite's shared memory file. Programs that read the file create it."""
+    """Return the path of SQLite's shared memory file. Processes that read the file create it."""
     return Path(f'{target_of(path)}-shm')

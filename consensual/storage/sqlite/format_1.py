@@ -1,7 +1,7 @@
 """Reads and converts SQLite files in the old format 1, whose table `log` has a row for each entry.
 
 A node converts such a file when it loads it. Commands that only read a file do not convert it. See
-`sqlite_schema` for the present format.
+`schema` for the present format.
 """
 
 import sqlite3

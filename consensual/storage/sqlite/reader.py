@@ -192,7 +192,7 @@ def check_wal(path: Path) -> None:
         if not (path.exists() and path.stat().st_size):
             problem = f'is missing or empty, but its write-ahead log {log.name} exists'
             raise corrupted(path, 'the file', problem)
-        _check_format_of(path)  # `open_exclusive` would merge the log even if it refuses the file
+        _check_format_of(path)  # `open_exclusive` would merge the log even if it rejects the file
         state, name = _read_wal_state_of(path, 'mode=ro')
         _, name_in_file = _read_wal_state_of(path, 'immutable=1')
         # The names may differ if the log contains 'needed': a checkpoint was interrupted before it
@@ -268,8 +268,8 @@ def _check_format(connection: sqlite3.Connection, path: Path) -> bool:
         return True
     if application != APPLICATION_ID:
         raise StorageFailed(
-            f'{path} is an SQLite file of another program, not the storage of a node. It was not '
-            'changed; give the node another path'
+            f'{path} is an SQLite file of another application, not the storage of a node. It was '
+            'not changed; give the node another path'
         )
     if version > LATEST_FORMAT:
         raise StorageFailed(

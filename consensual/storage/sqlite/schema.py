@@ -39,7 +39,8 @@ Row = tuple[Any, ...]
 #   incarnation   a random id of a node's data, replaced if the node is reset or loses its data
 #   hard state    term, vote and identity of the node: see `HardState`
 #   session       commands are numbered in client sessions, so that a retry is applied only once
-#   re-admission  a node with out-of-date data waits until its cluster adds it again: see `learners`
+#   re-admission  a node with out-of-date data waits until its cluster adds it again: see
+#                 `raft.core.learners`
 LOG_SCHEMA = (
     """
     CREATE TABLE log (            -- the entries of a write share a row
@@ -108,7 +109,7 @@ SCHEMA = (
 )
 
 PIECE_BYTES = 1 << 18
-"""Bytes of a snapshot's data in one row of the table `piece`."""
+"""Bytes of one chunk of a snapshot's data: a row of the table `piece`."""
 
 LOG_ROW_BYTES = 1 << 18
 """Estimated bytes of entries at which a row of the table `log` is full, and another row begins.
@@ -117,7 +118,7 @@ Encoding a row blocks all threads, so a row must not be much larger.
 """
 
 WAL_NEEDED, WAL_INCLUDED = 'needed', 'included'
-"""States of the row 'wal' in the table `meta`: see `sqlite_reader.checkpoint`."""
+"""States of the row 'wal' in the table `meta`: see `reader.checkpoint`."""
 
 SET_META = (
     'INSERT INTO meta VALUES (?, ?, ?) '
@@ -127,13 +128,13 @@ REPLACE_NODE = 'INSERT OR REPLACE INTO node VALUES (1, ?, ?, ?, ?, ?, ?, ?, ?, ?
 INSERT_LOG = 'INSERT INTO log VALUES (?, ?, ?)'
 REPLACE_SNAPSHOT = 'INSERT OR REPLACE INTO snapshot VALUES (1, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)'
 INSERT_PIECE = 'INSERT INTO piece VALUES (?, ?, ?)'
-# The pieces that do not belong to the present snapshot: those of older or unfinished ones.
+# The chunks that do not belong to the present snapshot: those of older or unfinished ones.
 _OTHER_PIECES = (
     'FROM piece WHERE NOT EXISTS (SELECT 1 FROM snapshot '
     'WHERE piece.id BETWEEN first_piece AND first_piece + pieces - 1)'
 )
 DELETE_OTHER_PIECES = f'DELETE {_OTHER_PIECES}'
-# `id < ?` keeps the pieces of the next snapshot, which are stored in advance with the highest ids.
+# `id < ?` keeps the chunks of the next snapshot, which are stored in advance with the highest ids.
 DELETE_TWO_OTHER_PIECES = (
     f'DELETE FROM piece WHERE id IN (SELECT id {_OTHER_PIECES} AND id < ? LIMIT 2)'  # noqa: S608
 )
@@ -173,8 +174,8 @@ class _AddressJson(Struct, frozen=True):
     url: str
 
 
-class _FoundingJson(Struct, frozen=True):
-    """JSON of a `Founding`."""
+class _BootstrapJson(Struct, frozen=True):
+    """JSON of a `Founding`, the record of a bootstrap."""
 
     peers: tuple[_AddressJson, ...]
     is_founded: bool
@@ -188,7 +189,7 @@ class _ConfigurationJson(Struct, frozen=True, omit_defaults=True):
     learners: tuple[_MemberJson, ...]
     request: str
     failure: str
-    founding: _FoundingJson | None = None
+    founding: _BootstrapJson | None = None
     detached: tuple[str, ...] = ()
     program: Program | None = None
 
@@ -212,13 +213,13 @@ def has_valid_checksum(row: Row) -> bool:
         return False
 
 
-def format_of(release: int) -> int:
-    """Return the format number of a file whose log needs that release; see `Write.release`.
+def format_of(protocol: int) -> int:
+    """Return the format number of a file whose log needs that protocol version (`Write.release`).
 
     All formats from `FORMAT` on have the same tables. The higher number only keeps earlier releases
     from opening a log that they do not understand.
     """
-    return FORMAT if release == 1 else release + 1
+    return FORMAT if protocol == 1 else protocol + 1
 
 
 # writing
@@ -292,10 +293,10 @@ def _reconfiguration_to_json(change: Reconfiguration) -> str:
     voters, outgoing, learners = map(
         _to_json_members, (configuration.voters, configuration.outgoing, configuration.learners)
     )
-    founding = None
+    bootstrap = None
     if change.founding is not None:
         peers = tuple(_AddressJson(peer.id, peer.url) for peer in change.founding.peers)
-        founding = _FoundingJson(peers, change.founding.is_founded)
+        bootstrap = _BootstrapJson(peers, change.founding.is_founded)
     return msgspec.json.encode(
         _ConfigurationJson(
             voters,
@@ -303,7 +304,7 @@ def _reconfiguration_to_json(change: Reconfiguration) -> str:
             learners,
             change.request,
             change.failure,
-            founding,
+            bootstrap,
             change.detached,
             change.program,
         )
@@ -371,15 +372,15 @@ def reconfiguration_of(text: str) -> Reconfiguration:
         _from_json_members(decoded.outgoing),
         _from_json_members(decoded.learners),
     )
-    founding = None
+    bootstrap = None
     if decoded.founding is not None:
         peers = tuple(Address(*astuple(peer)) for peer in decoded.founding.peers)
-        founding = Founding(peers, decoded.founding.is_founded)
+        bootstrap = Founding(peers, decoded.founding.is_founded)
     return Reconfiguration(
         configuration,
         decoded.request,
         decoded.failure,
-        founding,
+        bootstrap,
         decoded.detached,
         decoded.program,
     )

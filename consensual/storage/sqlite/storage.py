@@ -1,7 +1,7 @@
 """A storage in an SQLite file. Only a separate thread reads and writes the file.
 
 This module runs that thread and returns its results to the event loop. It contains no Raft logic.
-See `sqlite_writer` for what the thread does with the file.
+See `writer` for what the thread does with the file.
 """
 
 from asyncio import AbstractEventLoop, Future, get_running_loop
@@ -120,7 +120,7 @@ class SQLiteStorage:
         return f'SQLiteStorage({str(self.path)!r})'
 
     async def load(self) -> Stored | None:
-        """Open and lock the file, check every record, and return the data; None if there are none.
+        """Open and lock the file, check every record, and return the data; None if there is none.
 
         Raises `StorageLocked` if the file is open elsewhere, in this process or another one;
         `StorageCorrupted` if a record fails its checksum or is missing, or if the write-ahead log
@@ -161,9 +161,9 @@ class SQLiteStorage:
         return self._writer.submit(self._writer.database.write, write, may_wait=is_small)
 
     async def stage(self, data: bytes) -> None:
-        """Store the data of the next snapshot in advance, in pieces, so as not to delay writes.
+        """Store the data of the next snapshot in advance, in chunks, so as not to delay writes.
 
-        Other writes are carried out between the pieces. The later write of the snapshot does not
+        Other writes are carried out between the chunks. The later write of the snapshot does not
         store the data again, if its `snapshot.data` is this same object. Until that write, `load`
         does not return the data. A call with other data replaces the staged data. The call must end
         before `close`.
@@ -173,7 +173,7 @@ class SQLiteStorage:
         writer = self._writer
         if writer is None:
             raise StorageFailed(f'{self!r} is not open: call load() before stage()')
-        if len(data) > PIECE_BYTES:  # smaller data are stored by the write of the snapshot
+        if len(data) > PIECE_BYTES:  # smaller data is stored by the write of the snapshot
             is_complete = False
             while not is_complete:
                 is_complete = await writer.submit(writer.database.stage_chunk, data)
@@ -193,7 +193,7 @@ class SQLiteStorage:
         """Let the thread finish all queued writes, then close and unlock the file.
 
         Returns an awaitable that is done when the file is closed, or None if it is closed already.
-        Afterwards all data are in one file, without a write-ahead log. A second call only waits for
+        Afterwards all data is in one file, without a write-ahead log. A second call only waits for
         the first one.
         """
         writer, self._writer = self._writer, None
@@ -266,9 +266,9 @@ class _Writer:
         return job.future
 
     def _measure(self, work: Callable[[], None]) -> None:
-        began = monotonic()
+        started = monotonic()
         work()
-        self._is_quick = monotonic() - began < WAIT_LIMIT
+        self._is_quick = monotonic() - started < WAIT_LIMIT
 
 
 async def _wait_until_closed(closed: 'Future[None]', thread: Thread) -> None:

@@ -1,6 +1,6 @@
 """An open SQLite file of a storage: loaded once, then changed by one transaction for each write.
 
-All calls must come from one thread. See `sqlite` for that thread.
+All calls must come from one thread. See `storage` for that thread.
 """
 
 import os
@@ -47,9 +47,9 @@ Result = TypeVar('Result')
 
 
 class StagedSnapshot(Struct):
-    """Data of the next snapshot, which are stored in advance in pieces; see `SQLiteStorage.stage`.
+    """Data of the next snapshot, which is stored in advance in chunks; see `SQLiteStorage.stage`.
 
-    pieces: the ids of the rows with these pieces, in the table `piece`.
+    pieces: the ids of the rows with these chunks, in the table `piece`.
     """
 
     data: bytes
@@ -57,7 +57,7 @@ class StagedSnapshot(Struct):
 
     @property
     def is_complete(self) -> bool:
-        """Whether all pieces are in the file."""
+        """Whether all chunks are in the file."""
         return len(self.pieces) * records.PIECE_BYTES >= len(self.data)
 
 
@@ -89,7 +89,7 @@ class Database:
     def load(self, *, accept_missing_wal: bool = False) -> Stored | None:
         """Open and lock the file, check every record, make all of them durable, and return them.
 
-        accept_missing_wal: also load a file whose write-ahead log is missing. Its data are out of
+        accept_missing_wal: also load a file whose write-ahead log is missing. Its data is out of
             date: votes and entries are lost. So the next write must give the node a new
             incarnation, a random id that has not voted or acknowledged anything. Until then, the
             file stays marked as incomplete. Such a file is not converted from format 1, so the
@@ -100,7 +100,8 @@ class Database:
         self.check_process()
         # Follow a link only once: if it is changed later, it leads to the files of another storage.
         self._path = target_of(self._path)
-        # `close` would have removed the log. `Path.exists` would raise for a folder without access.
+        # `close` would have removed the log. `Path.exists` would raise for a directory without
+        # access.
         was_killed = os.path.exists(wal_of(self._path))  # noqa: PTH110
         _opened.add(self)
         self._connection = open_exclusive(self._path)
@@ -136,9 +137,9 @@ class Database:
         self._run(lambda: self._write(write))
 
     def stage_chunk(self, data: bytes) -> bool:
-        """Make the next piece of a future snapshot's data durable; return whether it was the last.
+        """Make the next chunk of a future snapshot's data durable; return whether it was the last.
 
-        Also deletes up to two pieces of older snapshots that are not needed any more. Deleting all
+        Also deletes up to two chunks of older snapshots that are not needed any more. Deleting all
         of them at once would take long.
 
         Raises the errors of `write`.
@@ -166,7 +167,7 @@ class Database:
         self._connection = self._cursor = None
 
     def _run(self, change: Callable[[], Result]) -> Result:
-        """Call a function that changes the file. If it fails, refuse all later changes."""
+        """Call a function that changes the file. If it fails, reject all later changes."""
         self.check_process()
         if self._failure is not None:
             raise type(self._failure)(f'an earlier write failed: {self._failure}')
@@ -211,7 +212,7 @@ class Database:
             return
         if cursor is not None:
             cursor.close()
-        with suppress(sqlite3.Error, OSError):  # if this fails, all data are durable in the log
+        with suppress(sqlite3.Error, OSError):  # if this fails, all data is durable in the log
             # SQLite merges the log into the file when the connection is closed. The row 'wal' must
             # read 'included' by then, also after a failed write: see `checkpoint`.
             if self._frames:
@@ -304,7 +305,7 @@ class Database:
             rows = records.log_rows(first - len(kept), [*kept, *write.entries])
             statements += [(records.INSERT_LOG, row) for row in rows]
         if log_range.first > self._log_range.first:
-            # A row that also has later entries stays: `node.first_index` is where the log begins.
+            # A row that also has later entries stays: `node.first_index` is where the log starts.
             statements.append(('DELETE FROM log WHERE last < ?', (log_range.first,)))
         if write.snapshot is not None:
             statements += self._snapshot_statements(write.snapshot)
@@ -334,8 +335,8 @@ class Database:
     def _snapshot_statements(self, snapshot: Snapshot) -> list[Statement]:
         """Return the statements that replace the stored snapshot by this one.
 
-        If the data of the new snapshot were staged, only its row is left to write. The data of the
-        old snapshot then stay in the file until the next one is staged: see `stage_chunk`.
+        If the data of the new snapshot was staged, only its row is left to write. The data of the
+        old snapshot then stays in the file until the next one is staged: see `stage_chunk`.
         """
         staged = self._staged
         if staged is not None and staged.data is snapshot.data and staged.is_complete:
@@ -356,7 +357,7 @@ class Database:
 
     def _stage(self, data: bytes) -> bool:
         cursor, staged = self._open_cursor(), self._staged
-        if staged is None or staged.data is not data:  # begin with the first piece
+        if staged is None or staged.data is not data:  # start with the first chunk
             first_id = self._next_piece_id()
             staged = self._staged = StagedSnapshot(data, range(first_id, first_id))
         start = len(staged.pieces) * records.PIECE_BYTES

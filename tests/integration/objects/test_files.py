@@ -124,7 +124,7 @@ async def test_snapshot_that_would_differ_from_the_state_is_not_taken(tmp_path: 
 
 async def test_folder_that_cannot_be_created_raises(tmp_path: Path) -> None:
     (tmp_path / 'file').touch()
-    with pytest.raises(StorageFailed, match='cannot be used as a folder'):
+    with pytest.raises(StorageFailed, match='cannot be used as a directory'):
         one_node(Stock(), tmp_path / 'file')
 
 

@@ -198,7 +198,7 @@ def test_state_machine_is_loaded_by_module_and_factory_name() -> None:
         ('consensual.machines:Nothing', "no class or function 'Nothing'"),
         (
             'builtins:object',
-            'object has no commands: mark the methods that change it with @command',
+            'object has no commands: decorate the methods that change it with @command',
         ),
     ):
         with pytest.raises(ConfigError, match=message):

@@ -299,7 +299,7 @@ async def test_file_that_is_not_a_storage_is_refused_and_not_changed(
         ('.', 'there is no file'),
         ('text', 'is not an SQLite file'),
         ('empty', 'is empty'),
-        ('other', 'of another program'),
+        ('other', 'of another application'),
         ('newer', 'has format 99'),
     ):
         for action, *arguments in ACTIONS:

@@ -271,7 +271,10 @@ async def test_folder_and_file_of_another_program_are_refused(
     with closing(sqlite3.connect(foreign)) as connection:
         connection.execute('CREATE TABLE t (x)')
     async with serve_statuses(LEADER, {}, dead=dead) as urls:
-        for wrong, reason in ((tmp_path, f'directory: pass {path}'), (foreign, 'another program')):
+        for wrong, reason in (
+            (tmp_path, f'directory: pass {path}'),
+            (foreign, 'another application'),
+        ):
             assert await discard(wrong, '--node', urls[0], '--url', dead) == 2
             assert reason in capsys.readouterr().err
             assert wrong.exists()

@@ -162,15 +162,19 @@ def test_attributes_must_be_separate_replicated_objects() -> None:
     stock = Stock()
     with pytest.raises(TypeError, match='two attributes of Shelf are the same object'):
         ObjectMachine(Shelf(stock, stock))
-    with pytest.raises(TypeError, match=r'Shelf.second has no marked methods, so it would not be'):
+    with pytest.raises(
+        TypeError, match=r'Shelf.second has no decorated methods, so it would not be'
+    ):
         ObjectMachine(Shelf(stock, [1]))
     stock.shelf = Stock()  # type: ignore[attr-defined]
-    with pytest.raises(TypeError, match='Stock has marked methods, and so has its attribute shelf'):
+    with pytest.raises(
+        TypeError, match='Stock has decorated methods, and so has its attribute shelf'
+    ):
         ObjectMachine(stock)
 
 
 def test_invalid_initial_state_is_refused() -> None:
-    with pytest.raises(TypeError, match='int has no commands: mark the methods'):
+    with pytest.raises(TypeError, match='int has no commands: decorate the methods'):
         ObjectMachine(5)
     with pytest.raises(ValueError, match=r'Stock\.items: Expected .int., got'):
         ObjectMachine(Stock({'apple': 'three'}))  # type: ignore[dict-item]
@@ -331,7 +335,9 @@ def test_command_can_be_replaced_only_by_a_command() -> None:
         def add(self) -> int:  # type: ignore[override]
             return 2
 
-    with pytest.raises(TypeError, match=r'Double.add replaces a command or query: mark it as well'):
+    with pytest.raises(
+        TypeError, match=r'Double.add replaces a command or query: decorate it as well'
+    ):
         ObjectMachine(Double())
 
 
@@ -345,7 +351,7 @@ def test_command_must_be_an_ordinary_method() -> None:
         other = staticmethod(command(add))  # type: ignore[arg-type,var-annotated]
 
     with pytest.raises(
-        TypeError, match=r'Static.other is marked, so it must be an ordinary method'
+        TypeError, match=r'Static.other is decorated, so it must be an ordinary method'
     ):
         ObjectMachine(Static())
 

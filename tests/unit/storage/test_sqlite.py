@@ -154,7 +154,7 @@ async def test_file_is_refused_while_another_program_reads_it(tmp_path: Path) ->
     path = await make(tmp_path / 'node.db')
     with closing(sqlite3.connect(path)) as shell:
         assert shell.execute('SELECT count(*) FROM entry').fetchone() == (5,)
-        with pytest.raises(StorageLocked, match='or by a program that reads it'):
+        with pytest.raises(StorageLocked, match='or by a process that reads it'):
             await load(path)
     assert await load(path) == STORED
 

@@ -311,7 +311,7 @@ async def test_other_files_and_newer_formats_are_refused_and_left_as_they_are(
     execute(await make(newer), 'PRAGMA user_version = 5')
     for path, error, text in (
         (notes, StorageCorrupted, r'notes\.txt is not an SQLite file'),
-        (other, StorageFailed, r'other\.db is an SQLite file of another program'),
+        (other, StorageFailed, r'other\.db is an SQLite file of another application'),
         (newer, StorageFailed, r'node\.db has format 5.*up to 4: use the version'),
     ):
         content = path.read_bytes()

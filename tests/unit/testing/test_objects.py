@@ -110,7 +110,7 @@ async def test_methods_can_be_awaited_in_async_tests_and_in_simulated_processes(
 
 
 def test_object_without_marked_methods_is_refused() -> None:
-    with Simulation(object) as simulation, pytest.raises(TypeError, match='mark the methods'):
+    with Simulation(object) as simulation, pytest.raises(TypeError, match='decorate the methods'):
         simulation.start_cluster(1)
 
 
