@@ -224,7 +224,7 @@ IN_USE = (
         'new_fields_keep_early_values',
         Edit(
             MACHINE,
-            '        changes = [*before.find_changes(used)]',
+            '        changes = [*before.find_changes(active)]',
             '        changes = [*before.find_changes(before)]',
         ),
         'new fields begin with their defaults when they come into use (docs/design.md §4)',
@@ -235,7 +235,7 @@ IN_USE = (
         'states_have_what_is_not_in_use',
         Edit(
             MACHINE,
-            '        if used is None or used.has_whole_state:',
+            '        if schema is None or schema.has_whole_state:',
             '        if True:',
         ),
         'the format of a snapshot depends on its index (docs/design.md §4)',
