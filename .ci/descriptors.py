@@ -9,7 +9,7 @@ from pathlib import Path
 
 from grpc_tools import protoc
 
-FOLDER = Path(__file__).resolve().parents[1] / 'consensual' / 'grpc' / 'protos'
+FOLDER = Path(__file__).resolve().parents[1] / 'consensual' / 'etcd' / 'grpc' / 'protos'
 
 
 def main() -> int:

@@ -8,7 +8,7 @@ from typing import Any
 
 from consensual import __version__
 from consensual.cli import admin, backup, bench, demo, kv, replay, serve, status, storage
-from consensual.cli.terminal import reject_tokens
+from consensual.cli.text_input import reject_tokens
 
 
 class _Parser(argparse.ArgumentParser):

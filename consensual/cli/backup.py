@@ -17,7 +17,8 @@ from consensual.cli.rest_client import (
     RestClient,
     add_options,
 )
-from consensual.cli.terminal import path_argument, printable, progress
+from consensual.cli.terminal import printable, progress
+from consensual.cli.text_input import path_argument
 from consensual.raft.errors import StorageError
 
 TIMEOUT = 3600.0
@@ -42,7 +43,7 @@ def add_to(commands: Any) -> None:
 
 async def back_up(client: RestClient, options: argparse.Namespace) -> int:
     """Write the backup, and print what it contains."""
-    from consensual.http.rest.streams import receive_backup  # noqa: PLC0415 - needs aiohttp
+    from consensual.http.rest.backups import receive_backup  # noqa: PLC0415 - needs aiohttp
     from consensual.storage import backup as files  # noqa: PLC0415 - needs SQLite
 
     path: Path = options.path

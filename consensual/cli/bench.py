@@ -22,7 +22,8 @@ from consensual.cli.rest_client import (
     add_options,
     seconds_argument,
 )
-from consensual.cli.terminal import number_argument, printable, progress
+from consensual.cli.terminal import printable, progress
+from consensual.cli.text_input import number_argument
 from consensual.raft import ConsensualError
 from consensual.raft.errors import OutcomeUnknown
 

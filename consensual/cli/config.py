@@ -21,7 +21,7 @@ from typing import Any, Generic, TypeVar
 from yarl import URL
 
 from consensual._host.logs import escape
-from consensual.cli.terminal import (
+from consensual.cli.text_input import (
     BACKSLASH_ADVICE,
     advice_on,
     as_argument,

@@ -26,7 +26,8 @@ from consensual.cli.rest_client import (
     add_options,
     reason,
 )
-from consensual.cli.terminal import path_argument, printable
+from consensual.cli.terminal import printable
+from consensual.cli.text_input import path_argument
 from consensual.raft.errors import StorageError, StorageFailed, StorageLocked
 from consensual.raft.validation import id_of
 from consensual.storage.sqlite.files import make_private, shared_memory_of, target_of, wal_of

@@ -23,7 +23,8 @@ from consensual.cli.rest_client import (
     RestClient,
     add_options,
 )
-from consensual.cli.terminal import number_argument, printable
+from consensual.cli.terminal import printable
+from consensual.cli.text_input import number_argument
 from consensual.machines import watch
 
 PAGE_LIMIT = 1000

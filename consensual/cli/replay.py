@@ -17,7 +17,8 @@ from typing import Any, NamedTuple
 from msgspec import Struct, structs
 
 from consensual import __version__
-from consensual.cli.terminal import number_argument, path_argument, printable
+from consensual.cli.terminal import printable
+from consensual.cli.text_input import number_argument, path_argument
 from consensual.raft import Entry
 from consensual.raft.errors import ConsensualError, InvariantViolated
 from consensual.raft.records import (

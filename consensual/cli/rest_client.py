@@ -25,7 +25,8 @@ from consensual.cli.config import (
     read_token,
     url_argument,
 )
-from consensual.cli.terminal import path_argument, printable
+from consensual.cli.terminal import printable
+from consensual.cli.text_input import path_argument
 from consensual.raft.errors import InvalidParameters
 from consensual.tls import client_context
 

@@ -16,13 +16,8 @@ import msgspec
 from yarl import URL
 
 from consensual.cli import discard
-from consensual.cli.terminal import (
-    number_argument,
-    path_argument,
-    printable,
-    printable_json,
-    progress,
-)
+from consensual.cli.terminal import printable, printable_json, progress
+from consensual.cli.text_input import number_argument, path_argument
 from consensual.raft import Entry, HardState, Snapshot, Write
 from consensual.raft.errors import StorageCorrupted, StorageError
 from consensual.raft.records import Address, Command, assign_to_node, payload_count, unpack

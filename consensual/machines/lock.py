@@ -31,6 +31,7 @@ from consensual.machines.parameters import Index, Seconds, check_key, decode, fi
 from consensual.raft.errors import InvalidParameters
 from consensual.raft.handlers import CommandHandler
 from consensual.raft.interfaces import Context, MachineHooks, Processor
+from consensual.raft.records import PROTOCOL_2
 
 TURN = 2.0
 """Seconds for which a free lock is kept for the first caller, and then for each further group.
@@ -425,7 +426,7 @@ class Lock:
         if present_owner == owner:
             self._table.write(name, owner, token, request.ttl)
             self._queues.set_free_at(name, self._table.expires_at(name))
-        elif 'consensual 2' in context.changes:
+        elif PROTOCOL_2 in context.changes:
             self._queues.add(name, slot, self._table.expires_at(name))
         return {
             'acquired': present_owner == owner,

@@ -10,6 +10,7 @@ from msgspec import Meta, Struct
 
 from consensual.raft.errors import InvalidParameters
 from consensual.raft.interfaces import Context
+from consensual.raft.records import PROTOCOL_2
 from consensual.raft.records import first_number as first_number_of
 
 KEY_LIMIT = 1024
@@ -86,4 +87,4 @@ def first_number(context: Context) -> int:
 
     See `raft.core.epochs`. The offset is 0 until protocol version 2 is active.
     """
-    return first_number_of(context.term) if 'consensual 2' in context.changes else 0
+    return first_number_of(context.term) if PROTOCOL_2 in context.changes else 0

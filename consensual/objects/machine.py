@@ -4,14 +4,10 @@ Decorated methods have `@command` or `@query`, and a component (`ReplicatedPart`
 such methods; see `decorators`. The active version (a `Program`) is what all members understand; see
 `raft.core.versions`. To downgrade a value is to leave out what that version lacks; see
 `active_schema`. `consensual N` is how protocol version N is stored.
-
-The nodes of a cluster are upgraded one after the other. A node stops at a command that its version
-does not have, so such a command must not enter the log. `Programs` records which commands the
-version of each node has.
 """
 
 import logging
-from collections.abc import Awaitable, Callable, Generator, Iterable, KeysView, Mapping
+from collections.abc import Awaitable, Callable, Generator, Iterable, Mapping
 from decimal import Context
 from functools import cached_property, partial
 from typing import Any
@@ -21,6 +17,7 @@ import msgspec
 from consensual._host.scheduling import finish
 from consensual.machines import Lock
 from consensual.objects.active_schema import ActiveSchema, Downgrade, find_active_schema
+from consensual.objects.announcements import Programs
 from consensual.objects.attributes import Attributes
 from consensual.objects.codec.codec import Comparison, attributes_of
 from consensual.objects.decimal_context import (
@@ -38,76 +35,6 @@ from consensual.raft.errors import ClusterForming, InvalidParameters, InvariantV
 from consensual.raft.interfaces import MachineHooks
 from consensual.raft.parameters import SIZE_LIMIT
 from consensual.raft.records import Program
-
-LACKS = ' lacks'
-"""Follows the id of a node that announces the active commands that it lacks, and not those it has.
-
-Protocol version 2 stores any announcement, but makes none while a version is active. So the
-announcements of what a node has are out of date from then on, and these need keys of their own.
-"""
-
-
-class Programs:
-    """A state machine that records which commands each node has announced.
-
-    Command: announce {node, commands}. It replaces what that node has announced before.
-
-    nodes_without: for each command that some node lacks, the ids of those nodes. A node that has
-        not announced its commands is not among them.
-    nodes_lacking: the same, from the announcements with `LACKS`.
-    """
-
-    def __init__(self) -> None:
-        self.processors: Mapping[str, Processor] = {'announce': self._announce}
-        self.nodes_without: dict[str, list[str]] = {}
-        self.nodes_lacking: dict[str, list[str]] = {}
-        self._commands: dict[str, list[str]] = {}  # by node id
-
-    def __repr__(self) -> str:
-        return f'Programs({self._commands})'
-
-    @property
-    def announced(self) -> KeysView[str]:
-        """The ids of the nodes that have announced their commands."""
-        return self._commands.keys()
-
-    def has_announced(self, node_id: str, commands: list[str]) -> bool:
-        """Return whether the latest announcement of the node has exactly these commands."""
-        return self._commands.get(node_id, []) == commands
-
-    def snapshot(self) -> Any:
-        """Return a copy of the state as JSON types. Later commands do not change it."""
-        return dict(self._commands)
-
-    def restore(self, value: Any) -> None:
-        """Replace the state by that of a snapshot."""
-        self._commands = dict(value)
-        self._compare()
-
-    def reset(self) -> None:
-        """Forget all nodes."""
-        self.restore({})
-
-    def _announce(self, parameters: Any) -> None:
-        self._commands[parameters['node']] = parameters['commands']
-        self._compare()
-
-    def _compare(self) -> None:
-        """Compute `nodes_without` and `nodes_lacking` from the announcements."""
-        having, self.nodes_lacking = {}, {}
-        for node, names in self._commands.items():
-            if not node.endswith(LACKS):
-                having[node] = names
-                continue
-            for name in names:
-                self.nodes_lacking.setdefault(name, []).append(node.removesuffix(LACKS))
-        known = {name for names in having.values() for name in names}
-        self.nodes_without = {
-            name: nodes
-            for name in known
-            if (nodes := [node for node, names in having.items() if name not in names])
-        }
-
 
 logger = logging.getLogger('consensual')
 

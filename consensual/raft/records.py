@@ -23,9 +23,11 @@ from consensual.raft.core.log import (
     payload_size,
 )
 from consensual.raft.core.routing import assign_to_node
-from consensual.raft.core.versions import Program
+from consensual.raft.core.versions import PROTOCOL_2, PROTOCOL_3, Program
 
 __all__ = [
+    'PROTOCOL_2',
+    'PROTOCOL_3',
     'Address',
     'Command',
     'Configuration',

@@ -20,7 +20,7 @@ from consensual.cli.demo.scenario import (
     read_lines,
 )
 from consensual.cli.rest_client import reason
-from consensual.cli.terminal import number_argument
+from consensual.cli.text_input import number_argument
 from consensual.raft import ConsensualError
 
 PORT = 8765

@@ -41,7 +41,7 @@ from consensual.cli.rest_client import (
 from consensual.cli.serve.joining import join_or_create_cluster, read_backup_to_restore
 from consensual.cli.serve.listeners import Listeners, describe_insecure, load_grpc
 from consensual.cli.serve.logs import protect_streams, set_up_logging
-from consensual.cli.terminal import path_argument
+from consensual.cli.text_input import path_argument
 from consensual.objects.cluster import file_name
 from consensual.raft import Node, Sender
 from consensual.raft.errors import ConsensualError, StorageError

@@ -36,7 +36,8 @@ from consensual._net.messages import (
     status_of,
     timeout_of,
 )
-from consensual.http.rest.streams import Backups, EventStreams
+from consensual.http.rest.backups import Backups
+from consensual.http.rest.streams import EventStreams
 from consensual.raft.errors import (
     ConsensualError,
     InvalidParameters,

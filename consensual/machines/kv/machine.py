@@ -40,6 +40,7 @@ from consensual.machines.parameters import (
 from consensual.raft.errors import InvalidParameters
 from consensual.raft.handlers import CommandHandler
 from consensual.raft.interfaces import Context, MachineHooks, Processor
+from consensual.raft.records import PROTOCOL_2
 
 RANGE_DEFAULT, RANGE_LIMIT = 1000, 10_000
 """Number of items that `range` returns at most: by default, and as the maximum of `limit`."""
@@ -261,7 +262,7 @@ class KeyValueStore:
     def _transaction(self, parameters: Any, *, context: Context) -> Any:
         request = decode_text('transaction', parameters, _transaction_decoder)
         self._store.start_command(context)
-        limit = RESULT_LIMIT if 'consensual 2' in context.changes else OLD_RESULT_LIMIT
+        limit = RESULT_LIMIT if PROTOCOL_2 in context.changes else OLD_RESULT_LIMIT
         return self._run(request, limit)
 
     def _base64_put(self, parameters: Any, *, context: Context) -> int:

@@ -30,7 +30,7 @@ from consensual.machines.lock import is_table_snapshot
 from consensual.machines.parameters import first_number
 from consensual.raft.errors import InvalidParameters
 from consensual.raft.interfaces import Context
-from consensual.raft.records import TERMS
+from consensual.raft.records import PROTOCOL_2, PROTOCOL_3, TERMS
 
 FORMAT = 2
 """Version of the snapshot format. Earlier versions of this library wrote snapshots of a `Table`."""
@@ -137,7 +137,7 @@ class Store:
         if (key_end is not None and key_end <= time) or (
             lease_end is not None and lease_end <= time
         ):
-            if 'consensual 2' in context.changes:
+            if PROTOCOL_2 in context.changes:
                 self._delete_some_expired()
             else:
                 self._delete_all_expired()
@@ -152,7 +152,7 @@ class Store:
 
         Protocol version 1 leaves no expired key. In version 2, commands find those that are left.
         """
-        if 'consensual 3' in context.changes and self._key_ends.is_expired(key, self.time):
+        if PROTOCOL_3 in context.changes and self._key_ends.is_expired(key, self.time):
             self.delete(key)
             self._is_changed = False  # each expiry has a revision of its own
 

@@ -33,6 +33,9 @@ RELEASE = 3
 `consensual N` names all that protocol version N changes in messages, entries, state and files.
 """
 
+PROTOCOL_2, PROTOCOL_3 = 'consensual 2', 'consensual 3'
+"""In `Context.changes` from the entry on that activates this protocol version, or a later one."""
+
 OPTIONAL_COMMANDS = ENVIRONMENTS = 3
 """The first protocol version that runs without an active command, and has `Program.environment`."""
 

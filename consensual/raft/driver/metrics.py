@@ -20,7 +20,7 @@ from consensual.raft.core.progress import Progress
 from consensual.raft.core.roles import Follower, Leader
 from consensual.raft.core.state import State
 from consensual.raft.driver.apply.applier import Applier
-from consensual.raft.driver.apply.entries import Component
+from consensual.raft.driver.apply.component import Component
 from consensual.raft.driver.status import count_up_to
 from consensual.raft.interfaces import Observer
 

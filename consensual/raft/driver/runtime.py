@@ -39,7 +39,7 @@ from consensual.raft.core.messages import GetReport, Refused, Reply, ReportReply
 from consensual.raft.core.raft import Raft
 from consensual.raft.core.state import Settings, State
 from consensual.raft.driver.apply.applier import Applier
-from consensual.raft.driver.apply.entries import Component
+from consensual.raft.driver.apply.component import Component
 from consensual.raft.driver.metrics import MetricsReporter
 from consensual.raft.driver.peers import OnReply, PeerClient
 from consensual.raft.driver.recording import InitialState, RecordedRaft, Recorder

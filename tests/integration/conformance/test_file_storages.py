@@ -10,7 +10,7 @@ import pytest
 from consensual.raft import Storage, Stored
 from consensual.raft.errors import StorageCorrupted
 from consensual.testing.conformance import StorageConformance
-from consensual.testing.conformance.storage import killed_writes
+from consensual.testing.conformance.storage import page_cache
 from tests.integration.conformance import file_storages as storages
 
 
@@ -46,7 +46,7 @@ class TestDatabaseStorage(TestFileStorage):
 async def test_suite_names_the_mistake(
     broken: Any, rule: str, message: str, tmp_path: Path
 ) -> None:
-    if rule == 'completed_write_is_on_the_disk' and not killed_writes.can_tell(tmp_path):
+    if rule == 'completed_write_is_on_the_disk' and not page_cache.can_tell(tmp_path):
         pytest.skip('this system does not tell whether data is on the disk')
     suite = TestFileStorage()
     suite.setup_method()

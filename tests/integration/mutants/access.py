@@ -8,7 +8,7 @@ HANDSHAKE, ACCESS_FILE, REST = (
     '../http/rest/routes.py',
 )
 PUBLIC = '../_net/access.py'
-SHORT_WAY, SHORT_WAY_TESTS = '../_net/fast_path.py', 'tests/unit/http/test_short_way.py'
+SHORT_WAY, SHORT_WAY_TESTS = '../_net/fast_path.py', 'tests/unit/http/test_fast_path.py'
 HANDSHAKE_TESTS, ACCESS_TESTS = (
     'tests/unit/http/test_handshake.py',
     'tests/unit/http/test_access.py',

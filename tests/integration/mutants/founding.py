@@ -4,7 +4,7 @@ from tests.integration.mutants.mutant import Edit, Mutant
 
 FOUNDING, LEARNERS, MEMBERSHIP = 'core/bootstrap.py', 'core/learners.py', 'core/membership.py'
 DEPARTURE = 'core/departure.py'
-TEST, NODE_TEST = 'tests/unit/raft/core/test_founding.py', 'tests/unit/raft/node/test_founding.py'
+TEST, NODE_TEST = 'tests/unit/raft/core/test_bootstrap.py', 'tests/unit/raft/node/test_bootstrap.py'
 
 FOUNDED = (
     Mutant(

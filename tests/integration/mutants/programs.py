@@ -5,8 +5,8 @@ from tests.integration.mutants.mutant import Edit, Mutant
 UPGRADES, PROGRAM, LEARNERS = 'core/upgrades.py', 'core/versions.py', 'core/learners.py'
 SOLO, CHECK = 'core/solo.py', 'driver/requests/admission.py'
 MACHINE, SHAPES = '../objects/machine.py', 'schema/compatibility.py'
-SHAPE_TEST = 'tests/unit/objects/test_used_shape.py'
-TEST, SIMULATION = 'tests/unit/raft/core/test_programs.py', 'tests/unit/simulation/test_upgrades.py'
+SHAPE_TEST = 'tests/unit/objects/test_active_schema.py'
+TEST, SIMULATION = 'tests/unit/raft/core/test_versions.py', 'tests/unit/simulation/test_upgrades.py'
 
 IN_USE = (
     # When a program comes into use.
@@ -263,7 +263,7 @@ IN_USE = (
         'a program with another default for the same field does not contain the other one',
         0,
         killed_by=(
-            'tests/unit/objects/test_shapes.py',
+            'tests/unit/objects/test_schemas.py',
             'test_shape_must_read_old_values_as_before',
         ),
     ),

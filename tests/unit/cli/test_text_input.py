@@ -7,7 +7,7 @@ import pytest
 from yarl import URL
 
 from consensual.cli.config import ConfigError, config_of, node_url, read_token
-from consensual.cli.terminal import path_argument
+from consensual.cli.text_input import path_argument
 
 CONFIG = 'url = "http://127.0.0.1:1"\r\n# Daten für Köln\r\ndata-dir = "Köln"\r\n'
 ENCODINGS = 'utf-8', 'utf-8-sig', 'utf-16', 'utf-16-be'

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from consensual.etcd import EtcdApi
 from consensual.http.rest import routes
-from consensual.http.rest.streams import Backups
+from consensual.http.rest.backups import Backups
 from consensual.machines import KeyValueStore
 from consensual.raft import Node, Stored, communication
 from consensual.raft.driver.operations import Operations

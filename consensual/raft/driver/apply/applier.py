@@ -21,7 +21,8 @@ from consensual.raft.core.log import Command, Entry, OpenSession, Reconfiguratio
 from consensual.raft.core.sessions import CAPACITY, Session, Sessions
 from consensual.raft.driver.apply.capture import Capture, StateCaptures
 from consensual.raft.driver.apply.checksums import OutcomeChecksums
-from consensual.raft.driver.apply.entries import Component, EntryCommands
+from consensual.raft.driver.apply.component import Component
+from consensual.raft.driver.apply.entries import EntryCommands
 from consensual.raft.driver.apply.machine import GuardedMachine, PendingRestore
 from consensual.raft.errors import ConsensualError, InvariantViolated, NodeStopped, UnknownAction
 from consensual.raft.handlers import (

@@ -28,6 +28,7 @@ from zlib import adler32, crc32
 
 from msgspec import Struct, json
 
+from consensual.raft.core.versions import PROTOCOL_2, PROTOCOL_3
 from consensual.raft.handlers import Outcome
 
 CONSTANTS = frozenset({type(None), bool, int, float})
@@ -139,7 +140,7 @@ class OutcomeChecksums:
 
         changes: `Context.changes` from now on.
         """
-        self._is_protocol_2 = 'consensual 2' in changes and 'consensual 3' not in changes
+        self._is_protocol_2 = PROTOCOL_2 in changes and PROTOCOL_3 not in changes
         self._start, self._batch_end, self.is_watched = index, 0, False
         self._sums, self.results = {}, defaultdict(list)
         self._ended.clear()

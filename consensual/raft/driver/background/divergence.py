@@ -23,13 +23,14 @@ from yarl import URL
 
 from consensual.raft.core.log import Command
 from consensual.raft.core.sessions import Rejection
+from consensual.raft.core.versions import PROTOCOL_2
 from consensual.raft.driver.apply.checksums import (
     INTERVALS_KEPT,
     Interval,
     decode_interval,
     encode_interval,
 )
-from consensual.raft.driver.apply.entries import Component
+from consensual.raft.driver.apply.component import Component
 from consensual.raft.driver.background.snapshots import Snapshotter
 from consensual.raft.driver.background.verification import Verifier
 from consensual.raft.driver.reports import (
@@ -51,7 +52,7 @@ INTERVAL = 3.0
 PAUSE = 60.0
 """Seconds until the states are compared again because of the same command, if they differ."""
 
-FIRST_PROTOCOL = 'consensual 2'
+FIRST_PROTOCOL = PROTOCOL_2
 """The protocol version from which all nodes compute the same checksums; see `core.versions`."""
 
 

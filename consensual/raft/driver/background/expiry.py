@@ -10,7 +10,7 @@ from typing import Any
 
 from consensual._host.scheduling import Timer
 from consensual.raft.core.replication import cluster_time
-from consensual.raft.driver.apply.entries import Component
+from consensual.raft.driver.apply.component import Component
 from consensual.raft.driver.requests.commands import CommandRequests, PendingCommand
 from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.errors import ConsensualError, Overloaded

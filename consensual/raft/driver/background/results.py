@@ -23,9 +23,10 @@ from msgspec import json
 from consensual.raft.core.log import Command, OpenSession
 from consensual.raft.core.messages import Propose
 from consensual.raft.core.sessions import Rejection, Session, acknowledge
-from consensual.raft.core.versions import changes_of
+from consensual.raft.core.versions import PROTOCOL_2, PROTOCOL_3, changes_of
 from consensual.raft.driver.apply.checksums import CONSTANTS
-from consensual.raft.driver.apply.entries import AppliedCommands, Component
+from consensual.raft.driver.apply.component import Component
+from consensual.raft.driver.apply.entries import AppliedCommands
 from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.handlers import Outcome
 
@@ -179,7 +180,7 @@ class RetainedResults(Component):
         a gap.
         """
         session = self._runtime.applier.sessions.get(number)
-        if session is None or number in self._closed or 'consensual 3' in self._changes:
+        if session is None or number in self._closed or PROTOCOL_3 in self._changes:
             return kept.newest
         gap = session.find_gap()
         if gap > kept.newest:
@@ -192,7 +193,7 @@ class RetainedResults(Component):
 
     def _send(self, acknowledgements: list[Command | OpenSession]) -> None:
         leader = self._runtime.find_leader()
-        if acknowledgements and leader is not None and 'consensual 2' in self._changes:
+        if acknowledgements and leader is not None and PROTOCOL_2 in self._changes:
             self._runtime.send_to_member(
                 leader, lambda route: Propose(route, acknowledgements), lambda *_: None
             )

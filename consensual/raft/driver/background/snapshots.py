@@ -19,7 +19,7 @@ from consensual.raft.core.configuration import Incarnation
 from consensual.raft.core.effects import Stored
 from consensual.raft.core.events import SnapshotTaken
 from consensual.raft.driver.apply.capture import Capture
-from consensual.raft.driver.apply.entries import Component
+from consensual.raft.driver.apply.component import Component
 from consensual.raft.driver.apply.snapshot_codec import join_lines
 from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.errors import ConsensualError, NotMember, SnapshotFailed

@@ -12,7 +12,7 @@ from consensual.raft.core.events import MemberProgram, ProgramsReported
 from consensual.raft.core.state import ConfigurationEntry
 from consensual.raft.core.upgrades import choose_version, describe
 from consensual.raft.core.versions import Program, has_all, smallest
-from consensual.raft.driver.apply.entries import Component
+from consensual.raft.driver.apply.component import Component
 from consensual.raft.driver.background.verification import Verifier
 from consensual.raft.driver.reports import MemberReports
 from consensual.raft.driver.requests.membership import MembershipRequests

@@ -25,7 +25,7 @@ from consensual.raft.core.log import Command
 from consensual.raft.core.sessions import Rejection
 from consensual.raft.driver.apply.capture import Capture
 from consensual.raft.driver.apply.checksums import Interval
-from consensual.raft.driver.apply.entries import Component
+from consensual.raft.driver.apply.component import Component
 from consensual.raft.driver.background.digest import write_digest
 from consensual.raft.driver.reports import (
     MemberReport,

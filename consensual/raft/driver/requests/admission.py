@@ -7,7 +7,13 @@ would stop. The log records what all of them have: the *active version*; see `co
 from consensual.raft.core.events import MemberProgram
 from consensual.raft.core.state import ConfigurationEntry
 from consensual.raft.core.upgrades import choose_version
-from consensual.raft.core.versions import Program, changes_of, find_missing, has_all
+from consensual.raft.core.versions import (
+    PROTOCOL_2,
+    Program,
+    changes_of,
+    find_missing,
+    has_all,
+)
 from consensual.raft.driver.reports import MemberReports
 from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.errors import NotInUse
@@ -57,7 +63,7 @@ class CommandCheck:
     def has_batches(self) -> bool:
         """Whether all members understand batches; see `core.command_batches`."""
         used = self._runtime.state.committed_configuration.change.program
-        return 'consensual 2' in changes_of(used)
+        return PROTOCOL_2 in changes_of(used)
 
     def fit(self, action: str, text: str) -> str:
         """Return `text`, the parameters as JSON, in a form that all members understand.

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from consensual.raft.errors import StorageLocked
 from consensual.raft.interfaces import Write, result_of
 from consensual.testing.conformance.event_loop import check_blocks_briefly
-from consensual.testing.conformance.storage import killed_writes
+from consensual.testing.conformance.storage import page_cache
 from consensual.testing.conformance.storage.damage import read_files
 from consensual.testing.conformance.storage.harness import (
     HARD_STATE,
@@ -93,7 +93,7 @@ class FileStorageConformance:
 
         Without such a call, the system writes the data up to half a minute later.
         """
-        if not killed_writes.can_tell(self.directory):
+        if not page_cache.can_tell(self.directory):
             pytest.skip(
                 'this system does not tell whether data is on the disk. This test needs Linux 6.5 '
                 'or later, and a temporary directory on a disk: pytest --basetemp=DIRECTORY'
@@ -111,7 +111,7 @@ class FileStorageConformance:
                 ]
                 if not places:
                     pytest.skip('no file in self.directory contains the text of an entry')
-                assert any(killed_writes.is_on_disk(*place, len(text)) for place in places), (
+                assert any(page_cache.is_on_disk(*place, len(text)) for place in places), (
                     f'a completed write is not on the disk yet, only in the memory of the system '
                     f'({places[0][0].name}). A power failure would lose commands and votes that '
                     'others rely on: call os.fsync before the write completes'

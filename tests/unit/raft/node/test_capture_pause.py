@@ -12,7 +12,7 @@ from consensual.raft.errors import NoLeader, OutcomeUnknown
 from tests.support.blockable_loop import BlockableLoop
 from tests.support.cluster import Cluster, join
 from tests.unit.raft.node.snapshotting_cluster import PausableExecutor
-from tests.unit.raft.node.test_state_copies import Words
+from tests.unit.raft.node.test_captures import Words
 
 LINES, PAUSE = 500, 10.0
 """A capture reads that many lines, in that many seconds."""

@@ -3,7 +3,7 @@
 The cluster is founded when every voter has stored a configuration with all of them. It is open when
 every voter has stored that it is founded. Only then does it accept commands.
 
-See `founding_histories` for random histories, and `node/test_founding.py` for whole nodes.
+See `bootstrap_histories` for random histories, and `node/test_bootstrap.py` for whole nodes.
 """
 
 from collections.abc import Callable
@@ -14,7 +14,7 @@ from consensual.raft.core.bootstrap import find_obstacles
 from consensual.raft.core.messages import Reason, Refused
 from tests.support.core_values import ELECTION_TIMEOUT
 from tests.support.marks import seeds
-from tests.unit.raft.core.founding_histories import History, run
+from tests.unit.raft.core.bootstrap_histories import History, run
 
 
 def founding(names: str = 'abc') -> History:
@@ -258,5 +258,5 @@ def test_founding_survives_a_crash_at_any_step(name: str, is_disk_lost: bool) ->
 
 @pytest.mark.parametrize('seed', seeds(quick=20, total=1000))
 def test_founding_succeeds_in_random_histories(seed: int) -> None:
-    """Nodes start late, crash, lose disks and are cut off. See `founding_histories`."""
+    """Nodes start late, crash, lose disks and are cut off. See `bootstrap_histories`."""
     run(seed, 'abcd' if seed % 4 == 3 else 'abc')

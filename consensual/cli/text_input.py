@@ -1,0 +1,158 @@
+"""Checks options and files.
+
+Editors, websites and word processors change text: they add a byte order mark, save it as UTF-16,
+and replace quotes and spaces by others that look the same.
+"""
+
+import argparse
+import codecs
+import os
+import re
+import unicodedata
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from itertools import pairwise
+from pathlib import Path
+from typing import TypeVar
+
+T = TypeVar('T')
+
+ENCODINGS = (
+    (codecs.BOM_UTF8, 'UTF-8-sig'),
+    (codecs.BOM_UTF16_LE, 'UTF-16'),
+    (codecs.BOM_UTF16_BE, 'UTF-16'),
+)
+"""The encoding of a file by the byte order mark with which it begins."""
+
+TYPED = str.maketrans(
+    {
+        **dict.fromkeys('“”„‟«»″', '"'),
+        **dict.fromkeys('‘’‚‛′´', "'"),  # noqa: RUF001 - these are to be found
+        **dict.fromkeys('‐‑‒–—―−', '-'),  # noqa: RUF001
+        '…': '...',
+    }
+)
+"""What to type instead of characters that word processors insert."""
+
+BACKSLASH_ADVICE = r"in a TOML file, write a path with / or in single quotes, as in 'C:\data'"
+"""Advice for a Windows path in double quotes: in `.\\new`, TOML reads `\\n` as a line break."""
+
+
+def read_text(path: Path) -> str:
+    """Return the text of a file in UTF-8, or in UTF-16 with a byte order mark.
+
+    Raises `OSError`, and `ValueError` for another encoding.
+    """
+    data = path.read_bytes()
+    encoding = next((name for mark, name in ENCODINGS if data.startswith(mark)), 'UTF-8')
+    try:
+        return data.decode(encoding)
+    except UnicodeDecodeError as error:
+        line = data.count(b'\n', 0, error.start) + 1
+        raise ValueError(f'line {line} is not {encoding}: save the file as UTF-8') from None
+
+
+def find_untyped(text: str) -> str | None:
+    """Return the first character that looks like another one or is invisible; None without any.
+
+    These are typographic quotes and dashes, special spaces, and characters without a width.
+    """
+    return next((c for c in text if _is_invisible(c) or ord(c) in TYPED), None)
+
+
+def advice_on(character: str) -> str:
+    """Return the name of a character that `find_untyped` has found, and what to do about it."""
+    name = unicodedata.name(character, f'character U+{ord(character):04X}').lower()
+    name = f'an {name}' if name[0] in 'aeiou' else f'a {name}'
+    if ord(character) in TYPED:
+        return f'{name} ({character}): type {character.translate(TYPED)} instead'
+    if unicodedata.category(character) == 'Zs':
+        return f'{name}: type a normal space instead, or none'
+    return f'{name}, which is invisible: delete it, or type the text again'
+
+
+def typed(text: str) -> str:
+    """Return the text unchanged. Raises `ValueError` for a look-alike or invisible character."""
+    character = find_untyped(text)
+    if character is not None:
+        raise ValueError(f'{text!r} contains {advice_on(character)}')
+    return text
+
+
+def path_of(text: str | Path, directory: Path = Path()) -> Path:
+    """Return the path that a user means. `~` is the home directory.
+
+    directory: relative paths are relative to it.
+
+    A path that exists is not changed: with earlier releases, a node could have its data in a
+    directory named `~`. Any other path raises `ValueError` if it has a control character.
+    """
+    path = directory / text
+    if _exists(path):
+        return path
+    if any(unicodedata.category(character) == 'Cc' for character in str(text)):
+        raise ValueError(f'the path {str(text)!r} contains a control character; {BACKSLASH_ADVICE}')
+    with suppress(RuntimeError):  # there is no such user
+        return directory / Path(text).expanduser()
+    return path
+
+
+def reject_tokens(arguments: Sequence[str]) -> None:
+    """Raise `ValueError` if a command line contains a token. The message does not show it.
+
+    `--token` is not an option, but argparse takes it as an abbreviation of `--token-file`, and an
+    error would then print the token. Scripts may rely on the abbreviation, so it is accepted if its
+    value names an existing file.
+    """
+    for word, next_word in pairwise([*arguments, '']):
+        if word == '--':
+            break
+        option, equals, value = word.partition('=')
+        path = value if equals else next_word
+        if re.fullmatch(r'--[\w-]*tok\w*', option) and not _exists(path):
+            known = '--peer-token-file', '--operator-token-file'
+            right = next((name for name in known if name.startswith(option)), '--token-file')
+            raise ValueError(
+                f'{option} is not an option, because other users of this machine can see the '
+                f'arguments of a command: write the token to a file, and pass {right} FILE'
+            )
+
+
+def as_argument(convert: Callable[[str], T]) -> Callable[[str], T]:
+    """Wrap `convert` as a type for argparse, so that the user sees the text of its `ValueError`."""
+
+    def argument(text: str) -> T:
+        try:
+            return convert(text)
+        except ValueError as error:
+            raise argparse.ArgumentTypeError(str(error)) from error
+
+    return argument
+
+
+path_argument = as_argument(path_of)
+"""Return the path that a user means, like `path_of`. A type for argparse."""
+
+
+def _exists(path: str | Path) -> bool:
+    return os.path.exists(path)  # noqa: PTH110 - unlike `Path.exists`, it never raises an error
+
+
+def _is_invisible(character: str) -> bool:
+    """Return whether the character is a format character, or a space other than the normal one."""
+    return character != ' ' and unicodedata.category(character) in ('Cf', 'Zs', 'Zl', 'Zp')
+
+
+def number_argument(
+    noun: str, *, lowest: int = 1, highest: int | None = None
+) -> Callable[[str], int]:
+    """Return a type for argparse: a whole number. Errors call it `noun`, such as 'a port'."""
+
+    def number(text: str) -> int:
+        value = int(text) if text.isascii() and text.isdecimal() else -1
+        if value < lowest or (highest is not None and value > highest):
+            end = 'or more' if highest is None else f'to {highest}'
+            raise argparse.ArgumentTypeError(f'{text!r} is not {noun}: use {lowest} {end}')
+        return value
+
+    return number

@@ -1,0 +1,109 @@
+"""`GET /backup`: sends the state that the cluster replicates, and receives it.
+
+The body is one line of JSON (a `raft.Stored` with empty snapshot data), then the raw snapshot data.
+"""
+
+from collections.abc import Callable
+from contextlib import suppress
+
+import msgspec
+from aiohttp import ClientResponse, web
+from msgspec.structs import replace
+
+from consensual import raft
+from consensual._net.backpressure import reserve_backup
+from consensual._net.limits import ATTACH_LIMIT, SEND_TIMEOUT
+from consensual._net.messages import access_denied, timeout_of, write_chunk
+from consensual.raft import Stored
+
+READ_TIMEOUT = 30.0
+"""Seconds to wait until the node has applied all earlier commands. The client may choose less.
+
+A longer timeout in a request is valid, because it includes the transfer, but does not extend this.
+"""
+
+CHUNK_SIZE = 1 << 18
+"""Bytes that are sent at a time, so that the event loop is not blocked."""
+
+
+class Backups:
+    """Sends the backups of one node, one at a time; see `reserve_backup`.
+
+    send_timeout: seconds to wait for a client that does not read.
+    """
+
+    def __init__(self, node: 'raft.Node', *, send_timeout: float = SEND_TIMEOUT) -> None:
+        self._node = node
+        self._send_timeout = send_timeout
+
+    async def serve(self, request: web.Request) -> web.StreamResponse:
+        """Send a backup.
+
+        Raises `Overloaded` if another backup is being sent, `HTTPForbidden` for a web page of
+        another site, and the errors of `Operations.back_up`.
+        """
+        reject_other_sites(request)
+        timeout = min(timeout_of(request, READ_TIMEOUT, ATTACH_LIMIT), READ_TIMEOUT)
+        release = reserve_backup(self._node)
+        try:
+            backup = await self._node.operations.back_up(timeout=timeout)
+            assert backup.snapshot is not None  # noqa: S101 - every backup has a snapshot
+            without_data = replace(backup, snapshot=replace(backup.snapshot, data=b''))
+            head, data = msgspec.json.encode(without_data) + b'\n', memoryview(backup.snapshot.data)
+            response = web.StreamResponse(headers={'Content-Type': 'application/octet-stream'})
+            response.content_length = len(head) + len(data)
+            with suppress(OSError):  # the client sees that the body is shorter than its length
+                await write_chunk(request, response, head, self._send_timeout)
+                for start in range(0, len(data), CHUNK_SIZE):
+                    chunk = data[start : start + CHUNK_SIZE]
+                    await write_chunk(request, response, chunk, self._send_timeout)
+            return response
+        finally:
+            release()
+
+
+def reject_other_sites(request: web.Request) -> None:
+    """Raise `HTTPForbidden` unless the request is from an application, the user, or this site.
+
+    A page of another site cannot read the backup, but each `<img>` with this URL could make the
+    node capture its state. Browsers send no `Origin` for images, and `Sec-Fetch-Site` only to https
+    URLs and to localhost. So the fallback is `Referer`, which a page can suppress, but not change.
+    """
+    headers = request.headers
+    site = headers.get('Sec-Fetch-Site')
+    # Browsers always send both of these headers. Some other clients send one of them.
+    is_browser = (
+        headers.get('User-Agent', '').startswith('Mozilla/') and 'Accept-Language' in headers
+    )
+    if site in ('same-origin', 'none') or (site is None and not is_browser):
+        return
+    referring_host = headers.get('Referer', '').partition('://')[2].partition('/')[0]
+    if site is None and referring_host == request.host:
+        return
+    raise access_denied(
+        web.HTTPForbidden,
+        'a web page of another site may have made this request: to get a backup, run '
+        '"consensual backup FILE --node URL"',
+    )
+
+
+async def receive_backup(response: ClientResponse, report: Callable[[int], None]) -> Stored:
+    """Return the backup in a response to `GET /backup`. This is the client's side.
+
+    report: called with the number of bytes of each chunk that has arrived.
+
+    Raises `ValueError` if the body is not a backup. The checksum of the data is not checked here;
+    `storage.backup.write_backup` does that.
+    """
+    try:
+        backup = msgspec.json.decode(await response.content.readline(), type=Stored)
+    except msgspec.MsgspecError as error:
+        raise ValueError(f'not a backup: {error}') from error
+    if backup.snapshot is None:
+        raise ValueError('not a backup: it has no snapshot')
+    chunks = []
+    async for chunk in response.content.iter_any():
+        chunks.append(chunk)
+        report(len(chunk))
+    snapshot = replace(backup.snapshot, data=b''.join(chunks))
+    return replace(backup, snapshot=snapshot)

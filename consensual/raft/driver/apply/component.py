@@ -1,0 +1,42 @@
+"""The base class of the components of a running node; `RaftRuntime` and `Applier` call it."""
+
+from collections.abc import Mapping
+
+from consensual.raft.core.log import Command, Reconfiguration
+from consensual.raft.core.sessions import Rejection, Session
+from consensual.raft.driver.apply.entries import AppliedCommands
+from consensual.raft.errors import ConsensualError
+from consensual.raft.handlers import (
+    Outcome,
+)
+
+
+class Component:
+    """Hooks, called on all components in the order in `lifecycle.Run`. Override as needed."""
+
+    def before_step(self) -> None:
+        """Send waiting requests, or add events. Called whenever the core is about to run."""
+
+    def handle_stop(self, error: ConsensualError, /) -> None:
+        """Fail all waiting calls, and end all tasks, because the node stops with that error."""
+
+    def commands_applied(self, index: int, applied: AppliedCommands, /) -> None:
+        """Handle the outcomes of some or all commands in the entry at `index`."""
+
+    def command_rejected(self, command: Command, reason: Rejection, /) -> None:
+        """Handle a command that is not applied. Every marker in session 0 is such a command."""
+
+    def session_opened(self, index: int, request_id: str, /) -> None:
+        """Handle a new client session. Its id is `index`, the entry that opened it."""
+
+    def configuration_applied(self, index: int, applied: Reconfiguration, /) -> None:
+        """Handle a configuration that was applied, or restored with a snapshot."""
+
+    def was_reset(self) -> None:
+        """Handle a reset. Called before the state machine and all sessions are erased."""
+
+    def was_restored(self, index: int, sessions: Mapping[int, Session[Outcome]], /) -> None:
+        """Handle a snapshot, with these sessions, that has replaced the state up to that index."""
+
+    def index_advanced(self) -> None:
+        """Handle progress of `Applier.applied_index`, which may also be unchanged."""
