@@ -18,7 +18,7 @@ RETAINED = (
         'expired_keys_stay_in_old_logs',
         Edit(
             STORE,
-            "if 'consensual 2' in context.changes:\n                self._delete_some",
+            'if PROTOCOL_2 in context.changes:\n                self._delete_some',
             'if True:\n                self._delete_some',
         ),
         'a log of an earlier release leads to the same state',
@@ -54,7 +54,7 @@ RETAINED = (
     ),
     Mutant(
         'overtakes_commands_beside_release_2',
-        Edit(RESULTS, "or 'consensual 3' in self._changes:", 'or True:'),
+        Edit(RESULTS, 'or PROTOCOL_3 in self._changes:', 'or True:'),
         'a leader gives a node of release 2 no cause to apply a command twice',
         0,
         killed_by=(
