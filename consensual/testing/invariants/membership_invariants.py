@@ -114,7 +114,7 @@ def only_empty_nodes_join(turn: Turn) -> str | None:
     return None
 
 
-def learners_that_reply_stay(turn: Turn) -> str | None:
+def learners_that_answer_stay(turn: Turn) -> str | None:
     """A leader removes an unresponsive learner only after `attach_timeout` without a reply.
 
     Only a reply in the last half of that time makes the removal a violation. The leader ignores
@@ -156,5 +156,5 @@ AFTER_EVERY_TURN: tuple[Callable[[Turn], str | None], ...] = (
     one_change_at_a_time,
     voters_change_by_joint_consensus,
     only_empty_nodes_join,
-    learners_that_reply_stay,
+    learners_that_answer_stay,
 )

@@ -1,5 +1,5 @@
 # Run by test_alerts.py: histories of metrics, and the alerts of deploy/alerts.yml that they cause.
-rule_files: [../../deploy/alerts.yml]
+rule_files: [../../../deploy/alerts.yml]
 evaluation_interval: 15s
 tests:
   - name: healthy nodes, of which one is restarted, cause no alert

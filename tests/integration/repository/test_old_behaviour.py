@@ -76,9 +76,9 @@ def test_fault_with_both_names_is_injected_by_the_new_one() -> None:
 @pytest.mark.parametrize(
     ('package', 'name'),
     [
-        ('consensual.http', 'consensual.http.client.client.ClientClosed'),
+        ('consensual.http', 'consensual.http.client.ClientClosed'),
         ('consensual.http', 'consensual.raft.Node'),
-        ('consensual.machines', 'consensual.machines.kv.machine.KeyValueStore'),
+        ('consensual.machines', 'consensual.machines.lock.Lock'),
     ],
 )
 def test_submodules_are_attributes_of_their_packages(package: str, name: str) -> None:

@@ -393,6 +393,7 @@ def test_run_that_does_not_use_the_plugin_imports_no_part_of_the_kit(tmp_path: P
     assert with_plugin - without == {
         'consensual',
         'consensual._compat',
+        'consensual._host',
         'consensual._host.logs',
         'consensual.testing',
         'consensual.testing.plugin',

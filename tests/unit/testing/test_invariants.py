@@ -311,7 +311,7 @@ INVALID_TURNS: Cases = {
             'at index 5, right after',
         ),
     ],
-    membership_invariants.learners_that_reply_stay: [
+    membership_invariants.learners_that_answer_stay: [
         (
             removes_n4,
             lambda turn: turn.last_replies.update({'i4': 99.0}),
