@@ -8,7 +8,7 @@ import pytest
 
 from consensual.http.client import Client
 from consensual.raft.errors import ProcessorFailed, UnknownAction, UnknownQuery
-from tests.integration.releases.states import Item, Shop
+from tests.integration.releases.shop import Item, Shop
 
 
 async def use_store(client: Client) -> None:

@@ -1,10 +1,10 @@
-"""A node of a `Cluster` with a shop. See `tests.integration.releases.states` for the object."""
+"""A node of a `Cluster` with a shop. See `tests.integration.releases.shop` for the object."""
 
 import asyncio
 import sys
 
 from consensual import Cluster
-from tests.integration.releases.states import Shop
+from tests.integration.releases.shop import Shop
 
 
 async def main(url: str) -> None:

@@ -116,11 +116,11 @@ async def test_commands_in_batches_are_applied_once_although_leaders_are_killed(
         submitted = next(load.submitted)
         assert len(load.numbers) == submitted
         assert await node.query('state', timeout=TIMEOUT) == load.state_after(submitted)
-        assert node.status.last_index < submitted / 4, 'most commands were in batches'
         await let_a_process_lead(node, processes)
         verification = await node.verify()
         assert len(verification.agreeing) == 3, verification
-        print(f'{kills} kills, {submitted} commands in {node.status.last_index} entries')  # noqa: T201
+        assert verification.index < submitted / 4, 'most commands were in batches'
+        print(f'{kills} kills, {submitted} commands in {verification.index} entries')  # noqa: T201
     for backup in backups:
         state = await state_of(backup)
         assert state == load.state_after(state['count'])

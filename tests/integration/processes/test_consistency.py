@@ -208,21 +208,20 @@ async def test_result_that_depends_on_the_version_of_python_is_named(
         await wait_until(tills.are_equal)
 
 
-async def test_closed_log_fails_no_command(tills: Tills) -> None:
+async def test_closed_log_fails_no_command_that_uses_logging(tills: Tills) -> None:
     tills.odd.is_log_closed = True
     async with tills.running():
-        assert await tills.till.print() == 2
+        assert await tills.till.log() == 2
         await tills.until_compared()
         await wait_until(tills.are_equal)
     assert tills.find_alarms() == []
 
 
 async def test_command_that_fails_because_of_a_closed_log_is_noticed(tills: Tills) -> None:
-    """It writes to the file descriptor, so its error cannot be prevented."""
     tills.odd.is_log_closed = True
     async with tills.running():
         with suppress(ProcessorFailed):  # if this node is the leader, the client gets its error
-            await tills.till.write_directly()
+            await tills.till.print()
         await tills.until_stopped(tills.odd)
 
 

@@ -48,9 +48,9 @@ async def test_node_goes_on_and_nothing_is_left(trouble: str, first_snapshot: st
 SERVE_WITH_LARGE_STATE = """
 import os, sys
 from consensual.cli import main
-from consensual.raft.driver import state_copies
+from consensual.raft.driver.apply import capture
 
-state_copies.SLICE_TIME = 0.0
+capture.SLICE_TIME = 0.0
 os.register_at_fork(after_in_parent=lambda: print('forked', flush=True))
 sys.exit(main(sys.argv[1:]))
 """

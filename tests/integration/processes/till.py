@@ -7,7 +7,6 @@ of the node, and those of all nodes.
 import asyncio
 import decimal
 import logging
-import os
 import sys
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
@@ -69,20 +68,18 @@ class Till:
         return self.share
 
     @command
-    def print(self) -> int:
-        """Write to the log of the process."""
+    def log(self) -> int:
+        """Write a log record. The standard handlers catch their errors."""
         self.printed += 1
-        print('sold', len(self.sales), flush=True)  # noqa: T201
-        print('x' * MORE_THAN_A_BUFFER, file=sys.stderr)  # noqa: T201
-        logging.getLogger('till').warning('sold %s', len(self.sales))
+        logging.getLogger('till').warning('x' * MORE_THAN_A_BUFFER)
         self.printed += 1
         return self.printed
 
     @command
-    def write_directly(self) -> None:
+    def print(self) -> None:
         """Write to the log in a way that can fail."""
         self.printed += 1
-        os.write(sys.__stdout__.fileno(), b'sold\n')  # type: ignore[union-attr]
+        print('sold', len(self.sales), flush=True)  # noqa: T201
         self.printed += 1
 
     @command

@@ -3,68 +3,19 @@
 Each release runs this code to write its data, and the tests run it to read them again.
 """
 
-from dataclasses import dataclass, field
-from enum import Enum
 from pathlib import Path
 from typing import Any
 
 from yarl import URL
 
-from consensual import Cluster, command, query
+from consensual import Cluster
 from consensual.machines import KeyValueStore
 from consensual.raft import Node, communication
 from consensual.raft.driver.apply.snapshot_codec import encode_in_batches
 from consensual.raft.driver.background.digest import compute_digest
 from consensual.storage import SQLiteStorage
 from consensual.storage.backup import read_backup
-
-
-class Colour(Enum):
-    RED = 'red'
-    BLUE = 'blue'
-
-
-@dataclass(frozen=True)
-class Item:
-    name: str
-    colour: Colour = Colour.RED
-
-
-@dataclass
-class Order:
-    customer: str
-    items: dict[str, int]
-    note: str | None = None
-
-
-@dataclass
-class Shop:
-    """The object of a program that uses `Cluster`."""
-
-    stock: dict[str, int] = field(default_factory=dict)
-    seen: set[Item] = field(default_factory=set)
-    orders: list[Order] = field(default_factory=list)
-    sold: int = 0
-
-    @command
-    def deliver(self, items: list[Item], count: int = 1) -> None:
-        self.seen.update(items)
-        for item in items:
-            self.stock[item.name] = self.stock.get(item.name, 0) + count
-
-    @command
-    def sell(self, order: Order) -> int:
-        for name, count in order.items.items():
-            if self.stock.get(name, 0) < count:
-                raise ValueError(f'sold out: {name}')
-            self.stock[name] -= count
-        self.orders.append(order)
-        self.sold += 1
-        return self.sold
-
-    @query
-    def left(self, name: str) -> int:
-        return self.stock.get(name, 0)
+from tests.integration.releases.shop import Shop
 
 
 class RestoredStore(KeyValueStore):

@@ -20,8 +20,8 @@ from consensual.raft.core.messages import Refused, Reply
 from consensual.storage import SQLiteStorage
 from consensual.testing.traces.recorder import load
 from tests.integration.releases.inventory import read_releases
+from tests.integration.releases.shop import Order
 from tests.integration.releases.states import (
-    Order,
     digest_of_backup,
     digest_of_shop,
     digest_of_store,

@@ -24,10 +24,8 @@ from consensual.raft.core.log import Entry, Payload
 from consensual.raft.core.messages import REQUEST_TYPES, MessageKind, Reply
 from consensual.testing import TraceRecorder
 from tests.integration.releases.serving import post, serving
+from tests.integration.releases.shop import Colour, Item, Order
 from tests.integration.releases.states import (
-    Colour,
-    Item,
-    Order,
     digest_of_backup,
     digest_of_shop,
     digest_of_store,
