@@ -121,5 +121,5 @@ def test_of_three_nodes_none_is_named_because_another_may_have_more_data() -> No
         if (founding := Founding(steps, 'a', 4, 'abc')).is_possible and not founding.opens()
         for text in founding.advice
     }
-    assert any('keep all files, and see "A majority is lost for good"' in text for text in advice)
+    assert any('keep all files, and see "Quorum lost"' in text for text in advice)
     assert not any('solo' in text for text in advice)
