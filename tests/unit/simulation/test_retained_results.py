@@ -1,5 +1,7 @@
 """Commands are applied once, although the leader gives up their results (thesis §6.3)."""
 
+from collections import Counter
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -8,6 +10,7 @@ from consensual.raft.core.log import Command
 from consensual.raft.core.sessions import Sessions
 from consensual.raft.driver.background import results
 from consensual.raft.driver.background.results import KeptSize
+from consensual.testing.simulation.simulation import Simulation
 from consensual.testing.soak import draw_plan, run_plan
 
 
@@ -32,6 +35,30 @@ def test_commands_are_applied_once_while_results_are_given_up(
     simulation.world.limits = {'result_limit': 0}
     assert run_plan(plan, simulation=simulation).broken == []
     assert given_up
+
+
+class Echo:
+    def __init__(self) -> None:
+        self.processors = {'echo': lambda text: text}
+
+
+def test_acknowledgement_that_waits_in_the_log_is_not_repeated() -> None:
+    """Otherwise they fill the log faster than slow followers commit it."""
+    with Simulation(Echo, seed=1, write_time=0.2) as simulation:
+        simulation.world.limits = {'result_limit': 0, 'message_limit': 1, 'in_flight_limit': 1}
+        simulation.start_cluster(('n1', 'n2', 'n3'))
+        for number in range(45):
+            simulation[f'n{number % 3 + 1}'].execute('echo', f'text {number}', timeout=60.0)
+            simulation.run(0.1)
+        simulation.run(30.0)
+        payloads = [entry.payload for entry in simulation['n1'].disk.contents.entries]
+        copies = Counter(
+            (each.session, each.sequence)
+            for each in payloads
+            if isinstance(each, Command) and each.action == '@acknowledge'
+        )
+        # A second copy is sent if only the first one is left to be applied: it may have been lost.
+        assert 1 <= max(copies.values()) <= 2
 
 
 @given(

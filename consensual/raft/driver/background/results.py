@@ -17,10 +17,11 @@ Nodes of any release obey such an entry. It is not sent until protocol version 2
 from collections import OrderedDict
 from collections.abc import Mapping
 from math import inf
+from typing import NamedTuple
 
 from msgspec import json
 
-from consensual.raft.core.log import Command, OpenSession
+from consensual.raft.core.log import Command
 from consensual.raft.core.messages import Propose
 from consensual.raft.core.sessions import Rejection, Session, acknowledge
 from consensual.raft.core.versions import PROTOCOL_2, PROTOCOL_3, changes_of
@@ -40,9 +41,17 @@ COUNTED_SIZE = 1
 """Counting of a session starts with results of this many characters. Numbers and None have 0."""
 
 RETRY_DELAY = 1.0
-"""Seconds after which acknowledgements that were not applied are sent again."""
+"""The fewest seconds after which an acknowledgement that was not applied is sent again."""
 
 _encode = json.Encoder().encode
+
+
+class Sent(NamedTuple):
+    """An acknowledgement that was proposed, when, and the last index of the log at that time."""
+
+    command: Command
+    at: float
+    last_index: int
 
 
 class KeptSize:
@@ -53,13 +62,15 @@ class KeptSize:
 
     size: characters of the results in both groups.
     newest: the highest sequence number of a command that was counted.
+    sent: the latest acknowledgement that this node has proposed for the session.
     """
 
-    __slots__ = '_boundary', '_newer', 'newest', 'size'
+    __slots__ = '_boundary', '_newer', 'newest', 'sent', 'size'
 
     def __init__(self) -> None:
         self.size = self._newer = 0
         self.newest = self._boundary = -1  # the newer group has all numbers above `_boundary`
+        self.sent: Sent | None = None
 
     def add(self, sequence: int, lowest: int, size: int) -> int:
         """Call `forget_below(lowest)`, add results up to `sequence`; return the change of size."""
@@ -145,7 +156,7 @@ class RetainedResults(Component):
         now = self._runtime.loop.time()
         if now >= self._sent_at + RETRY_DELAY:
             self._sent_at = now
-            self._send(self._find_excess(limit if is_full else inf))
+            self._send(self._find_excess(limit if is_full else inf), now)
 
     def close(self, session: int) -> None:
         """Let all nodes drop the results of a session that its client does not use any more."""
@@ -155,13 +166,13 @@ class RetainedResults(Component):
             self._sent_at = -inf
             self._runtime.schedule()
 
-    def _find_excess(self, limit: float) -> list[Command | OpenSession]:
+    def _find_excess(self, limit: float) -> list[Command]:
         """Return acknowledgements for ended clients, and for others until the limit is respected.
 
         The least recently used sessions come first. A session within its share of the limit keeps
         its results: if all sessions were within their shares, the limit would not be exceeded.
         """
-        excess: list[Command | OpenSession] = []
+        excess: list[Command] = []
         size, capacity = self._size, self._runtime.settings.session_limit
         for number, kept in self._sessions.items():
             if number in self._closed or (size > limit and kept.size > limit // capacity):
@@ -191,12 +202,33 @@ class RetainedResults(Component):
     def _changes(self) -> frozenset[str]:
         return changes_of(self._runtime.state.committed_configuration.change.program)
 
-    def _send(self, acknowledgements: list[Command | OpenSession]) -> None:
+    def _send(self, acknowledgements: list[Command], now: float) -> None:
         leader = self._runtime.find_leader()
-        if acknowledgements and leader is not None and PROTOCOL_2 in self._changes:
+        if leader is None or PROTOCOL_2 not in self._changes:
+            return
+        due = [each for each in acknowledgements if not self._may_still_be_applied(each, now)]
+        for each in due:
+            self._sessions[each.session].sent = Sent(each, now, self._runtime.state.log.last_index)
+        if due:
             self._runtime.send_to_member(
-                leader, lambda route: Propose(route, acknowledgements), lambda *_: None
+                leader, lambda route: Propose(route, [*due]), lambda *_: None
             )
+
+    def _may_still_be_applied(self, acknowledgement: Command, now: float) -> bool:
+        """Return whether it was sent recently, or waits behind entries that are not applied yet.
+
+        Further copies would only lengthen the log of a cluster that is already behind.
+        """
+        sent, runtime = self._sessions[acknowledgement.session].sent, self._runtime
+        return (
+            sent is not None
+            and sent.command == acknowledgement
+            and (
+                now < sent.at + RETRY_DELAY
+                or runtime.applier.applied_index
+                < min(sent.last_index, runtime.state.log.last_index)
+            )
+        )
 
 
 def _measure(outcome: Outcome) -> int:
