@@ -101,11 +101,7 @@ def _obstacles(simulation: Simulation) -> list[str]:
 
 def _check_progress(simulation: Simulation, checker: InvariantChecker, cluster_id: str) -> None:
     """Check that a cluster comes to rest (see `REST_TIMEOUT`), serves reads, and lost nothing."""
-
-    def is_at_rest() -> bool:
-        return _why_not_at_rest(simulation, cluster_id) is None
-
-    if not simulation.run_until(is_at_rest, REST_TIMEOUT):
+    if not _comes_to_rest(simulation, cluster_id):
         reason = _why_not_at_rest(simulation, cluster_id)
         return checker.report(
             'a_majority_makes_progress',
@@ -128,6 +124,31 @@ def _check_progress(simulation: Simulation, checker: InvariantChecker, cluster_i
             'removed_node_is_informed', f'were removed, but have not detached: {attached}'
         )
     _check_nothing_lost(checker, members, cluster_id, acknowledged)
+
+
+def _comes_to_rest(simulation: Simulation, cluster_id: str) -> bool:
+    """Wait until a cluster is at rest; return False after a timeout.
+
+    Tiny limits can leave one entry for each write, so that a slow disk needs minutes to catch up.
+    With such limits, the timeout starts again as long as the backlog has shrunk.
+    """
+
+    def is_at_rest() -> bool:
+        return _why_not_at_rest(simulation, cluster_id) is None
+
+    backlog = _count_backlog(simulation, cluster_id)
+    while not simulation.run_until(is_at_rest, REST_TIMEOUT):
+        before, backlog = backlog, _count_backlog(simulation, cluster_id)
+        if not simulation.world.limits or backlog >= before:
+            return False
+    return True
+
+
+def _count_backlog(simulation: Simulation, cluster_id: str) -> int:
+    """Return how much of the longest log the members have not applied, in total."""
+    statuses = [node.status for node in _running_members(simulation, cluster_id)]
+    last_index = max((status.last_index for status in statuses), default=0)
+    return sum(last_index - status.applied_index for status in statuses)
 
 
 def _check_nothing_lost(

@@ -139,6 +139,27 @@ def test_member_that_does_not_catch_up_is_reported(simulation: Ledgers) -> None:
     assert 'the log of' in simulation.broken[0].text
 
 
+@pytest.mark.parametrize(
+    ('is_cut_off', 'broken'), [(False, set()), (True, {'a_majority_makes_progress'})]
+)
+def test_with_tiny_limits_a_member_has_time_as_long_as_it_catches_up(
+    monkeypatch: Patch, is_cut_off: bool, broken: set[str]
+) -> None:
+    """Each of its 30 entries needs a write of 0.3 s, which is longer than the timeout."""
+    monkeypatch.setattr(liveness, 'REST_TIMEOUT', 2.0)
+    with closing(Ledgers(seed=11)) as simulation:
+        simulation.world.limits = {'message_limit': 1, 'in_flight_limit': 1}
+        simulation.start_cluster(THREE)
+        simulation['n3'].disk.write_time = 0.3
+        for _ in range(30):
+            simulation.finish(simulation.submit('n1'))
+        if is_cut_off:
+            simulation.network.cut([('n1', 'n3'), ('n2', 'n3')])
+            monkeypatch.setattr(simulation.network, 'heal', lambda: None)
+        settle(simulation)
+        assert broken_invariants(simulation) == broken
+
+
 def test_member_that_refuses_reads_is_reported(simulation: Ledgers, monkeypatch: Patch) -> None:
     async def refuse(_: Any, **__: Any) -> None:
         raise NoLeader('on purpose')
