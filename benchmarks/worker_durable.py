@@ -47,6 +47,9 @@ async def measure(mode: str, number: int, directory: Path) -> dict:
     figures = await load.run(mode, number, submit)
     for node in nodes:
         await node.ensure_linearizable()
+    async with asyncio.timeout(60):  # a follower may apply entries before it has written them
+        while len({storage.end for storage in storages}) > 1:  # noqa: ASYNC110 - not measured
+            await asyncio.sleep(0.01)
     figures['applied_everywhere'] = applied == [load.WARM_UP + number] * cluster.SIZE
     figures['syncs'] = [
         storage.writes - writes for storage, (writes, _) in zip(storages, counts, strict=True)
