@@ -189,7 +189,8 @@ class Description:
 
 
 def _unwrap(info: Any) -> Any:
-    return info.type if isinstance(info, inspect.Metadata) else info
+    info = info.type if isinstance(info, inspect.Metadata) else info
+    return inspect.AnyType() if class_of(info) is object else info
 
 
 def _order(info: Any) -> str:

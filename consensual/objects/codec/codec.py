@@ -35,7 +35,7 @@ from consensual.objects.codec.comparison import (
 from consensual.objects.codec.exact_types import ExactTypes
 from consensual.objects.codec.inspection import attributes_of, class_of, walk
 from consensual.objects.codec.replicable_types import find_problem, ignores_fields, omits_defaults
-from consensual.objects.codec.restoring import SETS, find_builder, has_hooks
+from consensual.objects.codec.restoring import SETS, find_builder, has_floats, has_hooks
 from consensual.objects.decimal_context import FindContext, run_in
 from consensual.raft import RELEASE
 from consensual.raft.chunks import (
@@ -71,6 +71,7 @@ class Copier(Generic[T]):
     name: what the values are, for error messages.
     level: the depth of nesting, if the values are parts of a large value; see `LEVELS`.
     context: returns the `decimal` context in which hooks run when a value is restored.
+    is_state: the values are attributes, in which an int stays an int in the place of a float.
 
     decode(text): returns a new value, which the hooks of its classes check; see `restoring`. Raises
         `ValueError` if the text does not fit to the type, or has a field that its class does not
@@ -79,12 +80,20 @@ class Copier(Generic[T]):
     is_plain: the encoder's own text is that of `describe`: it has all fields, and no sets.
 
     Several methods take `protocol`, the protocol version of a text. In version 1, a text can lack
-    defaults, and what hooks change in its value counts.
+    defaults, and what hooks change in its value counts. Version 0 is for the initial state of this
+    process: like version 1, but it keeps numbers as version 3 does.
     """
 
     def __init__(
-        self, type_: Any, name: str, level: int = 0, context: FindContext = lambda: None
+        self,
+        type_: Any,
+        name: str,
+        level: int = 0,
+        context: FindContext = lambda: None,
+        *,
+        is_state: bool = False,
     ) -> None:
+        self._is_state = is_state
         self.type = type_
         self.name = name
         self._level = level
@@ -134,7 +143,7 @@ class Copier(Generic[T]):
 
         Raises `ValueError` if the text does not fit to the type. Hooks do not reject it.
         """
-        value = self.restore(text, 1)
+        value = self.restore(text, 0)
         if self._can_lack_defaults:
             fill_in_defaults(value)
         if _encode(value) == text.encode() and not self._omits_defaults:
@@ -144,7 +153,7 @@ class Copier(Generic[T]):
             # With `price: float = 0`, the default becomes 0.0, as if the caller had passed it.
             return self.describe(self.restore(complete)).decode()
         except ValueError:  # a default such as None does not fit to the type, so leave it out
-            if self.describe(self.restore(text, 1)) != complete:
+            if self.describe(self.restore(text, 0)) != complete:
                 raise
             return text
 
@@ -163,10 +172,23 @@ class Copier(Generic[T]):
         Raises `ValueError` if the text does not fit to the type. In protocol version 1, also if it
         has a field that its class does not have: later versions compare the schemas instead.
         """
+        if self._keeps_numbers(protocol):
+            with suppress(Exception):
+                if _encode(found := self._decode(text)) == text:
+                    return found
+            build = find_builder(self.type, protocol, True)
+            kept: T = run_in(self._context(), build, text)
+            if protocol == 0 and self._ignores_fields:
+                self._check_fields(kept, text)
+            return kept
+        protocol = protocol or 1
         if not self.has_hooks:
             return self.decode(text) if protocol == 1 else self._decode(text)
         value: T = run_in(self._context(), partial(self._restore_with_hooks, text), protocol)
         return value
+
+    def _keeps_numbers(self, protocol: int) -> bool:
+        return self._is_state and protocol not in (1, 2) and has_floats(self.type)
 
     def _restore_with_hooks(self, text: str | bytes, protocol: int) -> T:
         with suppress(Exception):  # of a hook; the builder reports the other errors again
@@ -227,7 +249,9 @@ class Copier(Generic[T]):
         types = self._layout.types if self._level < LEVELS else {}
         try:
             return {
-                key: Copier(type_, self.name, self._level + 1, self._context)
+                key: Copier(
+                    type_, self.name, self._level + 1, self._context, is_state=self._is_state
+                )
                 for key, type_ in types.items()
             }
         except TypeError:  # an annotation cannot be evaluated, or it has `Any`
@@ -288,7 +312,11 @@ class Copier(Generic[T]):
         is_complete = protocol > 1
         if is_complete and self._can_lack_defaults:
             fill_in_defaults(value)
-        decode = partial(self.restore, protocol=protocol) if self.has_hooks else self._decode
+        decode = (
+            partial(self.restore, protocol=protocol)
+            if self.has_hooks or self._keeps_numbers(protocol)
+            else self._decode
+        )
         text, copy = self._copy(value, decode)
         check(self.name, value, copy)
         if not (self._has_sets or self._has_raw or (is_complete and self._omits_defaults)):

@@ -34,9 +34,7 @@ _SUBSTITUTES: dict[type, str] = {
 
 def find_problem(info: Any) -> str:
     """Return why values of a type can change on their way through JSON; '' if they cannot."""
-    if isinstance(info, inspect.AnyType):
-        return 'its type is not exact: say what it contains, as in dict[str, int]'
-    if isinstance(info, inspect.CustomType):
+    if isinstance(info, inspect.CustomType) and info.cls is not object:
         substitutes = (text for type_, text in _SUBSTITUTES.items() if issubclass(info.cls, type_))
         return (
             f'JSON cannot represent the type {info.cls.__name__}: '

@@ -109,6 +109,12 @@ def has_hooks(type_: Any) -> bool:
     return any(hooks_of(class_of(info)) for info in walk(_info_of(type_), set()))
 
 
+@_cache_if_hashable
+def has_floats(type_: Any) -> bool:
+    """Return whether a type contains `float`."""
+    return any(isinstance(info, inspect.FloatType) for info in walk(_info_of(type_), set()))
+
+
 def _is_attrs(cls: Any) -> bool:
     return hasattr(cls, '__attrs_attrs__') and not is_dataclass(cls)
 
@@ -131,37 +137,42 @@ def _validate(field: Any, record: Any) -> None:
 
 
 @_cache_if_hashable
-def find_builder(type_: Any, protocol: int) -> Build:
+def find_builder(type_: Any, protocol: int, keeps_numbers: bool = False) -> Build:
     """Return a function that returns the value of a stored JSON text.
 
     That function raises `ValueError` if the text does not fit to the type. It does not check the
     length of a collection with hooks in it, so it cannot validate new values.
 
     protocol: the protocol version under which the text was stored.
+    keeps_numbers: an int in the place of a float stays an int.
     """
     origin, arguments = get_origin(type_), get_args(type_)
     if origin in _QUALIFIERS:
-        return find_builder(arguments[0], protocol)
-    if not has_hooks(type_):
+        return find_builder(arguments[0], protocol, keeps_numbers)
+    if keeps_numbers and type_ in (float, float | None):
+        return msgspec.json.Decoder(type_ | int).decode
+    if not (has_hooks(type_) or (keeps_numbers and has_floats(type_))) or isinstance(
+        _info_of(type_), inspect.FloatType
+    ):
         return msgspec.json.Decoder(type_).decode
     if (inner := _unwrap(type_)) is not None:
-        return find_builder(inner, protocol)
+        return find_builder(inner, protocol, keeps_numbers)
     if origin in (Union, UnionType):
-        return _union_builder(type_, protocol)
+        return _union_builder(type_, protocol, keeps_numbers)
     info = _info_of(type_)
     if isinstance(info, inspect.DictType):
         split = msgspec.json.Decoder(GenericAlias(dict, (arguments[0], Raw))).decode
-        build = find_builder(arguments[1], protocol)
+        build = find_builder(arguments[1], protocol, keeps_numbers)
         return lambda text: {key: build(item) for key, item in split(text).items()}
     if isinstance(info, inspect.TupleType):
-        builders = [find_builder(each, protocol) for each in arguments]
+        builders = [find_builder(each, protocol, keeps_numbers) for each in arguments]
         return lambda text: tuple(
             build(item) for build, item in zip(builders, _split_array(text), strict=True)
         )
     if make := ARRAYS.get(type(info)):
-        build = find_builder(arguments[0], protocol)
+        build = find_builder(arguments[0], protocol, keeps_numbers)
         return lambda text: make(map(build, _split_array(text)))
-    return _RecordBuilder(type_, protocol).build
+    return _RecordBuilder(type_, protocol, keeps_numbers).build
 
 
 def _unwrap(type_: Any) -> Any:
@@ -175,12 +186,12 @@ def _unwrap(type_: Any) -> Any:
     return getattr(type_, '__supertype__', None)  # `NewType`
 
 
-def _union_builder(type_: Any, protocol: int) -> Build:
+def _union_builder(type_: Any, protocol: int, keeps_numbers: bool) -> Build:
     decode = msgspec.json.Decoder(type_).decode
     members = [
-        (_info_of(each), find_builder(each, protocol))
+        (_info_of(each), find_builder(each, protocol, keeps_numbers))
         for each in get_args(type_)
-        if each is not msgspec.UnsetType and has_hooks(each)
+        if each is not msgspec.UnsetType and (has_hooks(each) or has_floats(each))
     ]
 
     def build(text: Text) -> Any:
@@ -225,7 +236,8 @@ class _RecordBuilder:
     3. A field is put back if its JSON text has changed.
     """
 
-    def __init__(self, type_: Any, protocol: int) -> None:
+    def __init__(self, type_: Any, protocol: int, keeps_numbers: bool) -> None:
+        self._keeps_numbers = keeps_numbers
         self._type = type_
         self._protocol = protocol
         info: Any = _info_of(type_)
@@ -248,7 +260,10 @@ class _RecordBuilder:
         for field in getattr(self._class, '__attrs_attrs__', ()):
             if types.get(field.name) is Any and field.type is not None:  # `attr.ib(type=…)`
                 types[field.name] = substitute(field.type, self._type)
-        return {name: find_builder(each, self._protocol) for name, each in types.items()}
+        return {
+            name: find_builder(each, self._protocol, self._keeps_numbers)
+            for name, each in types.items()
+        }
 
     def build(self, text: Text) -> Any:
         """Return the record of a JSON text."""

@@ -87,6 +87,8 @@ class Point(Struct):
         (Tree, Tree('root', [Tree('leaf')])),
         (list[Point], [Point(1.5), Point(1, 2)]),
         (int, 10**18),
+        (dict, {'a': [1, 2.5, None, {'b': True}]}),
+        (list[object], ['a', {}]),
     ],
 )
 def test_copy_is_equal(type_: Any, value: Any) -> None:
@@ -97,12 +99,9 @@ def test_copy_is_equal(type_: Any, value: Any) -> None:
 @pytest.mark.parametrize(
     ('type_', 'message'),
     [
-        (dict, 'say what it contains, as in dict'),
-        (list[Any], 'say what it contains'),
         (dict[int | str, int], 'keys of a dict must have one type'),
         (dict[tuple[int, int], str], 'keys of a dict must have one type'),
         (dict[str, complex], 'JSON cannot represent the type complex'),
-        (object, 'JSON cannot represent the type object'),
         (deque[int], 'type deque: use a list'),
         (defaultdict[str, int], 'type defaultdict: use a dict, and its method `setdefault`'),
         (dict[str, Counter[str]], 'type Counter: use a dict, and its method `get`'),
@@ -182,6 +181,14 @@ def test_state_must_have_exactly_the_annotated_types(type_: Any, value: Any) -> 
     copier: Copier[Any] = Copier(type_, 'the value')
     with pytest.raises(ValueError, match='the value'):
         copier.view(value, Comparison())
+
+
+@pytest.mark.parametrize(('protocol', 'text'), [(0, '0'), (1, '0.0'), (2, '0.0'), (3, '0')])
+def test_int_in_a_float_attribute_is_kept_unless_an_older_node_may_read_it(
+    protocol: int, text: str
+) -> None:
+    copier = Copier[Any](list[Point], 'the points', is_state=True)
+    assert repr(copier.restore(b'[{"x":0}]', protocol)[0].x) == text
 
 
 def test_state_can_have_no_attribute_that_is_not_a_field() -> None:
