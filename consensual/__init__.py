@@ -15,6 +15,7 @@ only those after it; `lint-imports` checks that. Names with an underscore are pr
     storage    where the log is kept: memory and SQLite
     raft       the library: `Node`, its interfaces, the pure core, and the driver that runs it
     _host      everything that touches the host process
+    _parts     the decorated methods and the parts of a class, for nodes and clients
     _compat    lazy imports, and the names of earlier releases
 """
 
@@ -24,22 +25,124 @@ import consensual._host.logs  # noqa: F401 - makes log records safe
 from consensual._compat import load_lazily
 
 if TYPE_CHECKING:
-    from consensual.objects import BlockingCluster, Cluster, command, context, query
+    # Not in `__all__`, because `import *` must work without aiohttp.
+    from consensual.http import BlockingClient as BlockingClient
+    from consensual.http import Client as Client
+    from consensual.objects import BlockingCluster, Cluster, command, context, direct, query
     from consensual.raft import Node
+    from consensual.raft.errors import (
+        AlreadyMember,
+        AttachFailed,
+        CallerError,
+        ClusterError,
+        ClusterForming,
+        ConsensualError,
+        HistoryCompacted,
+        InvalidAddress,
+        InvalidMessage,
+        InvalidParameters,
+        InvariantViolated,
+        LeadershipLost,
+        LockLost,
+        MembershipChangeInProgress,
+        NodeNotEmpty,
+        NodeStopped,
+        NodeUnreachable,
+        NoLeader,
+        NotInUse,
+        NotMember,
+        OutcomeUnknown,
+        Overloaded,
+        ProcessorFailed,
+        ProgramOutdated,
+        ReceiverUnavailable,
+        SessionLost,
+        SnapshotFailed,
+        SnapshotUnsupported,
+        StorageCorrupted,
+        StorageError,
+        StorageFailed,
+        StorageFull,
+        StorageLocked,
+        StorageMismatch,
+        TooLarge,
+        TransferFailed,
+        UnknownAction,
+        UnknownMember,
+        UnknownQuery,
+        WaitingInsideProcessor,
+        WrongLoop,
+    )
     from consensual.tls import TLS
-else:
+
+__version__ = '0.6.0-alpha'
+__all__ = [
+    'TLS',
+    'BlockingCluster',
+    'Cluster',
+    'Node',
+    'command',
+    'context',
+    'direct',
+    'query',
+    # Errors.
+    'AlreadyMember',
+    'AttachFailed',
+    'CallerError',
+    'ClusterError',
+    'ClusterForming',
+    'ConsensualError',
+    'HistoryCompacted',
+    'InvalidAddress',
+    'InvalidMessage',
+    'InvalidParameters',
+    'InvariantViolated',
+    'LeadershipLost',
+    'LockLost',
+    'MembershipChangeInProgress',
+    'NoLeader',
+    'NodeNotEmpty',
+    'NodeStopped',
+    'NodeUnreachable',
+    'NotInUse',
+    'NotMember',
+    'OutcomeUnknown',
+    'Overloaded',
+    'ProcessorFailed',
+    'ProgramOutdated',
+    'ReceiverUnavailable',
+    'SessionLost',
+    'SnapshotFailed',
+    'SnapshotUnsupported',
+    'StorageCorrupted',
+    'StorageError',
+    'StorageFailed',
+    'StorageFull',
+    'StorageLocked',
+    'StorageMismatch',
+    'TooLarge',
+    'TransferFailed',
+    'UnknownAction',
+    'UnknownMember',
+    'UnknownQuery',
+    'WaitingInsideProcessor',
+    'WrongLoop',
+]
+
+if not TYPE_CHECKING:
     __getattr__, __dir__ = load_lazily(
         __name__,
-        {
+        dict.fromkeys(__all__, 'consensual.raft.errors')
+        | {
+            'BlockingClient': 'consensual.http',
             'BlockingCluster': 'consensual.objects.blocking',
+            'Client': 'consensual.http',
             'Cluster': 'consensual.objects.cluster',
             'Node': 'consensual.raft.node',
             'TLS': 'consensual.tls',
             'command': 'consensual.objects.decorators',
             'context': 'consensual.objects.decorators',
+            'direct': 'consensual.objects.decorators',
             'query': 'consensual.objects.decorators',
         },
     )
-
-__version__ = '0.6.0-alpha'
-__all__ = ['TLS', 'BlockingCluster', 'Cluster', 'Node', 'command', 'context', 'query']

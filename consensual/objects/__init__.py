@@ -12,7 +12,7 @@ from consensual._compat import load_lazily
 if TYPE_CHECKING:
     from consensual.objects.blocking import BlockingCluster
     from consensual.objects.cluster import Cluster
-    from consensual.objects.decorators import command, context, query
+    from consensual.objects.decorators import command, context, direct, query
 else:
     __getattr__, __dir__ = load_lazily(
         __name__,
@@ -21,8 +21,9 @@ else:
             'Cluster': 'consensual.objects.cluster',
             'command': 'consensual.objects.decorators',
             'context': 'consensual.objects.decorators',
+            'direct': 'consensual.objects.decorators',
             'query': 'consensual.objects.decorators',
         },
     )
 
-__all__ = ['BlockingCluster', 'Cluster', 'command', 'context', 'query']
+__all__ = ['BlockingCluster', 'Cluster', 'command', 'context', 'direct', 'query']

@@ -24,7 +24,7 @@ from consensual.raft.chunks import (
 from consensual.raft.errors import NotInUse
 from consensual.raft.schema.compatibility import add_commands, commands_of
 from consensual.raft.schema.downgrade import Downgrader, Unused
-from consensual.raft.schema.types import Schema, decode
+from consensual.raft.schema.types import Record, Schema, decode
 
 Downgrade = Callable[[Any], Any]
 
@@ -39,6 +39,11 @@ class ActiveSchema:
 
     def __init__(self, own: str, active: str) -> None:
         self.own, self.active = decode(add_commands(own, active)), decode(active)
+        # An object without attributes may have become a mere holder of parts.
+        self._lacks_root = '' in self.active.state.keys() - self.own.state.keys()
+        if self._lacks_root:
+            state = {'': len(self.own.types), **self.own.state}
+            self.own = Schema(self.own.commands, state, (*self.own.types, Record(())))
         self.missing_commands = sorted(commands_of(active) - commands_of(own))
         self._strict = Downgrader(self.own, self.active, is_strict=True)
         self._lenient = Downgrader(self.own, self.active, is_strict=False)
@@ -93,6 +98,7 @@ class ActiveSchema:
         own, active = self.own.state, self.active.state
         return not active or (
             own.keys() == active.keys()
+            and not self._lacks_root
             and all(
                 record is None or self._lenient.is_same(own[prefix], record)
                 for prefix, record in active.items()
@@ -107,7 +113,8 @@ class ActiveSchema:
         if not self.active.state:  # the active schema does not describe the state
             return state
         return {
-            prefix: self.downgrade_component(prefix, state[prefix]) for prefix in self.active.state
+            prefix: self.downgrade_component(prefix, state.get(prefix, {}))
+            for prefix in self.active.state
         }
 
     def downgrade_component(self, prefix: str, state: Any) -> Any:

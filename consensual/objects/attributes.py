@@ -1,22 +1,30 @@
-"""Reads and replaces the state of one replicated object, for snapshots and upgrades."""
+"""Reads and replaces the state of a replicated object, for snapshots and upgrades.
+
+The state is stored as *components*: one for the attributes of the object itself, and one for each
+of its parts. A part of a part is stored inside of that component, as a dataclass would be.
+"""
 
 from asyncio import sleep
 from collections import deque
-from collections.abc import Generator
+from collections.abc import Callable, Collection, Generator, Iterator, Mapping
 from contextlib import suppress
-from dataclasses import KW_ONLY, InitVar
+from copy import deepcopy
+from dataclasses import KW_ONLY, MISSING, InitVar, field, make_dataclass
+from functools import cached_property, partial
 from itertools import islice
 from typing import Any, ClassVar, get_origin
 
 import msgspec
 
+from consensual._host.scheduling import finish
+from consensual._parts import annotations_of, class_of, find_parts, has_methods, is_model
 from consensual.objects.active_schema import Downgrade
 from consensual.objects.codec.canonical import SCALARS
 from consensual.objects.codec.codec import Comparison, Copier, attributes_of
-from consensual.objects.codec.defaults import default_of_attribute
+from consensual.objects.codec.defaults import Default, default_of, default_of_attribute
 from consensual.objects.codec.inspection import is_cached, set_field
 from consensual.objects.decimal_context import FindContext, run_in
-from consensual.objects.decorators import type_hints
+from consensual.objects.parts import ReplicatedPart
 from consensual.objects.schema import Attribute
 from consensual.raft import SupportsSnapshot
 from consensual.raft.chunks import Batches, Divided, join
@@ -32,62 +40,201 @@ NOT_ATTRIBUTES = type(KW_ONLY), InitVar
 """Types of annotations in a dataclass that belong to no attribute."""
 
 
+RECORD_MARKS = '__dataclass_fields__', '__attrs_attrs__', '__struct_fields__'
+
+HIDDEN = frozenset(
+    {
+        '__orig_class__',
+        '_is_protocol',
+        '_is_runtime_protocol',
+        '__pydantic_fields_set__',
+        '__pydantic_extra__',
+        '__pydantic_private__',
+    }
+)
+"""Attributes that `typing` and Pydantic give to classes and objects."""
+
+
+def divide(state: object, context: FindContext) -> dict[str, 'Attributes']:
+    """Return the components of the state by their prefixes.
+
+    Raises `TypeError` if it cannot be replicated.
+    """
+    if isinstance(state, type) or get_origin(state):
+        raise TypeError(
+            f'the state is the class {class_of(state).__name__}: pass an object of it, as in '
+            f'state={class_of(state).__name__}()'
+        )
+    root, name = ReplicatedPart(state, _type_of_part(state, None)), type(state).__name__
+    is_active = has_methods(type(state))
+    # An attribute such as `best: Account | None` is data, except in a mere holder of parts.
+    parts = _find_parts(root, [state], is_annotated=is_active)
+    if not (parts or is_active or isinstance(state, NoState)):
+        raise TypeError(
+            f'{name} has no commands: decorate the methods that change it with @command'
+        )
+    if parts and is_active and isinstance(state, SupportsSnapshot):
+        raise TypeError(
+            f'{name} has its own snapshot(), so it cannot have the part {min(parts)}: move what '
+            'snapshot() stores into another part'
+        )
+    instances = [part.instance for part in parts.values()]
+    if len({*map(id, instances)}) < len(instances):
+        raise TypeError(f'two attributes of {name} are the same object')
+    known, components = [state, *instances], {}
+    if is_active or not parts or _own_attributes(state).keys() - parts.keys():
+        components[''] = Attributes(root, context, known, others=parts)
+    for key, part in parts.items():
+        made = _default_of_attribute(type(state), key)
+        components[part.prefix] = Attributes(part, context, known, made=made)
+    return components
+
+
+class NoState:
+    """The state of a cluster that is used only for locks and leases."""
+
+
+def _find_parts(
+    holder: ReplicatedPart, known: Collection[object], *, is_annotated: bool
+) -> dict[str, ReplicatedPart]:
+    """Return the parts among the attributes of an object, without those that are `known`."""
+    hints, parts = annotations_of(holder.type, is_strict=False), {}
+    for name, value in _own_attributes(holder.instance).items():
+        hint, cls = hints.get(name), type(value)
+        is_part = cls not in SCALARS and (has_methods(cls) or find_parts(cls))
+        is_exact = class_of(hint) is cls or (hint is None and not holder.path)
+        if is_part and (is_exact or not is_annotated) and all(value is not each for each in known):
+            parts[name] = ReplicatedPart(value, _type_of_part(value, hint), holder, name)
+    return parts
+
+
+def _type_of_part(instance: object, hint: Any) -> Any:
+    """Return the class of an object, with the arguments of its annotation or of `Queue[Mail]()`."""
+    if get_origin(hint) is type(instance):
+        return hint
+    return getattr(instance, '__orig_class__', type(instance))
+
+
+def _own_attributes(instance: object) -> dict[str, Any]:
+    attributes = attributes_of(instance)
+    for hidden in '__pydantic_extra__', '__pydantic_private__':
+        attributes |= attributes.get(hidden) or {}
+    return {name: value for name, value in attributes.items() if name not in HIDDEN}
+
+
 class Attributes:
     """The state of one object: all its attributes, or what its own `snapshot` returns.
 
     The value of a `cached_property` is not state, unless the class annotates its name.
 
+    part: the place of the object.
     context: returns the `decimal` context for the hooks of classes.
+    known: the objects that are parts already. Those that are found in this one are added.
+    others: the attributes that are components of their own.
+    made: the default of the attribute that holds this object, if it is a component.
+    is_own: the object stores itself. By default, if it has `snapshot` and `restore`.
 
     Raises `TypeError` if the attributes cannot be replicated.
     """
 
-    def __init__(self, instance: object, context: FindContext = lambda: None) -> None:
-        self._instance = instance
-        self._context = context
-        self._copiers: dict[str, Copier[Any]] = {}
-        self._class = type(instance).__name__
-        if isinstance(instance, SupportsSnapshot):
+    def __init__(
+        self,
+        part: ReplicatedPart,
+        context: FindContext,
+        known: list[object],
+        *,
+        others: Collection[str] = (),
+        made: Default | None = None,
+        is_own: bool | None = None,
+    ) -> None:
+        instance = part.instance
+        self._part, self._context, self._others, self._made = part, context, others, made
+        self._type: Any = type(instance)
+        self._class = self._type.__name__
+        self._is_own = isinstance(instance, SupportsSnapshot) if is_own is None else is_own
+        self._stored: dict[str, Copier[Any] | Attributes] = {}
+        if self._is_own:
             return
-        self._check_type()
-        hints = type_hints(type(instance), self._class)
+        hints = annotations_of(part.type)
+        self._check_class(hints)
+        nested = _find_parts(part, known, is_annotated=True)
         for name, hint in hints.items():
-            if ClassVar not in (hint, get_origin(hint)) and not isinstance(hint, NOT_ATTRIBUTES):
-                self._copiers[name] = Copier(hint, f'{self._class}.{name}', context=context)
-        for type_ in type(instance).__mro__:
-            for name, value in vars(type_).items():
-                is_data = isinstance(value, CONTAINERS) or type(value) in SCALARS
-                if is_data and name not in hints and not name.isupper() and name[:2] != '__':
-                    raise self._missing_annotation(name, value)  # constants have capital names
+            if name in nested:
+                known.append(nested[name].instance)
+                self._stored[name] = self._nest(nested[name], name, hint, known)
+            elif not (
+                name in others
+                or ClassVar in (hint, get_origin(hint))
+                or isinstance(hint, NOT_ATTRIBUTES)
+            ):
+                self._stored[name] = self._copier(name, hint)
         self._check_names()
         for name, value in self._values().items():
-            try:
-                setattr(instance, name, value)
-            except AttributeError as error:
-                raise TypeError(
-                    f'{self._class}.{name} cannot be set: commands have to change the object, so '
-                    'it cannot be frozen'
-                ) from error
-            self._set(name, value)  # a converter may have changed it
+            self._check_settable(name, value)
 
-    def _check_type(self) -> None:
+    def _copier(self, name: str, hint: Any) -> Copier[Any]:
+        return Copier(hint, f'{self._class}.{name}', context=self._context)
+
+    def _nest(
+        self, part: ReplicatedPart, name: str, hint: Any, known: list[object]
+    ) -> 'Copier[Any] | Attributes':
+        """Return how to store a part of this part.
+
+        In data of earlier releases, it is stored by its fields, as any other record. So a record
+        keeps that form, even if it has its own `snapshot`, or cannot be a part.
+        """
+        instance = part.instance
+        is_record = any(hasattr(instance, each) for each in RECORD_MARKS) or is_model(
+            type(instance)
+        )
+        try:
+            if isinstance(instance, msgspec.Struct) and not _has_plain_fields(instance):
+                return self._copier(name, hint)
+            return Attributes(part, self._context, known, is_own=False if is_record else None)
+        except TypeError as error:
+            if isinstance(instance, SupportsSnapshot):
+                return Attributes(part, self._context, known)
+            with suppress(TypeError):
+                return self._copier(name, hint)
+            raise error from None
+
+    def _check_class(self, hints: Mapping[str, Any]) -> None:
         """Raise `TypeError` for a class whose objects have a state beside their attributes."""
-        if isinstance(self._instance, CONTAINERS):
+        if issubclass(self._type, CONTAINERS):
             raise TypeError(
                 f'{self._class} is itself a container, whose items would not be replicated: put '
                 'them into an attribute'
             )
-        if hasattr(type(self._instance), '__pydantic_fields_set__'):  # a `BaseModel`
+        for type_ in () if is_model(self._type) else self._type.__mro__:  # Pydantic checks this
+            for name, value in vars(type_).items():
+                is_data = isinstance(value, CONTAINERS) or type(value) in SCALARS
+                if (
+                    is_data
+                    and name not in {*hints, *HIDDEN}
+                    and not name.isupper()
+                    and name[:2] != '__'
+                ):
+                    raise self._missing_annotation(name, value)  # constants have capital names
+
+    def _check_settable(self, name: str, value: Any) -> None:
+        try:
+            if not is_model(self._type):
+                setattr(self._instance, name, value)
+            elif self._type.model_config.get('frozen'):
+                raise AttributeError(name)  # noqa: TRY301 - as a frozen dataclass does
+        except AttributeError as error:
             raise TypeError(
-                f'{self._class} is a Pydantic model, whose objects have hidden attributes: make it '
-                'a dataclass. Those of pydantic.dataclasses check their values, too'
-            )
+                f'{self._class}.{name} cannot be set: commands have to change the object, so '
+                'it cannot be frozen'
+            ) from error
+        self._set(name, value)  # a converter may have changed it
 
     def _check_names(self) -> None:
-        for name, value in attributes_of(self._instance).items():
-            if name not in self._copiers and not is_cached(type(self._instance), name):
+        for name, value in _own_attributes(self._instance).items():
+            is_known = name in self._stored or name in self._others
+            if not is_known and not is_cached(self._type, name):
                 raise self._missing_annotation(name, value)
-        for name in self._copiers:
+        for name in self._stored:
             if not hasattr(self._instance, name):
                 raise TypeError(f'{self._class}.{name} has no value: set it in `__init__`')
 
@@ -98,17 +245,67 @@ class Attributes:
         )
 
     @property
+    def _instance(self) -> Any:
+        return self._part.instance
+
+    def walk(self) -> Iterator[ReplicatedPart]:
+        """Yield the part of this object, and then those in it."""
+        yield self._part
+        for stored in self._stored.values():
+            if isinstance(stored, Attributes):
+                yield from stored.walk()
+
+    @property
+    def is_own(self) -> bool:
+        """Whether this object, or a part in it, is stored by its own `snapshot`."""
+        nested = (each for each in self._stored.values() if isinstance(each, Attributes))
+        return self._is_own or any(each.is_own for each in nested)
+
+    @property
     def described(self) -> list[Attribute] | None:
         """The attributes for `schema.describe`; None if the object has its own snapshots."""
-        if isinstance(self._instance, SupportsSnapshot):
+        if self._is_own:
             return None
-        return [
-            (name, copier.type, default_of_attribute(type(self._instance), name))
-            for name, copier in self._copiers.items()
+        return [(name, each.type, self._default(name)) for name, each in self._stored.items()]
+
+    @cached_property
+    def type(self) -> Any:
+        """A type that has the same JSON form and the same defaults as the object."""
+        if (described := self.described) is None:
+            return Any
+        fields = [
+            (name, type_, field(default_factory=_factory_of(default)))
+            for name, type_, default in described
         ]
+        return make_dataclass(self._class, fields, kw_only=True)
+
+    def _as_record(self, instance: Any) -> Any:
+        """Return an object of this class as a value of `type`."""
+        if self._is_own:
+            return instance.snapshot()
+        return self.type(**{name: self._read(instance, name) for name in self._stored})
+
+    def _read(self, instance: Any, name: str) -> Any:
+        stored, value = self._stored[name], getattr(instance, name)
+        return stored._as_record(value) if isinstance(stored, Attributes) else value  # noqa: SLF001
+
+    def _default(self, name: str) -> Default | None:
+        """Return the value that an attribute gets if an upgrade adds it, as its stored type.
+
+        With `default_factory=lambda: Semaphore(5)`, the holder knows better than the class. But in
+        data of earlier releases, which had no generic parts, a default of the class counts.
+        """
+        own, made = _default_of_attribute(self._type, name), self._made
+        if made is not None and (own is None or vars(self._type).get('__parameters__')):
+            default = _observed(lambda: self._read(made.make(), name))
+            return default if own is None or own.is_constant else own
+        stored = self._stored[name]
+        if own is None or not isinstance(stored, Attributes):
+            return own
+        return _observed(lambda: stored._as_record(own.make()))  # noqa: SLF001
 
     def _values(self) -> dict[str, Any]:
-        return {name: getattr(self._instance, name) for name in self._copiers}
+        return {name: getattr(self._instance, name) for name in self._stored}
 
     def view(self, comparison: Comparison, protocol: int = 1) -> Any:
         """Return the state as JSON types. Large values are read lazily; see `raft.chunks`.
@@ -118,15 +315,22 @@ class Attributes:
         Raises `TypeError` or `ValueError` if a copy could behave differently from the state. For a
         large value, the error may come only when that value is read.
         """
-        if isinstance(self._instance, SupportsSnapshot):
+        if type(self._instance) is not self._type:
+            raise ValueError(
+                f'the part {self._part.path} is {self._instance!r:.200}, but a copy would be a '
+                f'{self._class}: replace a part only by an object of the same class'
+            )
+        if self._is_own:
             value = self._instance.snapshot()
             copy = msgspec.json.decode(msgspec.json.encode(value))
             check_round_trip(value, copy, f'{self._class}.snapshot()')
             return copy
         self._check_names()
         return Divided(
-            (name, self._copiers[name].view(value, comparison, protocol))
-            for name, value in self._values().items()
+            (name, stored.view(comparison, protocol))
+            if isinstance(stored, Attributes)
+            else (name, stored.view(getattr(self._instance, name), comparison, protocol))
+            for name, stored in self._stored.items()
         )
 
     def decode(self, state: Any, protocol: int) -> Generator[None, None, Any]:
@@ -135,7 +339,7 @@ class Attributes:
         state: a stored result of `view`; `UNSET` if an upgrade has added the object since then.
         protocol: the protocol version under which it was stored.
         """
-        if isinstance(self._instance, SupportsSnapshot):
+        if self._is_own:
             if state is msgspec.UNSET:
                 raise ValueError(
                     f'the stored data has no state for {self._class}.restore(): remove snapshot() '
@@ -146,30 +350,51 @@ class Attributes:
             state = {}
         elif isinstance(state, Batches):  # an earlier release wrote very many attributes
             state = state.join()
-        if unknown := sorted(state.keys() - self._copiers.keys()):
+        if unknown := sorted(state.keys() - self._stored.keys()):
             raise ValueError(
                 f'the stored state has the attribute {unknown[0]}, which {self._class} does not '
                 'have: keep it in the class, also if it is not used any more'
             )
         values = {}
-        for name, copier in self._copiers.items():
+        for name, stored in self._stored.items():
             value = state.get(name, msgspec.UNSET)
             if value is msgspec.UNSET:
                 text = run_in(self._context(), self._encode_default, name)
-                values[name] = copier.restore(text, protocol)
-            else:
-                values[name] = yield from copier.restore_in_steps(value, protocol)
+                if isinstance(stored, Copier):
+                    values[name] = stored.restore(text, protocol)
+                    continue
+                value = msgspec.json.decode(text)
+            steps = stored.decode if isinstance(stored, Attributes) else stored.restore_in_steps
+            values[name] = yield from steps(value, protocol)
         return values
 
     def _encode_default(self, name: str) -> bytes:
-        return _default_of(type(self._instance), name, self._copiers[name])
+        """Return the default of an attribute as JSON text.
+
+        Raises `ValueError` if there is none, or if it can differ between nodes. The value in the
+        object itself is not used, because each process can pass another one to `__init__`.
+        """
+        default, stored = self._default(name), self._stored[name]
+        copier = stored if isinstance(stored, Copier) else self._copier(name, stored.type)
+        # Make the default twice: one such as `uuid4` gives two different texts.
+        texts = set() if default is None else {copier.encode(default.make()) for _ in range(2)}
+        if len(texts) != 1:
+            raise ValueError(
+                f'{copier.name} is new, so it needs a default in the body of the class. That must '
+                'be the same on all nodes'
+            )
+        return texts.pop()
 
     def complete(self, state: Any) -> Any:
         """Return a state of JSON types with all defaults filled in; see `Copier.complete`."""
+        if self._is_own:
+            return state
         return {
-            name: msgspec.json.decode(copier.complete(msgspec.json.encode(state[name]).decode()))
-            for name, copier in self._copiers.items()
-        } or state  # an object with its own snapshots has no copiers
+            name: stored.complete(state[name])
+            if isinstance(stored, Attributes)
+            else msgspec.json.decode(stored.complete(msgspec.json.encode(state[name]).decode()))
+            for name, stored in self._stored.items()
+        }
 
     async def convert(self, name: str, downgrade: Downgrade | None, protocol: int) -> Any:
         """Return the value that an attribute must have after an upgrade: new fields get defaults.
@@ -181,10 +406,14 @@ class Attributes:
         A large value is converted in slices, so that heartbeats go on. A value that JSON cannot
         represent is returned unchanged; it is in no snapshot either.
         """
-        copier, value = self._copiers[name], getattr(self._instance, name)
+        copier, value = self._stored[name], getattr(self._instance, name)
         if downgrade is None:
             text = run_in(self._context(), self._encode_default, name)
+            if isinstance(copier, Attributes):
+                return finish(copier.decode(msgspec.json.decode(text), protocol))
             return run_in(self._context(), copier.decode, text)
+        if isinstance(copier, Attributes):
+            return await copier._convert_all(downgrade, protocol)  # noqa: SLF001
 
         def convert(chunk: Any) -> Any:
             state = msgspec.json.decode(copier.describe(chunk))
@@ -205,42 +434,93 @@ class Attributes:
             return value
         return converted
 
+    async def _convert_all(self, downgrade: Downgrade, protocol: int) -> dict[str, Any]:
+        """Like `convert`, for all attributes of a part. `downgrade` is that of the whole part."""
+        values = {}
+        for name in self._stored:
+            try:
+                convert = partial(_downgrade_field, downgrade, name)
+                values[name] = await self.convert(name, convert, protocol)
+            except _NewField as error:
+                if error.downgrade is not downgrade:  # not this attribute, but one that holds it
+                    raise
+                values[name] = await self.convert(name, None, protocol)
+        return values
+
     def write(self, values: Any) -> None:
         """Replace the state of the object."""
-        if isinstance(self._instance, SupportsSnapshot):
+        if self._is_own:
             run_in(self._context(), self._instance.restore, values)
             return
         for name, value in values.items():
-            self._set(name, value)
+            if isinstance(stored := self._stored[name], Attributes):
+                stored.write(value)
+            else:
+                self._set(name, value)
         # What a `cached_property` has computed belongs to the state that was replaced.
-        for name in attributes_of(self._instance).keys() - self._copiers.keys():
-            if is_cached(type(self._instance), name):
+        for name in attributes_of(self._instance).keys() - self._stored.keys():
+            if is_cached(self._type, name):
                 del vars(self._instance)[name]
 
     def _set(self, name: str, value: Any) -> None:
         """Set an attribute, also if a validator or converter of the class objects to the value."""
+        instance = self._instance
+        if is_model(self._type) and name in self._type.model_fields:
+            vars(instance)[name] = value
+            instance.model_fields_set.add(name)  # on all nodes, so that it never differs
+            return
         with suppress(Exception):
-            setattr(self._instance, name, value)  # the class may observe its attributes
-            if getattr(self._instance, name) is value:
+            setattr(instance, name, value)  # the class may observe its attributes
+            if getattr(instance, name) is value:
                 return
-        set_field(self._instance, name, value)
+        set_field(instance, name, value)
 
 
-def _default_of(type_: type, name: str, copier: Copier[Any]) -> bytes:
-    """Return the default of an attribute as JSON text.
+class _NewField(Exception):
+    """The downgrade of a record has left out the field."""
 
-    Raises `ValueError` if there is none, or if it can differ between nodes. The value in the object
-    itself is not used, because each process can pass another one to `__init__`.
+    def __init__(self, downgrade: Downgrade) -> None:
+        self.downgrade = downgrade
+
+
+def _downgrade_field(downgrade: Downgrade, name: str, value: Any) -> Any:
+    if not (record := downgrade({name: value})):
+        raise _NewField(downgrade)
+    return record[name]
+
+
+def _has_plain_fields(struct: msgspec.Struct) -> bool:
+    config = struct.__struct_config__
+    is_renamed = struct.__struct_fields__ != struct.__struct_encode_fields__
+    return not (is_renamed or config.array_like or config.omit_defaults or config.tag is not None)
+
+
+def _default_of_attribute(cls: Any, name: str) -> Default | None:
+    if not is_model(cls):
+        return default_of_attribute(cls, name)
+    described = cls.model_fields.get(name) or cls.__private_attributes__[name]
+    if described.default_factory is not None:
+        return default_of(field(default_factory=described.default_factory))
+    is_required = type(described.default).__name__ == 'PydanticUndefinedType'
+    return None if is_required else Default(partial(deepcopy, described.default), is_constant=True)
+
+
+def _observed(make: Callable[[], Any]) -> Default:
+    """Return the default that makes a part. It counts as constant if two calls agree.
+
+    The code of the factory does not show that: the class of a part has methods, and checks.
     """
-    default = default_of_attribute(type_, name)
-    # Make the default twice: one such as `uuid4` gives two different texts.
-    texts = set() if default is None else {copier.encode(default.make()) for _ in range(2)}
-    if len(texts) != 1:
-        raise ValueError(
-            f'{copier.name} is new, so it needs a default in the body of the class. That must be '
-            'the same on all nodes'
-        )
-    return texts.pop()
+    try:
+        return Default(make, is_constant=bool(make() == make()))
+    except Exception:  # noqa: BLE001 - of the user's factory; then it cannot be used anyway
+        return Default(make, is_constant=False)
+
+
+def _factory_of(default: Default | None) -> Any:
+    """Return a `default_factory` from which `default_of` gets an equal default."""
+    if default is None:
+        return MISSING
+    return partial(deepcopy, default.make()) if default.is_constant else default.make
 
 
 def _type_of(value: Any) -> str:

@@ -8,7 +8,8 @@ from yarl import URL
 
 from consensual._host.portal import LoopThread
 from consensual._locks.api import BlockingLocks
-from consensual.objects.cluster import Cluster
+from consensual.http.client.proxy import RemoteObject
+from consensual.objects.cluster import NO_STATE, Cluster
 from consensual.raft.errors import InvalidParameters, NodeStopped
 
 if TYPE_CHECKING:
@@ -30,7 +31,7 @@ class BlockingCluster(BlockingLocks, Generic[S]):
 
     The node runs in a thread of its own, which changes `state`, the replicated object. So do not
     read the attributes of `state` directly. Call a method that is decorated with `@query`: for a
-    method `total`, that is `cluster.run(cluster.state.total())`.
+    method `total`, that is `cluster.object().total()`, or `cluster.run(cluster.state.total())`.
 
     The methods `lock` and `run_exclusively` come from `BlockingLocks`.
     """
@@ -40,7 +41,7 @@ class BlockingCluster(BlockingLocks, Generic[S]):
         url: str | URL,
         *,
         peers: Collection[str | URL],
-        state: S,
+        state: S = NO_STATE,
         data: str | Path | None,
         token: str | None = None,
         tls: 'TLS | None' = None,
@@ -124,6 +125,21 @@ class BlockingCluster(BlockingLocks, Generic[S]):
 
     def __exit__(self, *_: object) -> None:
         self.stop()
+
+    def object(self, type_: Any = None) -> Any:
+        """Return a proxy whose commands and queries block, and return their results.
+
+        type_: the class of the object, as for `BlockingClient.object`. Default: that of `state`.
+
+        Type checkers do not know these methods: for them, the proxy is `Any`. They do know those
+        of `state`; see `run`.
+        """
+
+        def call(*arguments: Any) -> Any:
+            return self._thread.run(self._cluster.call(*arguments))
+
+        own = getattr(self.state, '__orig_class__', type(self.state))
+        return RemoteObject(own if type_ is None else type_, call)
 
     def run(self, call: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine of `state` or of `node`, as in `cluster.run(cluster.state.total())`.

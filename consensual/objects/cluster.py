@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import os
 from asyncio import (
     AbstractEventLoop,
     CancelledError,
@@ -11,6 +12,7 @@ from asyncio import (
 )
 from collections.abc import AsyncIterator, Awaitable, Collection
 from contextlib import asynccontextmanager, suppress
+from numbers import Real
 from pathlib import Path
 from threading import Lock
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
@@ -31,7 +33,7 @@ from consensual.raft.errors import (
 )
 
 if TYPE_CHECKING:
-    from consensual.objects.decorators import Method
+    from consensual.objects.methods import Method
     from consensual.tls import TLS
 
 # The code of a node is imported only when a `Cluster` is created. This halves the time of
@@ -41,6 +43,9 @@ S = TypeVar('S')
 
 EXIT_CHECK_INTERVAL = 0.1
 """Seconds between two checks of whether uvicorn has to exit; see `_until_exit`."""
+
+NO_STATE: Any = None
+"""The default of `state`, with a type that fits to each `Cluster[S]`."""
 
 logger = logging.getLogger('consensual')
 
@@ -59,10 +64,11 @@ class Cluster(Locks, Generic[S]):
         nodes are in this process, for tests.
     peers: the addresses of all processes, including this one.
     state: the object. Its methods that are decorated with `@command` change it on all nodes, and
-        its methods with `@query` read it. Do not change it in any other way. `state` can also be an
-        object whose attributes are such objects.
-    data: the directory for the files of this node. Nodes on the same host can share it. With None,
-        the data is kept in memory only, and is lost if a majority of the nodes stops.
+        its methods with `@query` read it. Do not change it in any other way. Its attributes can be
+        such objects, too: its parts. Leave it out if you need only locks.
+    data: the directory for the files of this node; `~` is the home directory. Nodes on the same
+        host can share it. With None, the data is kept in memory only, and is lost if a majority of
+        the nodes stops.
     token: a secret that all nodes share. It is required if other hosts can reach `url`. It is
         optional for 127.0.0.1.
     tls: the certificate files of this node, for addresses with `https://`. If they include a CA, no
@@ -89,7 +95,7 @@ class Cluster(Locks, Generic[S]):
         url: str | URL,
         *,
         peers: Collection[str | URL],
-        state: S,
+        state: S = NO_STATE,
         data: str | Path | None,
         token: str | None = None,
         tls: 'TLS | None' = None,
@@ -100,15 +106,16 @@ class Cluster(Locks, Generic[S]):
         verify_every: float | None = None,
         may_fork: bool = False,
     ) -> None:
-        from consensual.objects.machine import ObjectMachine  # noqa: PLC0415 - see above
+        from consensual.objects.attributes import NoState  # noqa: PLC0415 - see above
+        from consensual.objects.machine import ObjectMachine  # noqa: PLC0415
         from consensual.objects.preparation import Preparation  # noqa: PLC0415
         from consensual.raft.validation import check_timeout  # noqa: PLC0415
 
         url, addresses = _check_addresses(url, peers)
         self.state = state
-        self._machine = ObjectMachine(state)
+        self._machine = ObjectMachine(NoState() if state is None else state)
         self._timeout = check_timeout(timeout)
-        if verify_every is not None and not verify_every > 0:
+        if verify_every is not None and not (isinstance(verify_every, Real) and verify_every > 0):
             raise InvalidParameters(
                 f'invalid verify_every {verify_every!r}: pass a number of seconds above 0'
             )
@@ -128,7 +135,7 @@ class Cluster(Locks, Generic[S]):
                 url,
                 sender=sender,
                 state_machine=self._machine,
-                storage=None if data is None else _storage(Path(data), url, addresses),
+                storage=None if data is None else _storage(_directory(data), url, addresses),
                 peers=addresses,
                 heartbeat=heartbeat,
                 changes=changes,
@@ -193,8 +200,8 @@ class Cluster(Locks, Generic[S]):
             self._preparation.begin()
             return
         try:
-            for component in self._machine.parts:
-                component.connect(self)
+            for part in self._machine.parts:
+                part.connect(self)
             await _wait_for(self._receiver.start())
             await self.node.start()
             self._verifying = get_running_loop().create_task(
@@ -269,8 +276,8 @@ class Cluster(Locks, Generic[S]):
         try:
             await self.node.stop()
         finally:
-            for component in self._machine.parts:
-                component.disconnect()
+            for part in self._machine.parts:
+                part.disconnect()
             await _wait_for(self._receiver.stop())
             await self._preparation.wait_stopped()
             self._owning_loop = None
@@ -358,6 +365,12 @@ def _check_addresses(url: str | URL, peers: Collection[str | URL]) -> tuple[URL,
                 f'invalid address {address}: port 0 is a different one at each start. Choose one'
             )
     return url, addresses
+
+
+def _directory(data: str | Path) -> Path:
+    """Return `data` with `~` expanded, unless a directory of that very name has data already."""
+    path = Path(data)
+    return path if any(path.glob('*.db')) else Path(os.path.expanduser(path))  # noqa: PTH111 - never raises
 
 
 def _storage(directory: Path, url: URL, peers: Collection[URL]) -> Any:

@@ -1,9 +1,9 @@
 """The state machine of a replicated object.
 
-Decorated methods have `@command` or `@query`, and a component (`ReplicatedPart`) is an object with
-such methods; see `decorators`. The active version (a `Program`) is what all members understand; see
-`raft.core.versions`. To downgrade a value is to leave out what that version lacks; see
-`active_schema`. `consensual N` is how protocol version N is stored.
+Decorated methods have `@command` or `@query`, and a part is an object with such methods; see
+`parts`. The state is stored as components; see `attributes`. The active version (a `Program`) is
+what all members understand; see `raft.core.versions`. To downgrade a value is to leave out what
+that version lacks; see `active_schema`. `consensual N` is how protocol version N is stored.
 """
 
 import logging
@@ -18,8 +18,8 @@ from consensual._host.scheduling import finish
 from consensual.machines import Lock
 from consensual.objects.active_schema import ActiveSchema, Downgrade, find_active_schema
 from consensual.objects.announcements import Programs
-from consensual.objects.attributes import Attributes
-from consensual.objects.codec.codec import Comparison, attributes_of
+from consensual.objects.attributes import Attributes, divide
+from consensual.objects.codec.codec import Comparison
 from consensual.objects.decimal_context import (
     context_of,
     describe_context,
@@ -27,7 +27,8 @@ from consensual.objects.decimal_context import (
     run_in,
     warn_if_different,
 )
-from consensual.objects.decorators import Method, ReplicatedPart, has_methods
+from consensual.objects.methods import Method
+from consensual.objects.parts import ReplicatedPart
 from consensual.objects.schema import describe
 from consensual.raft import CommandHandler, Processor
 from consensual.raft.chunks import Divided, join
@@ -48,13 +49,13 @@ State = dict[str, Any]
 class MethodMachine:
     """A state machine whose commands and queries are the decorated methods of an object.
 
-    state: the object. Either it has decorated methods itself, or its attributes have.
-    parts: the components, which are the objects with decorated methods.
+    state: the object.
+    parts: its parts at any depth, each after its holder. The object itself is the first, unless it
+        has nothing but parts.
     has_initial_state: False while the nodes may still have different states; see `ObjectMachine`.
     """
 
     def __init__(self, state: object) -> None:
-        self.parts = _components_of(state)
         self.has_initial_state = True
         self._active: ActiveSchema | None = None  # None while no version is active
         self._protocol = 1  # the active protocol version
@@ -62,20 +63,15 @@ class MethodMachine:
         self._run_command = isolate(None)
         self.processors: dict[str, Processor] = {}
         self.queries: dict[str, Processor] = {}
-        self._attributes = {
-            component.prefix: Attributes(component.instance, self._context_of_hooks)
-            for component in self.parts
-        }
-        self._owners = {  # the name of each component by its id, for `Comparison`
-            id(component.instance): f'{type(state).__name__}.{component.prefix}'.rstrip('.')
-            for component in self.parts
-        }
-        for component in self.parts:
-            for name, method in component.methods.items():
+        self._initial_problem: ValueError | None = None
+        self._attributes = divide(state, self._context_of_hooks)
+        self.parts = [part for each in self._attributes.values() for part in each.walk()]
+        for part in self.parts:
+            for name, method in part.methods.items():
                 if method.is_command:
-                    self.processors[name] = self._handler(component.instance, method, name)
+                    self.processors[name] = self._handler(part, method, name)
                 else:
-                    self.queries[name] = self._query(component.instance, method)
+                    self.queries[name] = self._query(part, method)
         self._initial = msgspec.json.encode(self._read_initial())
         if len(self._initial) + len(SET_INITIAL_STATE) > SIZE_LIMIT:
             raise ValueError(
@@ -90,9 +86,7 @@ class MethodMachine:
     @cached_property
     def shape(self) -> str:
         """The schema of the commands and the state; see `raft.schema.compatibility`."""
-        methods = {
-            name: each for component in self.parts for name, each in component.methods.items()
-        }
+        methods = {name: each for part in self.parts for name, each in part.methods.items()}
         return describe(
             {name: method for name, method in methods.items() if method.is_command},
             {prefix: attributes.described for prefix, attributes in self._attributes.items()},
@@ -104,6 +98,11 @@ class MethodMachine:
         return MachineHooks(
             shape=self.shape, use=self.use, view=self.view, environment=describe_context
         )
+
+    @property
+    def has_own_snapshots(self) -> bool:
+        """Whether a part is stored by its own `snapshot`."""
+        return any(attributes.is_own for attributes in self._attributes.values())
 
     @property
     def has_active_version(self) -> bool:
@@ -158,8 +157,8 @@ class MethodMachine:
 
     def view(self) -> Any:
         """Return the state; see `MachineHooks.view`."""
-        state = self._view(Comparison(self._owners))
-        return state.get('', state)  # if the object is its only component, omit its prefix ''
+        state = self._view(self._comparison())
+        return state[''] if self._is_single else state
 
     def restore(self, value: Any) -> None:
         """Replace the state by that of a snapshot."""
@@ -168,7 +167,12 @@ class MethodMachine:
 
     def restore_in_steps(self, value: Any) -> Generator[None, None, None]:
         """Replace the state; see `MachineHooks.view`."""
-        _write((yield from self._decode(value if self.parts[0].prefix else {'': value})))
+        self._write_all((yield from self._decode({'': value} if self._is_single else value)))
+
+    @property
+    def _is_single(self) -> bool:
+        """Whether the object is the only component. Then a snapshot omits its prefix ''."""
+        return [*self._attributes] == ['']
 
     def reset(self) -> None:
         """Return to the initial state. No version is active then."""
@@ -180,9 +184,9 @@ class MethodMachine:
         self._initial = msgspec.json.encode(initial)
         self.reset()
 
-    def _handler(self, instance: object, method: Method, name: str) -> CommandHandler:
+    def _handler(self, part: ReplicatedPart, method: Method, name: str) -> CommandHandler:
         """Return the handler of a command."""
-        run, packer = method.bind(instance), method.packer
+        run, packer = method.bind(part.root, part.path), method.packer
 
         def apply(packed: Any) -> Any:
             if not self.has_initial_state:
@@ -228,9 +232,10 @@ class MethodMachine:
     def _check(self, command: str) -> None:
         """Raise an error if a command must not enter the log."""
 
-    def _query(self, instance: object, method: Method) -> Processor:
+    def _query(self, part: ReplicatedPart, method: Method) -> Processor:
         """Return a function that runs a query with its arguments: a record, or a dict."""
-        run, decode = method.bind(instance), self._with_hooks(method, method.packer.decode)
+        run = method.bind(part.root, part.path)
+        decode = self._with_hooks(method, method.packer.decode)
 
         def handle(arguments: Any) -> Any:
             if type(arguments) is not method.packer.type:  # from `Client`, REST or `Node.query`
@@ -248,14 +253,32 @@ class MethodMachine:
     def _read_initial(self) -> State:
         """Return the state. Raises `ValueError` if a copy could behave differently."""
         try:
-            return self._view(Comparison(self._owners)).join()
+            return self._view(self._comparison()).join()
         except ValueError as error:
             # Applications of protocol version 1 may start with a component, or a frozen record
             # without `==`, in two places. The nodes do not differ by that, because all of them
             # start with a copy.
             state = self._view(Comparison(shares_frozen=True)).join()
+            self._initial_problem = error
             logger.warning('the object starts with a copy of its initial state: %s', error)
             return state
+
+    def _comparison(self) -> Comparison:
+        """Return a comparison that knows the parts. Raises `ValueError` if two are one object."""
+        owners: dict[int, str] = {}
+        for part in self.parts:
+            name = f'{type(part.root).__name__}.{part.path}'.rstrip('.')
+            if (first := owners.setdefault(id(part.instance), name)) != name:
+                raise ValueError(
+                    f'{first} and {name} are the same object. In a copy, they would be two: give '
+                    'each part an object of its own'
+                )
+        return Comparison(owners)
+
+    def check_initial_state(self) -> None:
+        """Raise `ValueError` for an initial state about which `__init__` only warns."""
+        if self._initial_problem is not None:
+            raise self._initial_problem
 
     def _view(self, comparison: Comparison) -> Divided:
         """Return the state. Raises `ValueError` if a copy could behave differently."""
@@ -267,7 +290,7 @@ class MethodMachine:
         if schema is None or schema.has_whole_state:
             return state
         return Divided(
-            (name, schema.downgrade_view(name, state[name])) for name in schema.active.state
+            (name, schema.downgrade_view(name, state.get(name, {}))) for name in schema.active.state
         )
 
     def _decode(self, state: Mapping[str, Any]) -> Generator[None, None, 'Changes']:
@@ -275,7 +298,9 @@ class MethodMachine:
 
         Raises `ValueError` if the state does not fit to this node's classes.
         """
-        if unknown := sorted(state.keys() - self._attributes.keys()):
+        # An object without attributes may have become a mere holder of parts.
+        stored = {prefix for prefix, value in state.items() if prefix or value != {}}
+        if unknown := sorted(stored - self._attributes.keys()):
             raise ValueError(f'the stored state has {unknown}, which this version does not have')
         changes = []
         for prefix, attributes in self._attributes.items():
@@ -284,7 +309,12 @@ class MethodMachine:
         return changes
 
     def _replace(self, state: State) -> None:
-        _write(finish(self._decode(state)))
+        self._write_all(finish(self._decode(state)))
+
+    def _write_all(self, changes: 'Changes') -> None:
+        for part in self.parts:
+            part.put_back()
+        _write(changes)
 
 
 class ObjectMachine(MethodMachine):
@@ -329,12 +359,12 @@ class ObjectMachine(MethodMachine):
     def view(self) -> Any:
         """Return the state; see `MachineHooks.view`."""
         services = {name: service.snapshot() for name, service in self._services.items()}
-        parts = self._view(Comparison(self._owners))
+        parts = self._view(self._comparison())
         return Divided(has_initial_state=self.has_initial_state, parts=parts, **services)
 
     def restore_in_steps(self, value: Any) -> Generator[None, None, None]:
         """Replace the state; see `MachineHooks.view`."""
-        _write((yield from self._decode(value['parts'])))
+        self._write_all((yield from self._decode(value['parts'])))
         for name, service in self._services.items():
             service.restore(join(value[name]))
         self.has_initial_state = value['has_initial_state']
@@ -357,7 +387,7 @@ class ObjectMachine(MethodMachine):
             if self.has_initial_state:
                 return
             try:
-                _write(changes)
+                self._write_all(changes)
             except Exception as error:
                 raise InvariantViolated(f'the initial state cannot be set: {error!r}') from error
             self.has_initial_state = True
@@ -389,29 +419,3 @@ Changes = list[tuple['Attributes', Any]]
 def _write(changes: Changes) -> None:
     for attributes, values in changes:
         attributes.write(values)
-
-
-def _components_of(state: object) -> list[ReplicatedPart]:
-    attributes = attributes_of(state)
-    decorated = [name for name, value in attributes.items() if has_methods(value)]
-    if has_methods(state):
-        if decorated:
-            raise TypeError(
-                f'{type(state).__name__} has decorated methods, and so has its attribute '
-                f'{decorated[0]}: decorate methods in only one of the two'
-            )
-        return [ReplicatedPart(state, '')]
-    if not decorated:
-        raise TypeError(
-            f'{type(state).__name__} has no commands: decorate the methods that change it with '
-            '@command'
-        )
-    if len(decorated) < len(attributes):
-        other = next(name for name in attributes if name not in decorated)
-        raise TypeError(
-            f'{type(state).__name__}.{other} has no decorated methods, so it would not be '
-            'replicated: move it into an object that has'
-        )
-    if len({id(attributes[name]) for name in decorated}) < len(decorated):
-        raise TypeError(f'two attributes of {type(state).__name__} are the same object')
-    return [ReplicatedPart(attributes[name], f'{name}.') for name in decorated]

@@ -19,7 +19,7 @@ from msgspec import inspect
 from consensual.objects.codec.canonical import copy_default, describe_state, fill_in_defaults
 from consensual.objects.codec.defaults import Default, default_of
 from consensual.objects.codec.inspection import LIMITS, annotation_of, class_of
-from consensual.objects.decorators import Method
+from consensual.objects.methods import Method
 from consensual.raft.schema.downgrade import encode_sorted
 from consensual.raft.schema.types import (
     ANY,

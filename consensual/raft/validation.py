@@ -42,12 +42,9 @@ def settings_of(
 
     Raises `InvalidParameters`.
     """
+    check_timeout(heartbeat, 'heartbeat')
     timeout = 5 * heartbeat if election_timeout is None else election_timeout
-    if not 0 < heartbeat < inf:
-        raise InvalidParameters(
-            f'invalid heartbeat {heartbeat}: pass a finite number above 0, in seconds'
-        )
-    if not 2 * heartbeat <= timeout < inf:
+    if not 2 * heartbeat <= check_timeout(timeout, 'election_timeout'):
         raise InvalidParameters(
             f'invalid election_timeout {timeout}: pass a finite number of seconds, at least two '
             f'heartbeats ({2 * heartbeat:g} s)'
@@ -98,16 +95,17 @@ def check_storage(storage: Storage) -> Storage:
     return storage
 
 
-def check_timeout(timeout: float) -> float:
+def check_timeout(timeout: float, name: str = 'timeout') -> float:
     """Return the timeout, in seconds, if it is finite and above 0.
 
     Raises `InvalidParameters` otherwise.
     """
-    if not 0 < timeout < inf:
-        raise InvalidParameters(
-            f'invalid timeout {timeout!r}: pass a finite number above 0, in seconds'
-        )
-    return timeout
+    try:
+        if 0 < timeout < inf:
+            return timeout
+    except TypeError:  # such as a number from an environment variable
+        pass
+    raise InvalidParameters(f'invalid {name} {timeout!r}: pass a finite number above 0, in seconds')
 
 
 def id_of(url: URL) -> str:

@@ -56,6 +56,9 @@ from consensual.raft.core.state import Discovery, State
 from consensual.raft.core.versions import Program, smallest
 from consensual.raft.errors import NotMember
 
+PATIENCE = 4
+"""Rounds of discovery for which an obstacle must stay before a further warning names it."""
+
 
 def reject_while_forming(state: State, request: Request) -> Refused | None:
     """Return the rejection of a command or a read that a cluster does not accept yet, or None."""
@@ -78,19 +81,33 @@ def is_discovering(state: State) -> bool:
     return mark is not None and not mark.is_founded
 
 
+def _report_obstacles(state: State, found: list[str]) -> None:
+    """Keep the obstacles that a round has shown, and warn if there is a new one.
+
+    A healthy start gives one warning at most, which names the nodes that are not running yet. Its
+    later steps are obstacles, too, so those count only if they stay.
+    """
+    discovery = state.discovery
+    discovery.stalled = discovery.stalled + 1 if found == state.obstacles else 0
+    state.obstacles = found
+    is_first = not (discovery.reported or state.is_attached)
+    if not discovery.reported.issuperset(found) and (is_first or discovery.stalled >= PATIENCE):
+        discovery.reported = frozenset(found)
+        state.warn(f'{state.id} waits for the other nodes: {"; ".join(found)}')
+
+
 def start_discovery_round(state: State) -> None:
     """End a round of Discover requests and start the next one. Called every election timeout."""
     if state.discovery.round:
-        # Keep the obstacles that the round has shown, and warn if they have changed.
         found = _obstacles_of_cluster(state) if state.is_attached else _obstacles_of_round(state)
-        if found and found != state.obstacles:
-            state.warn(f'{state.id} waits for the other nodes: {"; ".join(found)}')
-        state.obstacles = found
+        _report_obstacles(state, found)
         if not state.is_attached and len(state.discovery.replies) < len(_others(state)):
             # Not all nodes replied. That is enough to join a cluster, but not to bootstrap one.
             _bootstrap_or_join(state)
     last = state.discovery
-    state.discovery = Discovery(last.round + 1, refusal=last.refusal)
+    state.discovery = Discovery(
+        last.round + 1, refusal=last.refusal, reported=last.reported, stalled=last.stalled
+    )
     if state.is_attached:  # only `_obstacles_of_cluster` uses the replies
         state.discovery.replies = last.replies
     state.discovery_deadline = state.now + state.settings.election_timeout
@@ -377,8 +394,9 @@ def reason_for_silence(state: State, node_id: NodeId) -> str:
 
 
 def _obstacles_of_cluster(state: State) -> list[str]:
-    if missing := state.latest_configuration.change.peers_to_join:
-        return [_obstacle_of_missing(state, address) for address in missing.values()]
+    missing = state.latest_configuration.change.peers_to_join.values()
+    if others := [address for address in missing if address.id != state.id]:
+        return [_obstacle_of_missing(state, address) for address in others]
     if isinstance(state.role, Leader) and (behind := _voters_behind(state, state.role)):
         return [f'{node_id} has not stored the latest configuration yet' for node_id in behind]
     text = 'not all nodes have stored the latest configuration yet'

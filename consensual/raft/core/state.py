@@ -94,6 +94,8 @@ class Discovery(Struct):
     wrong_ids: `{'b': 'c'}` means that a node with the id c replied at the URL of b.
     lost: the incarnations of members that do not exist any more, or have joined another cluster.
     refusal: why the request to join was rejected, if an operator has detached this node; else ''.
+    reported: the obstacles in the latest warning.
+    stalled: the number of rounds since the obstacles have changed.
     """
 
     round: int = 0
@@ -102,6 +104,8 @@ class Discovery(Struct):
     wrong_ids: dict[NodeId, NodeId] = field(default_factory=dict)
     lost: set[Incarnation] = field(default_factory=set)
     refusal: str = ''
+    reported: frozenset[str] = frozenset()
+    stalled: int = 0
 
 
 class ConfigurationEntry(Struct, frozen=True):

@@ -168,7 +168,9 @@ class Comparison:
         for prefix in sorted(old.state.keys() | new.state.keys()) if old.state else ():
             where = Location('attribute', path=(prefix[:-1],) if prefix else ())  # without the dot
             if prefix not in new.state:
-                yield str(where)
+                before = old.state[prefix]  # an object without attributes may give way to parts
+                is_empty = not prefix and before is not None and old.types[before] == Record(())
+                yield '' if is_empty and new.state else str(where)
             elif prefix not in old.state:
                 if new.state[prefix] is None:
                     yield f'data without {where} (it cannot have its own snapshot() and restore())'

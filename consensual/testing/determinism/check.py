@@ -7,12 +7,9 @@ from inspect import iscoroutine
 from operator import attrgetter
 from typing import Any, TypeVar
 
-from consensual.objects.attributes import Attributes
-from consensual.objects.codec.codec import Comparison, attributes_of
-from consensual.objects.decorators import Method, has_methods
 from consensual.objects.machine import MethodMachine
-from consensual.raft import RELEASE, Context
-from consensual.raft.chunks import join
+from consensual.objects.methods import Method
+from consensual.raft import Context
 from consensual.testing.determinism import definitions
 from consensual.testing.determinism.comparison import find_difference
 from consensual.testing.determinism.process import Call, Request, apply
@@ -48,8 +45,8 @@ def check_commands(
     if definitions.is_other_process:
         raise definitions.ReachedCheckError
     made = make_object()
-    _check_parts(made)
     machine = object_machine(made)
+    machine.check_initial_state()  # a `Cluster` only warns, so no later call would show it
     initial = machine.initial
     caller = _Caller(machine)
     for part in machine.parts:
@@ -67,18 +64,6 @@ def check_commands(
     difference = find_difference(Request(definitions.dumps(make), initial, twice))
     if difference is not None:
         raise CopiesDiffer(difference)
-
-
-def _check_parts(instance: object) -> None:
-    """Raise `ValueError` if a part of the object is in another part, too.
-
-    A `Cluster` only warns, and starts with two separate objects. So no later call would show it.
-    """
-    parts = {name: part for name, part in attributes_of(instance).items() if has_methods(part)}
-    owners = {id(part): f'{type(instance).__name__}.{name}' for name, part in parts.items()}
-    comparison = Comparison(owners)
-    for part in parts.values():
-        join(Attributes(part).view(comparison, RELEASE))
 
 
 def _context_of(index: int) -> Context:
@@ -107,7 +92,7 @@ def _make(made: Any, call: Sequence[Any] | Callable[[Any], Any]) -> None:
 
 
 class _Caller:
-    """Records the calls of commands and queries for the other processes; see `decorators.Caller`.
+    """Records the calls of commands and queries for the other processes; see `parts.Caller`.
 
     It also applies them in this process, so that debuggers and coverage tools see the methods run.
     """

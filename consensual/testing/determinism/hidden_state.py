@@ -18,7 +18,7 @@ from types import CodeType, FunctionType, ModuleType
 from typing import Any
 from uuid import UUID
 
-from consensual.http.client.proxy import MARK
+from consensual._parts import MARK
 from consensual.testing.determinism.definitions import is_library
 
 CONTAINERS = dict, list, set, deque, bytearray

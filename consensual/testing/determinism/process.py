@@ -21,6 +21,7 @@ from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 
+from consensual.objects.decorators import ALL_PROTOCOLS
 from consensual.objects.machine import MethodMachine
 from consensual.raft import Context, Entry, SupportsSnapshot
 from consensual.raft.handlers import HandlerCall, current_handler, handler_of
@@ -254,6 +255,7 @@ async def apply(machine: Any, call: Call) -> tuple[Any, bool]:
     running = HandlerCall()  # for `consensual.context`
     running.is_active, running.index = True, call.context.index
     running.entry = Entry(call.context.term, call.context.time, NoOp())
+    running.changes = ALL_PROTOCOLS
     token = current_handler.set(running)
     try:
         keywords = {'context': call.context} if handler.takes_context else {}
@@ -279,7 +281,7 @@ def _effect_of(machine: Any, outcome: Any, state: Any, *, has_raised: bool) -> b
     The order of a dict counts in the attributes of an object, where later commands see it. It does
     not count in what the user's own `snapshot` returns, as in the comparison of real nodes.
     """
-    is_own = any(isinstance(each, SupportsSnapshot) for each in _parts_of(machine) or [machine])
+    is_own = not isinstance(machine, MethodMachine) or machine.has_own_snapshots
     text = msgspec.json.encode(state, order='deterministic' if is_own else None)
     return msgspec.json.encode([outcome, has_raised]) + text
 

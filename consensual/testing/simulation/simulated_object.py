@@ -12,10 +12,11 @@ from weakref import WeakKeyDictionary
 import msgspec
 
 from consensual._locks.leases import PREFIX
+from consensual._parts import has_methods
 from consensual.machines import Lock
 from consensual.objects.decimal_context import describe_context
-from consensual.objects.decorators import Method, has_methods
 from consensual.objects.machine import MethodMachine
+from consensual.objects.methods import Method
 from consensual.raft.chunks import Divided
 from consensual.raft.handlers import handler_of
 from consensual.raft.records import Program
@@ -34,7 +35,7 @@ def is_replicated_object(made: object) -> bool:
     True for an object with decorated methods, and for anything else that is not a state machine or
     a dict of handlers. If the decorators were forgotten, `SimulatedObject` raises a clear error.
     """
-    return has_methods(made) or not (isinstance(made, Mapping) or hasattr(made, 'processors'))
+    return has_methods(type(made)) or not (isinstance(made, Mapping) or hasattr(made, 'processors'))
 
 
 def plain_machine(made: Any, initial_state: Any) -> Any:
@@ -116,7 +117,7 @@ class SimulatedObject(MethodMachine):
     def call(self, action: str, method: Method, packed: Any) -> Coroutine[Any, Any, Any]:
         """Run a decorated method through the node, and record it in the simulation's history.
 
-        See `objects.decorators.Caller` for the parameters.
+        See `objects.parts.Caller` for the parameters.
         """
         coroutine = self._call(action, method, packed)
         # `SimulatedNode.call` shows the name in messages.

@@ -1,6 +1,7 @@
 """`Cluster`: an object that several nodes have in common."""
 
 import asyncio
+import re
 from collections.abc import Coroutine
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
@@ -344,3 +345,23 @@ async def test_invalid_addresses_are_refused(url: str, peers: Any, message: str)
 async def test_invalid_interval_is_refused(kind: Any, name: str, seconds: float) -> None:
     with pytest.raises(InvalidParameters, match=f'invalid {name} {seconds}'):
         kind(PEERS[0], peers=PEERS[:1], state=Stock(), data=None, **{name: seconds})
+
+
+@pytest.mark.asyncio
+@pytest.mark.looptime
+@pytest.mark.parametrize('order', ['abc', 'cba', 'bca'])
+async def test_healthy_first_start_warns_once_of_each_node_that_waits(
+    order: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    nodes = [Cluster(f'memory://{name}', peers=PEERS, data=None) for name in order]
+    for node in nodes:
+        await asyncio.sleep(7)
+        await node.start()
+    for node in nodes:
+        await node.ready()
+    await asyncio.sleep(7)
+    for node in nodes:
+        await node.stop()
+    warnings = [each.getMessage() for each in caplog.records if each.levelname == 'WARNING']
+    waiting = [re.findall(r'(\w) (?:waits for|does not reply)', text) for text in warnings]
+    assert waiting == [[order[0], *sorted(order[1:])], [*order[1:]]], warnings

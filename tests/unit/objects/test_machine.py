@@ -162,15 +162,6 @@ def test_attributes_must_be_separate_replicated_objects() -> None:
     stock = Stock()
     with pytest.raises(TypeError, match='two attributes of Shelf are the same object'):
         ObjectMachine(Shelf(stock, stock))
-    with pytest.raises(
-        TypeError, match=r'Shelf.second has no decorated methods, so it would not be'
-    ):
-        ObjectMachine(Shelf(stock, [1]))
-    stock.shelf = Stock()  # type: ignore[attr-defined]
-    with pytest.raises(
-        TypeError, match='Stock has decorated methods, and so has its attribute shelf'
-    ):
-        ObjectMachine(stock)
 
 
 def test_invalid_initial_state_is_refused() -> None:

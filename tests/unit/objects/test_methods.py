@@ -3,7 +3,7 @@
 import pytest
 
 from consensual.objects import command
-from consensual.objects.decorators import Method
+from consensual.objects.methods import Method
 from consensual.raft.errors import ProcessorFailed, WaitingInsideProcessor
 from tests.support.marks import in_virtual_time
 from tests.unit.objects.clusters import one_node

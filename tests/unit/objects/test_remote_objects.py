@@ -78,9 +78,9 @@ async def test_wrong_calls_are_refused_by_the_client() -> None:
     with pytest.raises(TypeError, match=r"Stock\.take\(\): Missing required argument 'item'"):
         stock.take()
     for name in ('items', 'total', 'missing'):
-        with pytest.raises(AttributeError, match=rf'Stock\.{name} is not available on a client'):
+        with pytest.raises(AttributeError, match=rf'Stock\.{name} is not available on a proxy'):
             getattr(stock, name)
-    with pytest.raises(AttributeError, match=r'Stock\.items is not available on a client'):
+    with pytest.raises(AttributeError, match=r'Stock\.items is not available on a proxy'):
         stock.items = {}
     for type_ in (int, Stock()):
         with pytest.raises(TypeError, match='has no commands: pass the class'):

@@ -1,0 +1,129 @@
+"""Reads the class of a replicated object: its decorated methods, its parts, and their types.
+
+A *decorated* method has a decorator of `consensual.objects`. A *part* is an attribute whose class
+has such methods, or has parts itself. Nodes and clients both need this, so it imports neither.
+
+`type_` is a class, or a generic class with its arguments, such as `Queue[Mail]`.
+"""
+
+from collections.abc import Mapping
+from inspect import get_annotations, getattr_static
+from typing import Any, TypeVar, get_args, get_origin, get_type_hints
+
+MARK = '_consensual_method'
+"""The name of the attribute in which a decorated function keeps its description."""
+
+TypeArguments = Mapping[Any, Any]
+"""The type for each `TypeVar`."""
+
+
+def class_of(type_: Any) -> Any:
+    """Return the class of a type, without its arguments."""
+    return get_origin(type_) or type_
+
+
+def find_method(type_: Any, name: str) -> Any:
+    """Return the description of a decorated method, with the arguments of the type; or None."""
+    cls = class_of(type_)
+    method = getattr(getattr_static(cls, name, None), MARK, None)
+    if method is None:
+        return None
+    owner = next(each for each in cls.__mro__ if name in vars(each))
+    return method.with_types(arguments_for(owner, type_))
+
+
+def has_methods(cls: type) -> bool:
+    """Return whether a class has a decorated method."""
+    return any(hasattr(value, MARK) for each in cls.__mro__ for value in vars(each).values())
+
+
+def find_parts(type_: Any, holders: tuple[type, ...] = ()) -> dict[str, Any]:
+    """Return the types of the annotated parts, by name.
+
+    holders: the classes that contain this one, to end the recursion.
+    """
+    holders = *holders, class_of(type_)
+    return {
+        name: hint
+        for name, hint in annotations_of(type_, is_strict=False).items()
+        if isinstance(cls := class_of(hint), type)
+        and cls not in holders
+        and (has_methods(cls) or find_parts(hint, holders))
+    }
+
+
+def annotations_of(type_: Any, *, is_strict: bool = True) -> dict[str, Any]:
+    """Return the annotations of the attributes, with the arguments of the type filled in.
+
+    is_strict: raise `TypeError` if an annotation is not defined, and do not return none.
+    """
+    cls = class_of(type_)
+    if is_model(cls):  # Pydantic has evaluated them. Those of its own base class are for mypy only.
+        hints = {name: field.annotation for name, field in cls.model_fields.items()}
+        for base in reversed(cls.__mro__):
+            if private := get_annotations(base).keys() & cls.__private_attributes__.keys():
+                evaluated = get_annotations(base, eval_str=True)
+                hints |= {name: evaluated[name] for name in sorted(private)}
+        return hints
+    try:
+        hints = type_hints(cls, cls.__name__)
+    except TypeError:
+        if is_strict:
+            raise
+        return {}
+    for base in reversed(cls.__mro__):
+        if arguments := arguments_for(base, type_):
+            own = get_annotations(base).keys() - _redefined(cls, base)
+            hints |= {name: substitute(hints[name], arguments) for name in own}
+    return hints
+
+
+def _redefined(cls: type, base: type) -> set[str]:
+    return {
+        name for each in cls.__mro__[: cls.__mro__.index(base)] for name in get_annotations(each)
+    }
+
+
+def is_model(cls: type) -> bool:
+    """Return whether a class is a Pydantic model."""
+    return hasattr(cls, '__pydantic_fields_set__')
+
+
+def type_hints(annotated: Any, name: str) -> dict[str, Any]:
+    """Return the annotations of a function or class. Raises `TypeError` if they are not defined.
+
+    name: the name of the function or class, for the error message.
+    """
+    try:
+        return get_type_hints(annotated, include_extras=True)
+    except NameError as error:
+        raise TypeError(
+            f'an annotation of {name} is not defined: {error}; define or import it at the top of '
+            'the file, and not only for type checkers'
+        ) from error
+
+
+def arguments_for(owner: type, type_: Any) -> TypeArguments:
+    """Return the types that `type_` gives to the variables of its class, or of a base class."""
+    cls = class_of(type_)
+    arguments = dict(zip(getattr(cls, '__parameters__', ()), get_args(type_), strict=False))
+    model = getattr(cls, '__pydantic_generic_metadata__', {})  # there, `Box[int]` is a subclass
+    if model.get('origin') is owner:
+        return dict(zip(vars(owner)['__parameters__'], model['args'], strict=False))
+    if cls is owner:
+        return arguments
+    for base in vars(cls).get('__orig_bases__', cls.__bases__):
+        if owner in getattr(class_of(base), '__mro__', ()):
+            found = arguments_for(owner, base)
+            return {variable: substitute(each, arguments) for variable, each in found.items()}
+    return {}
+
+
+def substitute(annotation: Any, arguments: TypeArguments) -> Any:
+    """Return an annotation with types in place of its type variables."""
+    if isinstance(annotation, TypeVar):
+        return arguments.get(annotation, annotation)
+    variables = getattr(annotation, '__parameters__', ()) if get_origin(annotation) else ()
+    if not any(each in arguments for each in variables):
+        return annotation
+    return annotation[tuple(arguments.get(each, each) for each in variables)]

@@ -1,0 +1,198 @@
+"""`Method`: copies the arguments and the result of a decorated method, by their annotations."""
+
+import inspect
+from collections.abc import Callable, Mapping
+from copy import copy, deepcopy
+from functools import cached_property, partial
+from operator import attrgetter
+from typing import Any
+
+import msgspec
+from msgspec.structs import astuple
+
+from consensual._parts import TypeArguments, substitute, type_hints
+from consensual.objects.codec.canonical import SCALARS
+from consensual.objects.codec.codec import Copier
+from consensual.raft.errors import InvalidParameters
+from consensual.raft.parameters import CheckedText
+
+_NOT_AWAITED = frozenset(
+    f'__{name}__'
+    for name in (
+        *('init', 'post_init', 'del', 'setattr', 'delattr', 'setitem', 'delitem', 'enter', 'exit'),
+        *('len', 'bool', 'contains', 'iter', 'hash', 'repr', 'str', 'int', 'float', 'index'),
+        *('iadd', 'isub', 'imul', 'itruediv', 'ifloordiv', 'iand', 'ior', 'ixor'),
+    )
+)
+"""The special methods whose result Python drops or uses itself, so that nobody can await it."""
+
+
+class Method:
+    """A method with the decorator `command` or `query`.
+
+    function: the original function, without the decorator.
+    """
+
+    def __init__(self, function: Callable[..., Any], *, is_command: bool) -> None:
+        if not inspect.isfunction(function):
+            raise TypeError(
+                f'{function!r} is not an ordinary method: remove other decorators, such as '
+                '@staticmethod and @property'
+            )
+        self.function = function
+        self.is_command = is_command
+        self.name = function.__qualname__.rpartition('<locals>.')[2]
+        if inspect.iscoroutinefunction(function):
+            raise TypeError(
+                f'{self.name} must be an ordinary function: remove `async`. It is awaited all the '
+                'same, because the call goes through the cluster'
+            )
+        if function.__name__ in _NOT_AWAITED:
+            raise TypeError(
+                f'{self.name} cannot be a command or query: Python calls it without `await`, so it '
+                'would do nothing. Give it an ordinary name, such as `set`'
+            )
+        self._types: TypeArguments = {}
+        self._variants: list[Method] = []
+
+    def __repr__(self) -> str:
+        return f'Method({self.name})'
+
+    def with_types(self, types: TypeArguments) -> 'Method':
+        """Return this method of a generic class, with types for the variables of that class."""
+        if not types:
+            return self
+        # `int | str` is equal to `str | int`, but the order of a union can matter to the codec.
+        for variant in self._variants:
+            if variant._types == types and repr(variant._types) == repr(types):  # noqa: SLF001
+                return variant
+        variant = copy(self)
+        for name in [*vars(variant)]:
+            if isinstance(getattr(Method, name, None), cached_property):
+                del vars(variant)[name]
+        variant._types = types  # noqa: SLF001
+        self._variants.append(variant)
+        return variant
+
+    # The following properties are computed at their first use, not by the decorator: an annotation
+    # may name a class that is defined later in the user's file.
+
+    @cached_property
+    def arguments(self) -> type[msgspec.Struct]:
+        """A record type with the parameters as fields. It also binds the arguments of a call."""
+        hints = self._hints
+        fields: dict[bool, list[Any]] = {False: [], True: []}  # key: whether it is keyword-only
+        for parameter in [*inspect.signature(self.function).parameters.values()][1:]:
+            if parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD):
+                raise TypeError(
+                    f'{self.name} cannot have the parameter {parameter}: name each parameter, or '
+                    'pass a list or a dict'
+                )
+            if parameter.name not in hints:
+                raise TypeError(f'the parameter {parameter.name} of {self.name} has no annotation')
+            # Only a check: raises `TypeError` if JSON cannot represent the type.
+            Copier(hints[parameter.name], f'the parameter {parameter.name} of {self.name}')
+            field: tuple[Any, ...] = parameter.name, hints[parameter.name]
+            if parameter.default is not parameter.empty:
+                copy_default = partial(deepcopy, parameter.default)
+                field = *field, msgspec.field(default_factory=copy_default)
+            fields[parameter.kind is parameter.KEYWORD_ONLY].append(field)
+        positional = msgspec.defstruct(
+            self.function.__name__, fields[False], forbid_unknown_fields=True, gc=False
+        )
+        if not fields[True]:
+            return positional
+        return msgspec.defstruct(
+            self.function.__name__, fields[True], bases=(positional,), kw_only=True, gc=False
+        )
+
+    @cached_property
+    def packer(self) -> Copier[msgspec.Struct]:
+        """Encodes and decodes the arguments."""
+        return Copier(self.arguments, f'arguments of {self.name}')
+
+    @cached_property
+    def result(self) -> Copier[Any]:
+        """Encodes and decodes the result."""
+        if 'return' not in self._hints:
+            raise TypeError(f'{self.name} has no return annotation: add `-> None`, for example')
+        return Copier(self._hints['return'], f'the result of {self.name}')
+
+    @cached_property
+    def _packs_all_fields(self) -> bool:
+        return self.packer.is_plain and not self.packer.has_hooks
+
+    @cached_property
+    def _hints(self) -> dict[str, Any]:
+        hints = type_hints(self.function, self.name)
+        return {name: substitute(hint, self._types) for name, hint in hints.items()}
+
+    def pack(
+        self, arguments: tuple[Any, ...], keywords: Mapping[str, Any]
+    ) -> CheckedText | msgspec.Raw:
+        """Return the arguments of a call as JSON text; a `CheckedText` if no field can be missing.
+
+        Raises `TypeError` for missing and unknown arguments, as a function does, and
+        `InvalidParameters` for values that do not fit to the annotations.
+        """
+        # Not `self.arguments`: since Python 3.12, two threads can compute that at the same time and
+        # get different record types. The packer would reject a record of the other type.
+        packer = self.packer
+        try:
+            bound = packer.type(*arguments, **keywords)
+        except TypeError as error:
+            raise TypeError(f'{self.name}(): {error}') from None
+        try:
+            text = packer.encode(bound)
+        except ValueError as error:
+            raise InvalidParameters(f'invalid {error}') from error
+        return CheckedText(text) if self._packs_all_fields else msgspec.Raw(text)
+
+    def validate(self, text: str) -> None:
+        """Raise `ValueError` if new arguments do not fit, or if a hook of a class rejects them."""
+        try:
+            self.packer.decode(text)
+        except ValueError:
+            raise
+        except Exception as error:  # msgspec converts only `TypeError` and `ValueError`
+            raise ValueError(repr(error)) from error
+
+    def bind(self, root: object, path: str = '') -> Callable[[Any], Any]:
+        """Return a function that calls the method with a record of `arguments`.
+
+        That function returns the result as JSON types, which are the same for equal results in all
+        processes. It raises `ValueError` if the result does not fit to its annotation.
+
+        path: the attributes that lead from `root` to the object, such as 'shop.jobs'. They are read
+            at each call, because a command may replace a part.
+        """
+        function, result_of = self.function, self.result
+        parameters = [*inspect.signature(function).parameters.values()][1:]
+        keywords = [each.name for each in parameters if each.kind is each.KEYWORD_ONLY]
+        count = len(parameters) - len(keywords)
+        returned = self._hints['return'] or type(None)
+        plain = returned if returned in SCALARS else None  # the result type if it needs no copy
+
+        find = attrgetter(path) if path else None
+
+        def run(packed: Any) -> Any:
+            instance = root if find is None else find(root)
+            if keywords:
+                values = astuple(packed)
+                named = dict(zip(keywords, values[count:], strict=True))
+                result = function(instance, *values[:count], **named)
+            else:
+                result = function(instance, *astuple(packed))
+            if type(result) is plain:
+                return result
+            return msgspec.json.decode(result_of.encode(result, is_complete=True))
+
+        return run
+
+    def unpack_result(self, result: Any) -> Any:
+        """Convert a result from JSON types (see `bind`) to the type of its annotation."""
+        if type(result) is (self._hints['return'] or type(None)):
+            return result
+        if self.result.has_hooks:  # the command is applied, so they must not reject its result
+            return self.result.restore(msgspec.json.encode(result))
+        return msgspec.convert(result, self._hints['return'], str_keys=True)
