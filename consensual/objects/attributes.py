@@ -173,7 +173,7 @@ class Attributes:
             self._check_settable(name, value)
 
     def _copier(self, name: str, hint: Any) -> Copier[Any]:
-        return Copier(hint, f'{self._class}.{name}', context=self._context)
+        return Copier(hint, f'{self._class}.{name}', context=self._context, is_state=True)
 
     def _nest(
         self, part: ReplicatedPart, name: str, hint: Any, known: list[object]

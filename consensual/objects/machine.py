@@ -58,7 +58,7 @@ class MethodMachine:
     def __init__(self, state: object) -> None:
         self.has_initial_state = True
         self._active: ActiveSchema | None = None  # None while no version is active
-        self._protocol = 1  # the active protocol version
+        self._protocol = 0  # the active protocol version; 0 for the initial state, see `Copier`
         self._decimal: Context | None = None  # None: the process's, as in protocol version 1
         self._run_command = isolate(None)
         self.processors: dict[str, Processor] = {}
@@ -78,6 +78,7 @@ class MethodMachine:
                 f'the initial state is too large: {len(self._initial)} bytes as JSON, and at most '
                 '1 MiB is allowed; start with less, and add the rest by commands'
             )
+        self.use(None)
         self._replace(self.initial)  # with copies, so that no outside reference can change it
 
     def __repr__(self) -> str:
@@ -167,7 +168,8 @@ class MethodMachine:
 
     def restore_in_steps(self, value: Any) -> Generator[None, None, None]:
         """Replace the state; see `MachineHooks.view`."""
-        self._write_all((yield from self._decode({'': value} if self._is_single else value)))
+        state = {'': value} if self._is_single else value
+        self._write_all((yield from self._decode(state, self._protocol)))
 
     @property
     def _is_single(self) -> bool:
@@ -293,7 +295,7 @@ class MethodMachine:
             (name, schema.downgrade_view(name, state.get(name, {}))) for name in schema.active.state
         )
 
-    def _decode(self, state: Mapping[str, Any]) -> Generator[None, None, 'Changes']:
+    def _decode(self, state: Mapping[str, Any], protocol: int) -> Generator[None, None, 'Changes']:
         """Return the values for `_write`, in steps. Attributes that `state` lacks get defaults.
 
         Raises `ValueError` if the state does not fit to this node's classes.
@@ -304,12 +306,12 @@ class MethodMachine:
             raise ValueError(f'the stored state has {unknown}, which this version does not have')
         changes = []
         for prefix, attributes in self._attributes.items():
-            values = yield from attributes.decode(state.get(prefix, msgspec.UNSET), self._protocol)
+            values = yield from attributes.decode(state.get(prefix, msgspec.UNSET), protocol)
             changes.append((attributes, values))
         return changes
 
     def _replace(self, state: State) -> None:
-        self._write_all(finish(self._decode(state)))
+        self._write_all(finish(self._decode(state, 0)))
 
     def _write_all(self, changes: 'Changes') -> None:
         for part in self.parts:
@@ -364,7 +366,7 @@ class ObjectMachine(MethodMachine):
 
     def restore_in_steps(self, value: Any) -> Generator[None, None, None]:
         """Replace the state; see `MachineHooks.view`."""
-        self._write_all((yield from self._decode(value['parts'])))
+        self._write_all((yield from self._decode(value['parts'], self._protocol)))
         for name, service in self._services.items():
             service.restore(join(value[name]))
         self.has_initial_state = value['has_initial_state']
@@ -381,7 +383,9 @@ class ObjectMachine(MethodMachine):
         def decode(text: str) -> Changes:
             # Several nodes can send this command, and only the first command counts. Do not decode
             # a later one: it may come from a newer version, whose state this node cannot decode.
-            return [] if self.has_initial_state else finish(self._decode(msgspec.json.decode(text)))
+            if self.has_initial_state:
+                return []
+            return finish(self._decode(msgspec.json.decode(text), self._protocol))
 
         def apply(changes: Changes) -> None:
             if self.has_initial_state:
