@@ -9,7 +9,7 @@ import attrs
 import pytest
 from msgspec import Struct, json
 
-from consensual.http.client.proxy import MARK
+from consensual._parts import MARK
 from consensual.objects import command, query
 from consensual.objects.codec.codec import Copier
 from consensual.objects.machine import SET_INITIAL_STATE, ObjectMachine
