@@ -37,25 +37,29 @@ def has_methods(cls: type) -> bool:
     return any(hasattr(value, MARK) for each in cls.__mro__ for value in vars(each).values())
 
 
-def find_parts(type_: Any, holders: tuple[type, ...] = ()) -> dict[str, Any]:
-    """Return the types of the annotated parts, by name.
+def find_parts(type_: Any) -> dict[str, Any]:
+    """Return the types of the annotated parts, by name."""
+    hints = annotations_of(type_, is_strict=False)
+    return {name: hint for name, hint in hints.items() if is_part(hint)}
 
-    holders: the classes that contain this one, to end the recursion.
-    """
-    holders = *holders, class_of(type_)
-    return {
-        name: hint
-        for name, hint in annotations_of(type_, is_strict=False).items()
-        if isinstance(cls := class_of(hint), type)
-        and cls not in holders
-        and (has_methods(cls) or find_parts(hint, holders))
-    }
+
+def is_part(type_: Any) -> bool:
+    """Return whether a class has decorated methods, or an annotated attribute that is a part."""
+    waiting, seen = [type_], set[type]()
+    while waiting:
+        cls = class_of(each := waiting.pop())
+        if isinstance(cls, type) and cls not in seen and cls.__module__ not in ('types', 'typing'):
+            if has_methods(cls):
+                return True
+            seen.add(cls)
+            waiting += annotations_of(each, is_strict=False).values()
+    return False
 
 
 def annotations_of(type_: Any, *, is_strict: bool = True) -> dict[str, Any]:
     """Return the annotations of the attributes, with the arguments of the type filled in.
 
-    is_strict: raise `TypeError` if an annotation is not defined, and do not return none.
+    is_strict: raise `TypeError` if an annotation is not defined. Otherwise the result is empty.
     """
     cls = class_of(type_)
     if is_model(cls):  # Pydantic has evaluated them. Those of its own base class are for mypy only.
@@ -67,7 +71,7 @@ def annotations_of(type_: Any, *, is_strict: bool = True) -> dict[str, Any]:
         return hints
     try:
         hints = type_hints(cls, cls.__name__)
-    except TypeError:
+    except Exception:  # evaluating an annotation can raise anything
         if is_strict:
             raise
         return {}

@@ -1,7 +1,8 @@
 """Reads and replaces the state of a replicated object, for snapshots and upgrades.
 
 The state is stored as *components*: one for the attributes of the object itself, and one for each
-of its parts. A part of a part is stored inside of that component, as a dataclass would be.
+of its parts that has decorated methods. Any other part is stored inside of its holder, as a
+dataclass would be.
 """
 
 from asyncio import sleep
@@ -17,7 +18,7 @@ from typing import Any, ClassVar, get_origin
 import msgspec
 
 from consensual._host.scheduling import finish
-from consensual._parts import annotations_of, class_of, find_parts, has_methods, is_model
+from consensual._parts import annotations_of, class_of, has_methods, is_model, is_part
 from consensual.objects.active_schema import Downgrade
 from consensual.objects.codec.canonical import SCALARS
 from consensual.objects.codec.codec import Comparison, Copier, attributes_of
@@ -68,8 +69,9 @@ def divide(state: object, context: FindContext) -> dict[str, 'Attributes']:
     root, name = ReplicatedPart(state, _type_of_part(state, None)), type(state).__name__
     is_active = has_methods(type(state))
     # An attribute such as `best: Account | None` is data, except in a mere holder of parts.
-    parts = _find_parts(root, [state], is_annotated=is_active)
-    if not (parts or is_active or isinstance(state, NoState)):
+    found = _find_parts(root, [state], is_annotated=is_active)
+    parts = {key: part for key, part in found.items() if part.methods}  # the others are nested
+    if not (found or is_active or isinstance(state, NoState)):
         raise TypeError(
             f'{name} has no commands: decorate the methods that change it with @command'
         )
@@ -101,9 +103,9 @@ def _find_parts(
     hints, parts = annotations_of(holder.type, is_strict=False), {}
     for name, value in _own_attributes(holder.instance).items():
         hint, cls = hints.get(name), type(value)
-        is_part = cls not in SCALARS and (has_methods(cls) or find_parts(cls))
         is_exact = class_of(hint) is cls or (hint is None and not holder.path)
-        if is_part and (is_exact or not is_annotated) and all(value is not each for each in known):
+        is_new = all(value is not each for each in known)
+        if (is_exact or not is_annotated) and is_new and is_part(cls):
             parts[name] = ReplicatedPart(value, _type_of_part(value, hint), holder, name)
     return parts
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, Protocol
 
-from consensual._parts import class_of, find_method, find_parts, has_methods
+from consensual._parts import class_of, find_method, find_parts, is_part
 
 
 class DecoratedMethod(Protocol):
@@ -48,8 +48,7 @@ class RemoteObject:
         self, type_: Any, call: Callable[[str, DecoratedMethod, Any], Any], prefix: str = ''
     ) -> None:
         vars(self).update(_type=type_, _call=call, _prefix=prefix)  # see `__setattr__`
-        cls = class_of(type_)
-        if not isinstance(cls, type) or not (has_methods(cls) or find_parts(type_)):
+        if not is_part(type_):
             raise TypeError(
                 f'{type_!r} has no commands: pass the class of the replicated object. If it has '
                 'parts, each of them needs an annotation in the body of the class'

@@ -358,3 +358,19 @@ async def test_tilde_is_the_home_directory_unless_that_name_has_data(
     async with one_node(Account(), '~/x') as cluster:
         assert cluster.state.balance == has_data
     assert [each.name for each in tmp_path.iterdir()] == ['~' if has_data else 'home']
+
+
+def test_record_with_a_part_stays_in_the_component_of_its_holder() -> None:
+    """Earlier releases accepted it as data."""
+
+    @dataclass
+    class Branch:
+        main: Account = field(default_factory=Account)
+
+    @dataclass
+    class Bank(Account):
+        branch: Branch = field(default_factory=Branch)
+
+    machine = started(Bank())
+    apply(machine, 'branch.main.deposit', {'amount': 2})
+    assert machine.snapshot()['parts'] == {'': {'balance': 0, 'branch': {'main': {'balance': 2}}}}
