@@ -22,7 +22,7 @@ from contextlib import (
 from functools import partial
 from inspect import isawaitable, iscoroutinefunction, signature
 from queue import Empty, SimpleQueue
-from typing import TYPE_CHECKING, Any, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
 from weakref import ref
 
 from msgspec import Struct
@@ -33,8 +33,10 @@ from consensual._locks.leases import ACQUIRE, Lease, NodeLease, hold, reason_of
 from consensual.machines.parameters import Seconds, check_key, decode
 from consensual.raft.errors import ConsensualError, InvalidParameters, LockLost
 from consensual.raft.interfaces import is_being_cancelled
+from consensual.raft.lease_holder import LeaseHolder
 
 if TYPE_CHECKING:
+    from consensual import raft
     from consensual.machines import Lock
     from consensual.raft import Node
 
@@ -170,11 +172,13 @@ class _Arguments(Struct):
 
 
 class Locks:
-    """Adds `lock` and `run_exclusively` to a `Cluster` or a `Client`.
+    """Adds `lease`, `lock` and `run_exclusively` to a `Cluster` or a `Client`.
 
-    The subclass sets `_open_lease`, which returns a new `Lease` for a name and a `ttl`.
+    The subclass sets `_open_lease`, which returns a new `Lease` for a name and a `ttl`, and
+    `_lease_holder`.
     """
 
+    _lease_holder: LeaseHolder
     _open_lease: Callable[[str, float], Lease]
 
     def _connect_locks(self, node: 'Node', locks: 'Lock', timeout: float) -> None:
@@ -184,6 +188,16 @@ class Locks:
         timeout: seconds for one command.
         """
         self._open_lease = partial(NodeLease, node, locks, timeout)
+        self._lease_holder = node.lease_holder
+
+    def lease(self, *, ttl: float = 10.0) -> AbstractAsyncContextManager['raft.Lease']:
+        """Hold a lease while the body runs: `async with cluster.lease() as lease:`.
+
+        ttl: seconds after which the lease ends if this process fails.
+
+        See `Node.lease`, also for the errors. A client raises `ClientClosed` for `NodeStopped`.
+        """
+        return self._lease_holder.hold(ttl)
 
     def lock(self, name: str, *, ttl: float = 10.0) -> AbstractAsyncContextManager[int]:
         """Hold a lock of the cluster: `async with cluster.lock('printer') as token:`.
@@ -257,6 +271,17 @@ class BlockingLocks:
     def _connect_locks(self, owner: Locks, thread: LoopThread) -> None:
         """Use the locks of `owner`, a `Cluster` or `Client` on the event loop of `thread`."""
         self.__owner, self.__thread = owner, thread
+
+    def lease(self, *, ttl: float = 10.0) -> AbstractContextManager['raft.Lease']:
+        """Hold a lease while the body runs: `with cluster.lease() as lease:`.
+
+        The body is not interrupted if the lease is lost. `LeaseLost` is raised at its end, and by
+        commands that check the lease.
+
+        ttl: see `Locks.lease`, also for the errors.
+        """
+        held = ThreadLock(self.__thread, partial(self.__owner.lease, ttl=ttl), ttl)
+        return cast('AbstractContextManager[raft.Lease]', held)
 
     def lock(self, name: str, *, ttl: float = 10.0) -> AbstractContextManager[int]:
         """Hold a lock of the cluster: `with cluster.lock('printer') as token:`.

@@ -204,6 +204,7 @@ STATUSES: Mapping[type[ConsensualError], int] = {
     errors.NodeStopped: 503,
     errors.WrongLoop: 500,
     errors.ProcessorFailed: 422,
+    errors.LeaseLost: 410,
     errors.ClusterError: 503,
     errors.NotMember: 421,
     errors.NodeUnreachable: 502,

@@ -7,7 +7,7 @@ from collections.abc import Generator
 from itertools import takewhile
 from math import inf
 
-from consensual.machines.kv.sorted_keys import SortedKeys
+from consensual.raft.sorted_keys import SortedKeys
 
 STEP = 1024
 """Keys in one step of `ExpiryTimes.build`."""

@@ -64,9 +64,9 @@ def context() -> Context:
     Raises `RuntimeError` outside of commands.
     """
     call = current_handler.get()
-    if call is None or not call.is_active or call.entry is None:
+    if call is None:
         raise RuntimeError('context() can be called only by a command, while it is applied')
-    return Context(call.index, call.entry.term, call.entry.time, call.changes)
+    return call.context()
 
 
 def direct(

@@ -37,6 +37,7 @@ ConsensualError
 │   └── ReceiverUnavailable         raised by a Sender: the message got no reply
 ├── OutcomeUnknown                  the command may have been applied, or may be applied later
 ├── LockLost                        the lock was not renewed in time: another caller may have it
+├── LeaseLost                       the lease has ended: another caller may have what it held
 ├── StorageError                    the storage could not be used
 │   ├── StorageLocked               another node uses it
 │   ├── StorageMismatch             it contains the data of another node
@@ -221,6 +222,14 @@ class LockLost(ConsensualError):
     """A lock was not renewed in time.
 
     The body of `async with` was cancelled, is over, or did not start.
+    """
+
+
+class LeaseLost(ConsensualError):
+    """A lease has ended, or was not renewed in time. Another caller may have what it held.
+
+    From `async with`: the body was cancelled, is over, or did not start. From a command: its
+    handler called `Context.check_lease`, and this is the command's outcome on every node.
     """
 
 

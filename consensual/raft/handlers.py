@@ -3,29 +3,40 @@
 import inspect
 from asyncio import CancelledError
 from collections.abc import Callable, Collection, Mapping
-from contextvars import ContextVar
 from dataclasses import KW_ONLY, dataclass
 from functools import cached_property, partial
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from msgspec import Raw, Struct
 
 from consensual._host.logs import describe_error, escape
 from consensual._host.signals import is_from_signal_handler
 from consensual.raft import parameters
+from consensual.raft.built_in import PREFIX as BUILT_IN
 from consensual.raft.core.log import Entry
 from consensual.raft.core.versions import Program
 from consensual.raft.errors import (
     ConsensualError,
     InvalidParameters,
+    LeaseLost,
     ProcessorFailed,
     UnknownAction,
     WaitingInsideProcessor,
 )
-from consensual.raft.interfaces import Processor, StateMachine, hooks_of, is_being_cancelled
+from consensual.raft.interfaces import (
+    Context,
+    Processor,
+    StateMachine,
+    hooks_of,
+    is_being_cancelled,
+)
+from consensual.raft.interfaces import current_handler as current_handler  # noqa: PLC0414 - export
 from consensual.raft.parameters import SIZE_LIMIT, CheckedText
 from consensual.raft.schema.compatibility import describe_names
+
+if TYPE_CHECKING:
+    from consensual.raft.schedule.scheduler import Scheduler
 
 SUMMARY_LIMIT = 200
 """Maximum number of characters of an exception's text that are logged."""
@@ -107,9 +118,14 @@ class CommandHandler:
         schema read it, or raises `NotInUse` if they cannot.
     validate: takes new parameters as JSON text, and raises `ValueError` if they must not enter the
         log. It must reject all that `decode` rejects, which is the default.
+    at_lease_end: the handler also runs once for each lease that is released or expires, with the
+        parameters `{"lease": id}`. Such handlers run in the order of their names, with the same
+        `Context`. Set this from the first version on that has the command, and never remove the
+        command: a node cannot know that it should have run a handler that it lacks.
+    when: takes the decoded parameters, and returns whether the command can be applied now.
 
-    Attributes with these names, except `validate`, that are set on a plain function count, too. Of
-    any other callable, only `decode` counts.
+    Attributes with the names from `decode` to `narrow` that are set on a plain function count, too.
+    Of any other callable, only `decode` counts.
     """
 
     function: Processor
@@ -122,6 +138,8 @@ class CommandHandler:
     complete: Callable[[str], str] | None = None
     narrow: Callable[[str, str], str] | None = None
     validate: Callable[[str], object] | None = None
+    at_lease_end: bool = False
+    when: Callable[[Any], object] | None = None
 
     def __post_init__(self) -> None:
         vars(self)['__wrapped__'] = self.function  # for `inspect.signature`
@@ -198,9 +216,8 @@ def admit(
     """
     processor = processors.get(action) if isinstance(action, str) else None
     if processor is None:
-        raise UnknownAction(
-            f'unknown action {action!r} on {node_id}; available: {sorted(processors)}'
-        )
+        names = sorted(name for name in processors if not name.startswith(BUILT_IN))
+        raise UnknownAction(f'unknown action {action!r} on {node_id}; available: {names}')
     if processor.check is not None:
         processor.check()
     text = encode(action, value, processor.size_limit)
@@ -235,19 +252,23 @@ class HandlerCall:
         `current_handler`, but may call the node once the handler has returned.
     entry: the log entry of the command.
     index, changes: see `Context`.
+    scheduler: carries out the methods of `Context`. Without a node, use a `ManualScheduler`.
     """
 
-    __slots__ = 'changes', 'entry', 'index', 'is_active'
+    __slots__ = 'changes', 'entry', 'index', 'is_active', 'scheduler'
 
-    def __init__(self) -> None:
+    def __init__(self, scheduler: 'Scheduler | None' = None) -> None:
+        self.scheduler = scheduler
         self.is_active = False
         self.index = 0
         self.entry: Entry | None = None
         self.changes: frozenset[str] = frozenset()
 
-
-current_handler: ContextVar[HandlerCall | None] = ContextVar('current_handler', default=None)
-"""The call of a handler that the running code belongs to; None outside handlers."""
+    def context(self) -> Context:
+        """Return the `Context` of the command. Raises `RuntimeError` if none is being applied."""
+        if not self.is_active or self.entry is None:
+            raise RuntimeError('context() can be called only by a command, while it is applied')
+        return Context(self.index, self.entry.term, self.entry.time, self.changes)
 
 
 def is_in_handler() -> bool:
@@ -282,7 +303,11 @@ def failure_of(action: str, error: BaseException) -> Outcome:
     """
     if isinstance(error, SystemExit) and is_from_signal_handler(error):
         raise error
-    failure = ProcessorFailed(f'processor {action!r} raised {describe_error(error)}')
+    failure: ConsensualError = (
+        LeaseLost(describe_error(error, str))
+        if type(error) is LeaseLost
+        else ProcessorFailed(f'processor {action!r} raised {describe_error(error)}')
+    )
     failure.__cause__ = error
     return Outcome(None, failure)
 

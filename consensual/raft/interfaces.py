@@ -6,8 +6,9 @@ Users can write their own implementations. So the driver must expect any excepti
 
 from abc import ABC, abstractmethod
 from asyncio import Future, current_task
-from collections.abc import Awaitable, Callable, Collection, Generator, Mapping
-from typing import Any, Protocol, TypeVar, runtime_checkable
+from collections.abc import Awaitable, Callable, Collection, Generator, Mapping, Sequence
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Any, NewType, Protocol, TypeVar, runtime_checkable
 
 from msgspec import Struct
 from yarl import URL
@@ -16,7 +17,17 @@ from consensual.raft.core.effects import Stored, Write
 from consensual.raft.core.messages import PROTOCOL_VERSION, MessageKind
 from consensual.raft.errors import ConsensualError
 
+if TYPE_CHECKING:
+    from consensual.raft.handlers import HandlerCall
+    from consensual.raft.schedule.scheduler import Scheduler
+
 Result = TypeVar('Result')
+
+Lease = NewType('Lease', int)
+"""The id of a lease, which lasts while its holder renews it. No id is ever used again."""
+
+current_handler: ContextVar['HandlerCall | None'] = ContextVar('current_handler', default=None)
+"""The call of a handler that the running code belongs to; None outside handlers."""
 
 Processor = Callable[..., Any]
 """A command handler: a function that takes a command's parameters and returns its result.
@@ -39,12 +50,62 @@ class Context(Struct, frozen=True):
     time: seconds of the cluster's own clock, which never goes backwards. It is not a wall clock.
     changes: the names of the feature flags that all members have agreed on at this entry:
         those from `changes` of `Node.from_url`, and this library's own, such as 'consensual 2'.
+
+    The methods can be called only by the handler of this command, until it returns. Otherwise they
+    raise `RuntimeError`. They raise `NotInUse` until protocol version 3 is active. What they have
+    done stays, even if the handler raises afterwards.
     """
 
     index: int
     term: int
     time: float
     changes: frozenset[str] = frozenset()
+
+    def call_later(
+        self,
+        seconds: float,
+        action: str | Callable[..., Any],
+        /,
+        *arguments: Any,
+        key: str | None = None,
+        **keywords: Any,
+    ) -> None:
+        """Set a timer, which applies a command once on every node, at one place in the log.
+
+        A timer is replicated state. It never runs early. It runs late during an election, and the
+        cluster's clock stands still while no node runs. Timers run in the order of their times.
+        The handler gets a `Context` of its own. If it raises, that is logged.
+
+        seconds: the delay after `time`, at most 1e9. With 0 or less, the timer is due at once.
+        action, arguments, keywords: the name of a command, and its parameters as one positional
+            argument. For a replicated object: a method with `@command`, and its arguments.
+        key: 1 to 1,024 bytes of UTF-8. The timer replaces one with the same key.
+
+        Raises `UnknownAction` and `InvalidParameters`. Raises `Overloaded` beyond 1,048,576 timers,
+        or 134,217,728 characters in the keys, names and parameters of all timers.
+        """
+        self._scheduler().call_later(self.time, seconds, action, arguments, keywords, key)
+
+    def cancel(self, key: str) -> None:
+        """Remove the timer with that key. Does nothing if there is none, or if it has run."""
+        self._scheduler().cancel(key)
+
+    def check_lease(self, lease: Lease) -> None:
+        """Raise `LeaseLost` if a lease has ended, or never existed. The caller gets that error.
+
+        Call this before the state changes. If it returns, the handlers with `at_lease_end` are
+        still to run for this lease; see `CommandHandler`.
+        """
+        self._scheduler().check_lease(lease)
+
+    def _scheduler(self) -> 'Scheduler':
+        call = current_handler.get()
+        if call is None or not call.is_active or call.index != self.index or not call.scheduler:
+            raise RuntimeError(
+                'timers and leases can be used only by the handler of a command, with its own '
+                'context, while a node applies the command'
+            )
+        return call.scheduler
 
 
 class Sender(ABC):
@@ -224,6 +285,10 @@ class LendsState(SupportsSnapshot, Protocol):
         """
 
 
+EncodeCall = Callable[[Any, Sequence[Any], Mapping[str, Any]], tuple[str, str]]
+"""See `MachineHooks.encode_call`."""
+
+
 class MachineHooks(Struct, frozen=True, kw_only=True):
     """What a state machine of this library adds to `StateMachine`, as its `consensual_hooks`.
 
@@ -237,12 +302,16 @@ class MachineHooks(Struct, frozen=True, kw_only=True):
     view: returns the state like `snapshot`, but later commands may change it. Large values can be
         split; see the module `chunks`. `restore_in_steps` then gets such a value, too.
     environment: returns `Program.environment` for this process. Called at each start.
+    encode_call: takes the `action` of `Context.call_later` if that is not a str, the arguments and
+        the keywords. Returns the command name, and the parameters as JSON text. That text becomes
+        replicated state, so its arrays must have the same order in all processes.
     """
 
     shape: str = ''
     use: Callable[..., Awaitable[None] | None] | None = None
     view: Callable[[], Any] | None = None
     environment: Callable[[], str] = str
+    encode_call: EncodeCall | None = None
 
 
 def hooks_of(machine: object) -> MachineHooks | None:
@@ -360,6 +429,7 @@ __all__ = [
     'DirectSender',
     'Endpoint',
     'Expiring',
+    'Lease',
     'MachineHooks',
     'MeasuredStorage',
     'MessageKind',
@@ -375,6 +445,7 @@ __all__ = [
     'Storage',
     'Stored',
     'Write',
+    'current_handler',
     'is_being_cancelled',
     'result_of',
 ]

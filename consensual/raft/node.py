@@ -6,7 +6,7 @@ See `driver` for how the calls are carried out, and `core` for the rules of Raft
 import logging
 from asyncio import AbstractEventLoop, CancelledError
 from collections.abc import AsyncGenerator, Callable, Collection, Mapping
-from contextlib import aclosing
+from contextlib import AbstractAsyncContextManager, aclosing
 from random import Random
 from types import MappingProxyType
 from typing import Any, Literal, Self
@@ -28,15 +28,17 @@ from consensual.raft.driver.reports import Verification
 from consensual.raft.driver.requests.clients import ClientSessions
 from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.driver.status import NodeStatus, Watchers, make_status
-from consensual.raft.errors import InvalidParameters, UnknownQuery
+from consensual.raft.errors import ConsensualError, InvalidParameters, NotMember, UnknownQuery
 from consensual.raft.handlers import (
     admit,
     collect_processors,
     describe,
     forbid_in_handler,
 )
-from consensual.raft.interfaces import Observer, Processor, Sender, StateMachine, Storage
+from consensual.raft.interfaces import Lease, Observer, Processor, Sender, StateMachine, Storage
+from consensual.raft.lease_holder import LeaseHolder, is_temporary
 from consensual.raft.parameters import CheckedText
+from consensual.raft.schedule.state import Schedule
 from consensual.raft.validation import (
     CHANGE_TIMEOUT,
     AnyURL,
@@ -93,11 +95,15 @@ class Node:
         self._lifecycle = Lifecycle(
             self._address.id, self._make_run, loop=loop, logger=logger, on_end=self._watchers.end
         )
-        self._applier = Applier(processors, state_machine, logger, self._lifecycle.fail)
+        schema = '' if settings.program is None else settings.program.shape
+        self._applier = Applier(processors, state_machine, logger, self._lifecycle.fail, schema)
         self._applier.captures.configure(logger, may_fork=may_fork)
         self._metrics_reporter = MetricsReporter(self._applier)
         self._operations = Operations(url, self._lifecycle, self._applier, settings)
         self._client_sessions = ClientSessions(self._address.id, self._lifecycle, self._applier)
+        self._lease_holder = LeaseHolder(
+            self.execute, lambda: f'{random.getrandbits(96):024x}', self._can_retry
+        )
 
     @classmethod
     def from_url(  # noqa: PLR0913 - all but two have defaults
@@ -202,6 +208,11 @@ class Node:
         return queries
 
     @property
+    def schedule(self) -> Schedule:
+        """The timers and leases after the last applied command. Read it at once; do not keep it."""
+        return self._applier.schedule
+
+    @property
     def operations(self) -> Operations:
         """Variants of `solo`, `attach_nodes` etc. that raise errors instead of returning text."""
         return self._operations
@@ -210,6 +221,11 @@ class Node:
     def client_sessions(self) -> ClientSessions:
         """The interface for servers that pass on the commands of clients in other processes."""
         return self._client_sessions
+
+    @property
+    def lease_holder(self) -> LeaseHolder:
+        """Holds the leases of this node, for `lease` and for the locks of a `Cluster`."""
+        return self._lease_holder
 
     @property
     def sender(self) -> Sender:
@@ -385,6 +401,32 @@ class Node:
         except CancelledError:
             call.abandon()
             raise
+
+    def lease(self, *, ttl: float = 10.0) -> AbstractAsyncContextManager[Lease]:
+        """Hold a lease while the body runs: `async with node.lease() as lease:`.
+
+        Pass the lease to commands that take something for the caller. It ends when the block is
+        left, or `ttl` seconds after its last renewal. Then the handlers with `at_lease_end` run,
+        and `Context.check_lease` rejects it. So leaving the block also undoes what a cancelled
+        call, or one with an unknown outcome, may have taken.
+
+        Entering waits while there is no leader. Leaving waits for at most a second. If the lease is
+        not renewed for `ttl` seconds, the body is cancelled, as by `asyncio.timeout`. That happens
+        before the cluster ends the lease, unless this process is paused or its event loop blocked.
+        One command renews all leases of the node. Call this method once for each `async with`.
+
+        Raises `LeaseLost` if the lease was not renewed in time, and `InvalidParameters`. Before the
+        body runs, also `NotInUse` until protocol version 3 is active, `Overloaded` if the cluster
+        has 100,000 leases, `NotMember` and `NodeStopped`.
+        """
+        forbid_in_handler('lease')
+        return self._lease_holder.hold(ttl)
+
+    def _can_retry(self, error: ConsensualError) -> bool:
+        """Return whether an error is temporary. `NotMember` is, if the node will be added again."""
+        if isinstance(error, NotMember):
+            return self.status.awaits_readmission
+        return is_temporary(error)
 
     async def ensure_linearizable(self, *, timeout: float = 5.0) -> None:
         """Wait until this node's state reflects every command completed before the call.

@@ -12,6 +12,7 @@ from collections.abc import AsyncGenerator, Collection, Iterator
 from functools import partial
 from random import Random
 from typing import Any, Literal, Self, TypeVar, cast
+from uuid import uuid4
 
 import msgspec
 from msgspec import Struct, field
@@ -48,6 +49,7 @@ from consensual.raft.errors import (
     ConsensualError,
     InvalidAddress,
     InvalidParameters,
+    LeaseLost,
     NodeStopped,
     NoLeader,
     NotMember,
@@ -55,6 +57,7 @@ from consensual.raft.errors import (
     ProcessorFailed,
     SessionLost,
 )
+from consensual.raft.lease_holder import LeaseHolder
 from consensual.raft.validation import check_timeout, hide_credentials
 
 WINDOW, WINDOW_SIZE = CALL_LIMIT // 2, SIZE_LIMIT // 2
@@ -232,6 +235,7 @@ class Client(Locks):
         self._ssl = ssl
         self._timeout = check_timeout(timeout)
         self._open_lease = partial(ClientLease, self, self._timeout)
+        self._lease_holder = LeaseHolder(self.execute, lambda: uuid4().hex)
         self._random = Random() if random is None else random  # noqa: S311 - no secret
         self._leader_tracker = LeaderTracker(
             self._seeds, self._connect, self._handle_connection_change, self._random
@@ -562,8 +566,9 @@ class Client(Locks):
         """Fail a call: with `OutcomeUnknown` if it is a command that may have been applied."""
         # Example: a response was lost with its connection, and the next node reports `NoLeader`.
         # The command was not applied by the second attempt, but may have been by the first one.
-        # Only `ProcessorFailed` is certain, because it is the outcome of the command itself.
-        if self._may_be_applied(call) and not isinstance(error, (OutcomeUnknown, ProcessorFailed)):
+        # Only `ProcessorFailed` and `LeaseLost` are certain: they are the outcome of the command.
+        is_outcome = isinstance(error, (OutcomeUnknown, ProcessorFailed, LeaseLost))
+        if self._may_be_applied(call) and not is_outcome:
             error = outcome_unknown(call, str(error))
         self._forget(call)
         if not call.future.done():

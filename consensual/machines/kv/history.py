@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from itertools import islice
 from typing import Any, NamedTuple
 
-from consensual.machines.kv.sorted_keys import SortedKeys
+from consensual.raft.sorted_keys import SortedKeys
 
 
 class ChangeNumbers:

@@ -25,12 +25,12 @@ from typing import Any, NamedTuple
 
 from consensual.machines.expiry_times import ExpiryTimes
 from consensual.machines.kv.history import Change, ChangeHistory
-from consensual.machines.kv.sorted_keys import SortedKeys
 from consensual.machines.lock import is_table_snapshot
 from consensual.machines.parameters import first_number
 from consensual.raft.errors import InvalidParameters
 from consensual.raft.interfaces import Context
 from consensual.raft.records import PROTOCOL_2, PROTOCOL_3, TERMS
+from consensual.raft.sorted_keys import SortedKeys
 
 FORMAT = 2
 """Version of the snapshot format. Earlier versions of this library wrote snapshots of a `Table`."""

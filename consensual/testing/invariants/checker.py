@@ -19,7 +19,7 @@ from typing import Any
 import msgspec
 
 from consensual.raft import Context, Snapshot
-from consensual.raft.errors import ConsensualError, NodeStopped, ProcessorFailed
+from consensual.raft.errors import ConsensualError, LeaseLost, NodeStopped, ProcessorFailed
 from consensual.raft.interfaces import EXPIRE
 from consensual.raft.records import Incarnation, NoOp
 from consensual.raft.sansio import (
@@ -46,6 +46,7 @@ from consensual.testing.invariants.records import (
     command_at,
     configurations_of,
     first_change,
+    is_run_by_built_in,
 )
 from consensual.testing.linearizability.history import NotDone, outcome_of
 from consensual.testing.simulation.call import Call, ProcessCrashed
@@ -120,7 +121,7 @@ class InvariantChecker:
         error = call.error
         if error is None:
             self.check_acknowledgement(node_checker, key, fingerprint(call.result()))
-        elif isinstance(error, ProcessorFailed):  # applied: the error is the command's result
+        elif isinstance(error, ProcessorFailed | LeaseLost):  # applied: this is its result
             # The cause is None if the error came from a snapshot, which has only its text.
             cause = error.__cause__
             self.check_acknowledgement(node_checker, key, cause and fingerprint(cause))
@@ -233,6 +234,7 @@ class NodeChecker:
         # The command that is being applied, and the snapshot from which the state machine has to be
         # restored next.
         self._applying: tuple[Context, CommandKey] | None = None
+        self._step: int | None = None  # `Applied.step` of the latest handler
         self._restoring: Snapshot | None = None
 
     def __repr__(self) -> str:
@@ -387,7 +389,12 @@ class NodeChecker:
         else:  # while the entry waited to be applied, a snapshot has replaced it in the log
             payload = history.committed[index][0].payload if index in history.committed else NoOp()
         command = command_at(payload, position)
-        self._applying = context, (action, '' if command is None else command.parameters)
+        if command is None or not is_run_by_built_in(command, action):
+            self._step, text = None, '' if command is None else command.parameters
+        else:
+            is_further = self._step is not None and context.index == self.last_applied
+            self._step, text = (self._step or 0) + 1 if is_further else 0, ''
+        self._applying = context, (action, text)
 
     def end_to_apply(
         self, outcome: object, state: object, inputs: object = '', *, has_raised: bool = False
@@ -404,9 +411,10 @@ class NodeChecker:
         (context, key), self._applying = self._applying, None
         cluster_id = self.state.cluster_id
         history = self._checker.world_history.clusters[cluster_id]
-        applied = Applied(context.term, context.time, key, outcome, state)
+        applied = Applied(context.term, context.time, key, outcome, state, self._step)
         application = Application(context.index, applied, history, *self._last_applied_at, inputs)
-        before = history.last_applied(context.index - 1)
+        before = history.steps.get((context.index, (self._step or 0) - 1))
+        before = before or history.last_applied(context.index - 1)
         if has_raised and before and before.state != state and not self._checker.broken:
             self._checker.hints[key[0]] = (
                 f'{_command_text(key)} raised {outcome}, but has changed the state before that, '
@@ -414,7 +422,7 @@ class NodeChecker:
                 'check everything first, and then change the object'
             )
         self._last_applied_at = context.index, context.time
-        if context.index not in history.applied:
+        if context.index not in history.applied and self._step is None:
             history.key_indices[key].append(context.index)
             self._checker.check_first_application(key)
         self.applied[key] += 1

@@ -10,13 +10,14 @@ One log entry can hold several commands, so a command's index can differ from it
 from collections.abc import Callable
 
 from consensual.raft.records import Command
-from consensual.testing.invariants.records import Application, command_at
+from consensual.testing.invariants.records import Application, command_at, is_run_by_built_in
 
 
 def applied_in_order(application: Application) -> str | None:
     """Commands are applied in log order, and their times never decrease (§5.3)."""
     index, time = application.index, application.applied.time
-    if index > application.last_index and time >= application.last_time:
+    is_further_step = bool(application.applied.step) and index == application.last_index
+    if (index > application.last_index or is_further_step) and time >= application.last_time:
         return None
     return (
         f'applied {_command_text(application)} at index {index} and time {time}, '
@@ -42,6 +43,8 @@ def applied_is_committed(application: Application) -> str | None:
     payload = committed[entry_index][0].payload
     command = command_at(payload, position)
     if command is not None and (command.action, command.parameters) == application.applied.key:
+        return None
+    if command is not None and is_run_by_built_in(command, application.applied.key[0]):
         return None
     return f'applied {_command_text(application)} at index {index}, where {payload} is committed'
 

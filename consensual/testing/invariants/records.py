@@ -15,6 +15,7 @@ from operator import itemgetter
 from msgspec import Struct, field
 
 from consensual.raft import Entry
+from consensual.raft.built_in import PREFIX as BUILT_IN
 from consensual.raft.records import (
     Command,
     Configuration,
@@ -40,6 +41,9 @@ class Applied(Struct, frozen=True):
     key: the command.
     outcome: a fingerprint of the command's result: a text that is equal for equal values.
     state: a fingerprint of the state machine's state after the command.
+    step: None if the log names this handler. Otherwise a built-in command has run it, as a timer or
+        at the end of a lease. Then this counts the handlers that the same command ran before it,
+        and `key` has no parameters.
     """
 
     term: int
@@ -47,6 +51,7 @@ class Applied(Struct, frozen=True):
     key: CommandKey
     outcome: object
     state: object
+    step: int | None = None
 
 
 class ClusterHistory:
@@ -65,6 +70,7 @@ class ClusterHistory:
     committed: the committed entries, by entry index, each with the lowest term in which a node knew
         that the entry was committed.
     applied: the results of commands on the first node that applied them, by command index.
+    steps: the same for handlers that built-in commands have run, by index and `Applied.step`.
     snapshots: by the last index that a snapshot covers: the checksum of its data, and a fingerprint
         of the client sessions in it.
     commands: the index at which a command was first applied, by session and sequence number. These
@@ -85,6 +91,7 @@ class ClusterHistory:
         self.entries: dict[tuple[int, int], tuple[Entry, int]] = {}
         self.committed: dict[int, tuple[Entry, int]] = {}
         self.applied: dict[int, Applied] = {}
+        self.steps: dict[tuple[int, int], Applied] = {}
         self.snapshots: dict[int, tuple[int, object]] = {}
         self.commands: dict[tuple[int, int], int] = {}
         self.key_indices: defaultdict[CommandKey, list[int]] = defaultdict(list)
@@ -133,7 +140,11 @@ class ClusterHistory:
         """
         if index not in self.applied:
             insort(self._applied_indexes, index)
-        return self.applied.setdefault(index, applied)
+        if applied.step is None:
+            return self.applied.setdefault(index, applied)
+        if (index, applied.step) not in self.steps:  # the last step has the state after the command
+            self.applied[index] = self.steps[index, applied.step] = applied
+        return self.steps[index, applied.step]
 
     def applied_within(self, after: int, to: int) -> Iterator[Applied]:
         """Yield the results of the commands after index `after`, up to and including `to`."""
@@ -312,6 +323,11 @@ def command_at(payload: Payload, position: int) -> Command | None:
     """Return the command at that position of an entry; None if there is none."""
     commands = unpack(payload) if type(payload) is Command else []
     return commands[position] if position < len(commands) else None
+
+
+def is_run_by_built_in(command: Command, action: str) -> bool:
+    """Return whether `command` is a built-in one, which has run the handler of `action`."""
+    return command.action != action and command.action.startswith(BUILT_IN)
 
 
 def first_change(base_index: int, known: list[Entry], log: Log) -> int | None:

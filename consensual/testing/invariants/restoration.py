@@ -14,7 +14,9 @@ import msgspec
 
 from consensual.raft import Context, Entry, SupportsSnapshot
 from consensual.raft.handlers import HandlerCall, current_handler, handler_of
+from consensual.raft.interfaces import hooks_of
 from consensual.raft.records import NoOp
+from consensual.raft.schedule.manual import ManualScheduler
 from consensual.testing.invariants.fingerprint import fingerprint
 from consensual.testing.invariants.records import Applied, CommandKey
 
@@ -34,7 +36,8 @@ def find_forgotten_state(
     original, control, restored = (make_machine() for _ in range(3))
     if not isinstance(original, SupportsSnapshot):
         return None
-    indexes = sorted(applied)[:MOST_COMMANDS]
+    # The parameters of a timer are not in the log, so it cannot be repeated.
+    indexes = sorted(index for index in applied if applied[index].step is None)[:MOST_COMMANDS]
     for index in indexes:
         command = applied[index]
         for machine in original, control:
@@ -68,7 +71,8 @@ def _apply(machine: Any, key: CommandKey, context: Context) -> object:
     if action not in machine.processors:
         return None
     handler = handler_of(machine.processors[action])
-    call = HandlerCall()  # so that the command can call `consensual.context`
+    # With these, the command can call `consensual.context`, and set timers.
+    call = HandlerCall(ManualScheduler(machine.processors, hooks_of(machine)))
     call.is_active, call.index = True, context.index
     call.entry = Entry(context.term, context.time, NoOp())
     token = current_handler.set(call)

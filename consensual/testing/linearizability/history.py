@@ -13,7 +13,7 @@ from pathlib import Path
 from time import monotonic
 from typing import Any, TypeVar
 
-from consensual.raft.errors import ConsensualError, OutcomeUnknown, ProcessorFailed
+from consensual.raft.errors import ConsensualError, LeaseLost, OutcomeUnknown, ProcessorFailed
 
 
 class FrozenDict(dict[str, Any]):
@@ -117,14 +117,14 @@ NOT_ENDED = Unknown('the call had not returned when the history was read')
 def outcome_of(error: BaseException) -> Outcome:
     """Return the outcome of an operation that raised `error`, according to the error's type.
 
-    `ProcessorFailed`: the command was applied, and the exception is its result: `Raised`.
+    `ProcessorFailed`, `LeaseLost`: the command was applied, and that is its result: `Raised`.
     `OutcomeUnknown`: `Unknown`.
     Any other error of this library means that nothing was done: `NotDone`.
     Any other exception, such as a timeout, a cancellation or an error of an HTTP client, does not
     say whether the command was applied: `Unknown`.
     """
     text = str(error) or type(error).__name__
-    if isinstance(error, ProcessorFailed):
+    if isinstance(error, ProcessorFailed | LeaseLost):
         return Raised(text)
     if isinstance(error, ConsensualError) and not isinstance(error, OutcomeUnknown):
         return NotDone(text)

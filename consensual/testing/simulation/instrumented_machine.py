@@ -19,7 +19,8 @@ from consensual.raft import Context, Processor, StateMachine, SupportsSnapshot
 from consensual.raft import parameters as codec
 from consensual.raft.errors import InvalidParameters
 from consensual.raft.handlers import handler_of
-from consensual.raft.interfaces import is_being_cancelled
+from consensual.raft.interfaces import MachineHooks, hooks_of, is_being_cancelled
+from consensual.raft.schema.compatibility import describe_names
 from consensual.testing.invariants.checker import NodeChecker
 from consensual.testing.invariants.fingerprint import fingerprint
 from consensual.testing.invariants.outside_inputs import OutsideInputs
@@ -89,6 +90,11 @@ class InstrumentedMachine:
             action: self._instrument(action, processor) for action, processor in processors.items()
         }
         self.queries: Mapping[str, Processor] = getattr(machine, 'queries', {})
+        # Only timers get their hook: the node knows the commands by their names, without types.
+        self.consensual_hooks = MachineHooks(
+            shape=describe_names(processors) if processors else '',
+            encode_call=(hooks_of(machine) or MachineHooks()).encode_call,
+        )
         self._take_snapshot: Callable[[], Any] = getattr(machine, 'snapshot', lambda: None)
 
     def __repr__(self) -> str:

@@ -97,7 +97,7 @@ class SimulatedCluster(Locks):
             lease.owner = UUID(int=random.getrandbits(128))  # the same in each run
             return lease
 
-        self._open_lease = open_lease
+        self._open_lease, self._lease_holder = open_lease, node.lease_holder
 
     def __repr__(self) -> str:
         return f'SimulatedCluster({self.node!r})'
@@ -217,7 +217,7 @@ class SimulatedNode(Generic[Made]):
     def cluster(self) -> 'Cluster[Made]':
         """A stand-in for `Cluster`, for coroutines that run in `call`.
 
-        It has only `state`, `node`, `lock` and `run_exclusively`.
+        It has only `state`, `node`, `lease`, `lock` and `run_exclusively`.
         """
         return cast('Cluster[Made]', SimulatedCluster(self.life, self._world))
 

@@ -216,8 +216,8 @@ RESTORING = (
         'snapshot_without_sessions',
         Edit(
             APPLIER,
-            'self._sessions if has_sessions else None',
-            'Sessions() if has_sessions else None',
+            'session_lines(self._sessions, self.schedule)',
+            'session_lines(Sessions(), self.schedule)',
         ),
         'a snapshot contains the client sessions (§7, thesis §6.3)',
         0,

@@ -29,6 +29,8 @@ from consensual.raft.driver.reports import MemberReport
 from consensual.raft.driver.status import NodeStatus
 from consensual.raft.errors import InvalidParameters
 from consensual.raft.interfaces import Context
+from consensual.raft.schedule.manual import ManualScheduler
+from consensual.raft.schedule.state import StoredRecord
 from consensual.storage.sqlite import schema
 from consensual.testing.traces import codec
 
@@ -48,6 +50,7 @@ ROOTS = (
     *get_args(messages.Reply),
     Entry,
     StoredSession,
+    *get_args(StoredRecord),
     MemberReport,
     NodeStatus,
     Transaction,
@@ -109,7 +112,7 @@ def take_inventory() -> Inventory:
         'message versions': [str(messages.PROTOCOL_VERSION)],
         'connections': [upgrade.PROTOCOL],
         'proofs of the peer token': [handshake.VERSION],
-        'commands of each node': [MARKER, command_batches.ACTION],
+        'commands of each node': [MARKER, command_batches.ACTION, *ManualScheduler({}).commands],
         'commands of KeyValueStore': _commands(KeyValueStore().processors),
         'commands of Lock': _commands(Lock().processors),
         'commands of Cluster': _commands(

@@ -38,7 +38,7 @@ async def pause(cluster: Cluster[Any], seconds: float) -> 'asyncio.Task[None]':
             yield b''
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr('consensual.raft.driver.apply.capture.session_lines', lines)
+        patch.setattr('consensual.raft.driver.apply.applier.session_lines', lines)
         await is_capturing.wait()
     return taking
 

@@ -11,10 +11,12 @@ import logging
 from asyncio import AbstractEventLoop, Future, Task, get_running_loop, sleep, wait
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from copy import copy
 from typing import Any, cast
 
 from consensual._host.forked_job import Job
 from consensual._host.logs import describe_error, protect
+from consensual.raft.built_in import RENEW_LEASES, RUN_DUE
 from consensual.raft.core.command_batches import unpack
 from consensual.raft.core.effects import Snapshot
 from consensual.raft.core.log import Command, Entry, OpenSession, Reconfiguration, payload_count
@@ -24,6 +26,11 @@ from consensual.raft.driver.apply.checksums import OutcomeChecksums
 from consensual.raft.driver.apply.component import Component
 from consensual.raft.driver.apply.entries import EntryCommands
 from consensual.raft.driver.apply.machine import GuardedMachine, PendingRestore
+from consensual.raft.driver.apply.snapshot_codec import (
+    DecodedSnapshot,
+    lines_to_compare,
+    session_lines,
+)
 from consensual.raft.errors import ConsensualError, InvariantViolated, NodeStopped, UnknownAction
 from consensual.raft.handlers import (
     HandlerCall,
@@ -32,8 +39,11 @@ from consensual.raft.handlers import (
     failure_of,
     handler_of,
     is_interruption,
+    summarise_failure,
 )
 from consensual.raft.interfaces import Processor, Result, StateMachine
+from consensual.raft.schedule.scheduler import Scheduler
+from consensual.raft.schedule.state import Schedule
 
 
 class CallsBetweenCommands:
@@ -101,7 +111,8 @@ class Applier:
     applied_index: the index of the last entry that was applied.
     restored_index: the index of the last entry in the latest snapshot that was restored.
     resets: how often the state was erased.
-    handlers: the command handlers by command name, with their options.
+    handlers: the command handlers by command name, with their options, and the built-in ones.
+    schema: see `Scheduler.own_schema`.
     captures: captures the state, for snapshots and for comparisons between members.
     checksums: checksums of the outcomes, by which the members notice that their states differ.
     components: the objects to notify of what is applied. Each start sets new ones; see
@@ -119,16 +130,27 @@ class Applier:
         state_machine: StateMachine | None,
         logger: logging.Logger,
         on_failure: Callable[[ConsensualError], None],
+        schema: str = '',
     ) -> None:
         self.applied_index = self.restored_index = self.resets = 0
         self.fatal_error: ConsensualError | None = None
         self.is_suspect = False
         self.components: Sequence[Component] = ()
         self.session_limit = CAPACITY
-        self.handlers = {name: handler_of(handler) for name, handler in handlers.items()}
         self.machine = GuardedMachine(state_machine)
         self.captures = StateCaptures(self.machine, self.run)
         self.checksums = OutcomeChecksums()
+        own = {name: handler_of(handler) for name, handler in handlers.items()}
+        self._scheduler = Scheduler(
+            own,
+            schema,
+            lambda: self.machine.program,
+            self.machine.hooks.encode_call,
+            self._add_scheduled_outcome,
+        )
+        self.handlers = own | self._scheduler.commands
+        # An idle cluster applies these. Comparing their outcomes would triple its entries.
+        self.checksums.uncompared = {RUN_DUE, RENEW_LEASES} - own.keys()
         self._logger = logger
         self._on_failure = on_failure
         self._sessions: Sessions[Outcome] = Sessions()
@@ -142,7 +164,7 @@ class Applier:
         self._is_reset_due = False  # the state is erased when the running handler has returned
         self._restoring: PendingRestore | None = None
         # Active while a handler runs. Then the node rejects calls from it that would deadlock.
-        self._handler_call = HandlerCall()
+        self._handler_call = HandlerCall(self._scheduler)
         protect(logger)  # for all components of the node
 
     @property
@@ -165,6 +187,11 @@ class Applier:
     def sessions(self) -> Mapping[int, Session[Outcome]]:
         """The session table, by id. Do not change it."""
         return self._sessions.by_id
+
+    @property
+    def schedule(self) -> Schedule:
+        """The timers and leases. Do not change them, and do not keep the object."""
+        return self._scheduler.schedule
 
     def start(self, loop: AbstractEventLoop) -> None:
         """Apply entries on that event loop from now on. Raises `fatal_error` if it is set."""
@@ -201,7 +228,7 @@ class Applier:
         self._backlog.extend(entries[skipped:])
 
     def reset(self) -> None:
-        """Erase the state machine and all sessions, because the node has erased its log.
+        """Erase the state machine, the sessions and the schedule: the node has erased its log.
 
         Example: entry 9 is being applied. `applied_index` becomes 0 immediately. When the handler
         of entry 9 has returned, the state is erased, and entry 1 of the new log is applied.
@@ -223,7 +250,7 @@ class Applier:
 
     def _reset_state_machine(self) -> None:
         self._is_reset_due = False
-        self._sessions = Sessions()
+        self._sessions, self._scheduler.schedule = Sessions(), Schedule()
         self.checksums.begin(None, frozenset())
         try:
             self.machine.reset()
@@ -234,9 +261,10 @@ class Applier:
         self, job: Job, *, has_sessions: bool, only_small: bool = False
     ) -> 'Future[Capture]':
         """Capture the state. Call this between two commands. See `StateCaptures.start`."""
-        return self.captures.start(
-            job, self._sessions if has_sessions else None, only_small=only_small
-        )
+        if has_sessions:
+            opening = session_lines(self._sessions, self.schedule)
+            return self.captures.start(job, opening, only_small=only_small)
+        return self.captures.start(job, *lines_to_compare(self.schedule), only_small=only_small)
 
     def restore(self, snapshot: Snapshot) -> None:
         """Replace the state with a snapshot, after the running handler has returned.
@@ -264,19 +292,20 @@ class Applier:
             self._restoring.start(self._loop, self.machine, self._end_restoring)
 
     def _end_restoring(
-        self, restoring: PendingRestore, replacing: 'Future[Sessions[Outcome]]'
+        self, restoring: PendingRestore, replacing: 'Future[DecodedSnapshot]'
     ) -> None:
         if self._restoring is not restoring:
             return None  # this restore was cancelled, and another one may have started
         snapshot, self._restoring = restoring.snapshot, None
         try:
-            self._sessions = replacing.result()
+            image = replacing.result()
         except BaseException as error:  # the state machine may be half restored
             self._logger.exception('the snapshot up to %d could not be restored', snapshot.index)
             self._fail(f'the snapshot could not be restored: {describe_error(error)}')
             if isinstance(error, KeyboardInterrupt):
                 raise
             return None
+        self._sessions, self._scheduler.schedule = image.sessions, image.schedule
         self.checksums.begin(None, self.machine.changes)
         self._commands = None  # not earlier: if a restore is cancelled, the batch goes on
         self.applied_index = self.restored_index = snapshot.index
@@ -444,7 +473,7 @@ class Applier:
         self, index: int, content: EntryCommands | Reconfiguration, awaitable: Awaitable[Any]
     ) -> Outcome:
         """Await a handler and return the outcome of its command; see `is_interruption`."""
-        handler_call = HandlerCall()
+        handler_call = copy(self._handler_call) if type(content) is EntryCommands else HandlerCall()
         current_handler.set(handler_call)
         handler_call.is_active = self._is_awaiting = True
         try:
@@ -454,6 +483,11 @@ class Applier:
                 self._fail_half_applied(index)
                 raise
             if isinstance(content, EntryCommands):
+                if (
+                    isinstance(error, InvariantViolated)
+                    and content.action in self._scheduler.commands
+                ):
+                    self._fail(f'entry {index} could not be applied: {error}')
                 return failure_of(content.action, error)
             text = 'the state could not be changed for the version that was activated'
             self._fail(f'{text}: {describe_error(error)}')
@@ -521,6 +555,13 @@ class Applier:
             self._sessions.batched += payload_count(batch) - 1
             return None
         return EntryCommands(index, entry, batch, session, index + self.batched, self.checksums)
+
+    def _add_scheduled_outcome(self, action: str, outcome: Outcome) -> None:
+        """Handle the outcome of a timer, or of a handler at the end of a lease."""
+        self.checksums.add(action, outcome)
+        if outcome.error is not None:
+            summary = summarise_failure(outcome.error)
+            self._logger.warning('a timer or the end of a lease has failed: %s', summary)
 
     def _report(self, index: int, commands: EntryCommands) -> None:
         """Report the new outcomes. After the entry's last command, mark the entry as applied."""

@@ -23,11 +23,9 @@ from consensual._host.forked_job import (
 from consensual._host.logs import describe_error
 from consensual._host.scheduling import SLICE_TIME, run_in_slices
 from consensual._host.threads import own_threads
-from consensual.raft.core.sessions import Sessions
 from consensual.raft.driver.apply.machine import GuardedMachine
-from consensual.raft.driver.apply.snapshot_codec import session_lines, without_steps
+from consensual.raft.driver.apply.snapshot_codec import without_steps
 from consensual.raft.errors import SnapshotFailed
-from consensual.raft.handlers import Outcome
 
 __all__ = ['Capture', 'StateCaptures']
 
@@ -91,13 +89,15 @@ class StateCaptures:
     def start(
         self,
         job: Job,
-        sessions: Sessions[Outcome] | None = None,
+        before: Iterable[bytes] = (),
+        after: Iterable[bytes] = (),
         *,
         only_small: bool = False,
     ) -> 'Future[Capture]':
         """Start a capture, and return a future of `job`'s output. Call it between commands.
 
-        sessions: the client sessions, if their lines should precede the lines of the state.
+        before, after: lines around those of the state. No command is applied until all lines of
+            `before` are read.
         only_small: raise `SnapshotFailed` if reading the state takes longer than `SLICE_TIME`.
 
         Raises `SnapshotUnsupported` and `SnapshotFailed`. The future can raise the latter, too.
@@ -106,7 +106,7 @@ class StateCaptures:
         if not self.is_pausing:
             self._paused_at = loop.time()
         try:
-            return self._start(loop, job, sessions, only_small=only_small)
+            return self._start(loop, job, before, after, only_small=only_small)
         finally:
             if not self.is_pausing:  # `snapshot` alone may have taken long
                 self._paused_before += loop.time() - self._paused_at
@@ -115,13 +115,13 @@ class StateCaptures:
         self,
         loop: AbstractEventLoop,
         job: Job,
-        sessions: Sessions[Outcome] | None,
+        before: Iterable[bytes],
+        after: Iterable[bytes],
         *,
         only_small: bool,
     ) -> 'Future[Capture]':
         current, copied, has_long_lines = self._machine.read_state(can_fork=self._can_fork)
-        if sessions is not None:
-            current = chain(session_lines(sessions), current)
+        current, copied = chain(before, current), chain(copied, after)
         end = loop.time() + SLICE_TIME
         lines: list[bytes] = []
         for line in () if has_long_lines else chain(current, copied):

@@ -22,7 +22,7 @@ version.
 """
 
 from collections import defaultdict, deque
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Any
 from zlib import adler32, crc32
 
@@ -71,11 +71,13 @@ class OutcomeChecksums:
 
     results: the results that are not in a checksum yet, by command name. Callers may append a
         result directly if its type is in `CONSTANTS`; they must call `add` for any other.
+    uncompared: the names of the commands whose outcomes are left out.
     on_outcome: called once there are new results and `is_watched` is False, which then turns True.
     on_process_error: called when a command raised an error that may be local, like `MemoryError`.
     """
 
     def __init__(self) -> None:
+        self.uncompared: Collection[str] = ()
         self.results: defaultdict[str, list[Any]] = defaultdict(list)
         self.is_watched = True
         self.on_outcome: Callable[[], None] = lambda: None
@@ -118,6 +120,7 @@ class OutcomeChecksums:
 
         count: `Applier.applied_count`. The applier calls this whenever it pauses or is done.
         """
+        self._drop_uncompared()
         if not self.is_watched and self.results:
             self.is_watched = True
             self.on_outcome()
@@ -125,7 +128,12 @@ class OutcomeChecksums:
             self._batch_end = count + BATCH_SIZE
             self._end_batch()
 
+    def _drop_uncompared(self) -> None:
+        for action in self.uncompared:
+            self.results.pop(action, None)
+
     def _end_batch(self) -> None:
+        self._drop_uncompared()
         for action, results in self.results.items():
             try:
                 text = _encode(results)[1:-1]

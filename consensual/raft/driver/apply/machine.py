@@ -14,7 +14,6 @@ from consensual._host.scheduling import run_in_slices
 from consensual._host.threads import own_threads
 from consensual.raft.chunks import is_deferred
 from consensual.raft.core.effects import Snapshot
-from consensual.raft.core.sessions import Sessions
 from consensual.raft.core.versions import Program, changes_of
 from consensual.raft.driver.apply.snapshot_codec import (
     DecodedSnapshot,
@@ -23,7 +22,6 @@ from consensual.raft.driver.apply.snapshot_codec import (
     encode_in_batches,
 )
 from consensual.raft.errors import SnapshotFailed, SnapshotUnsupported
-from consensual.raft.handlers import Outcome
 from consensual.raft.interfaces import (
     LendsState,
     MachineHooks,
@@ -41,6 +39,7 @@ class GuardedMachine:
     can_snapshot: the state machine has `snapshot` and `restore`.
     hooks: those of the state machine, or the defaults.
     has_views: the state machine returns and accepts large values in chunks; see `MachineHooks`.
+    program: the active version; None for protocol version 1.
     changes: the names of the active feature flags; see `Context.changes`.
     """
 
@@ -49,7 +48,7 @@ class GuardedMachine:
         self.can_snapshot = isinstance(state_machine, SupportsSnapshot)
         self.hooks = hooks_of(state_machine) or MachineHooks()
         self.has_views = self.hooks.view is not None
-        self._program: Program | None = None
+        self.program: Program | None = None
         self.changes = changes_of(None)
 
     def reset(self) -> None:
@@ -63,9 +62,9 @@ class GuardedMachine:
 
         Raises the exceptions of the state machine. See `MachineHooks`.
         """
-        if program == self._program and not is_restoring:
+        if program == self.program and not is_restoring:
             return None
-        self._program, self.changes = program, changes_of(program)
+        self.program, self.changes = program, changes_of(program)
         if self.hooks.use is not None:
             return self.hooks.use(program, is_restoring=is_restoring)
         return None
@@ -100,7 +99,7 @@ class GuardedMachine:
 
         program: the version that was active at the snapshot's last entry.
         """
-        before, machine = self._program, self.check_snapshot_support()
+        before, machine = self.program, self.check_snapshot_support()
         self.use(program, is_restoring=True)
         if not isinstance(machine, RestoresInSteps) or _replaces_only(
             type(machine), 'restore', 'restore_in_steps'
@@ -155,7 +154,7 @@ class PendingRestore:
         self.snapshot = snapshot
         self.lines = BytesIO(snapshot.data)
         self._decoding: Future[DecodedSnapshot] | None = None
-        self._steps: Generator[None, None, Sessions[Outcome]] | None = None
+        self._steps: Generator[None, None, DecodedSnapshot] | None = None
 
     @property
     def progress(self) -> tuple[int, int]:
@@ -166,23 +165,23 @@ class PendingRestore:
         self,
         loop: AbstractEventLoop,
         machine: GuardedMachine,
-        on_end: Callable[['PendingRestore', 'Future[Sessions[Outcome]]'], None],
+        on_end: Callable[['PendingRestore', 'Future[DecodedSnapshot]'], None],
     ) -> None:
-        """Start to replace the state. `on_end` gets a future with the client sessions or an error.
+        """Start to replace the state. `on_end` gets a future with the decoded data or an error.
 
         The data is decoded in another thread. Then the state machine restores it; see
         `run_in_slices`.
         """
 
-        def replace(image: DecodedSnapshot) -> Generator[None, None, Sessions[Outcome]]:
+        def replace(image: DecodedSnapshot) -> Generator[None, None, DecodedSnapshot]:
             yield from machine.restore(image.state, self.snapshot.configuration.program)
-            return image.sessions
+            return image
 
         def end_decoding(decoding: 'Future[DecodedSnapshot]') -> None:
             if decoding.cancelled():
                 return
             if (error := decoding.exception()) is not None:
-                replacing: Future[Sessions[Outcome]] = loop.create_future()
+                replacing: Future[DecodedSnapshot] = loop.create_future()
                 replacing.set_exception(error)
             else:
                 self._steps = replace(decoding.result())

@@ -1,7 +1,8 @@
-"""Encodes a snapshot's data: the state machine's state and the client sessions, as JSON.
+"""Encodes a snapshot's data: the state machine's state, the sessions and the schedule, as JSON.
 
 The sessions contain the outcomes of commands, so that a retry is not applied again; see
-`core.sessions`.
+`core.sessions`. The schedule has the timers and leases. It is left out if it is empty, which it
+always is before protocol version 3.
 
 The JSON encoder holds the GIL, so a large value would block the event loop, even from a worker
 thread. Therefore the text is encoded and decoded in short lines, between which the loop can run.
@@ -34,11 +35,15 @@ from consensual.raft.chunks import SIZE as BATCH_SIZE
 from consensual.raft.chunks import STEP, Batches, Deferred, Divided
 from consensual.raft.core.messages import SNAPSHOT_LIMIT
 from consensual.raft.core.sessions import Sessions
-from consensual.raft.errors import OutcomeUnknown, ProcessorFailed, SnapshotFailed
+from consensual.raft.errors import LeaseLost, OutcomeUnknown, ProcessorFailed, SnapshotFailed
 from consensual.raft.handlers import Outcome
+from consensual.raft.schedule.state import Schedule
 
 OPENING, MIDDLE, END = b'{"sessions":[', b'],"state":', b'}'
 """The lines before the sessions, between the sessions and the state, and after the state."""
+
+BEFORE_SCHEDULE, AFTER_SCHEDULE = b'],"schedule":', b',"state":'
+"""With the lines of the schedule between them, they replace `MIDDLE`."""
 
 _BATCHED = re.compile(rb'\{"batched":([0-9]{1,19}),"sessions":\[')
 """Replaces `OPENING` once commands have shared a log entry. The number is `Sessions.batched`."""
@@ -65,12 +70,14 @@ class StoredOutcome(Struct, frozen=True, omit_defaults=True):
 
     sequence: the number of the command in its session.
     is_unavailable: the command was applied, but JSON cannot represent its result.
+    is_lease_lost: the error is a `LeaseLost`, and not a `ProcessorFailed`.
     """
 
     sequence: int
     value: msgspec.Raw = msgspec.Raw(b'null')
     error: str | None = None
     is_unavailable: bool = msgspec.field(default=False, name='is_lost')  # its name in snapshots
+    is_lease_lost: bool = False
 
 
 class StoredSession(Struct, frozen=True):
@@ -84,14 +91,27 @@ class StoredSession(Struct, frozen=True):
 _decode_session = msgspec.json.Decoder(StoredSession).decode
 
 
-def session_lines(sessions: Sessions[Outcome]) -> Iterator[bytes]:
+def session_lines(sessions: Sessions[Outcome], schedule: Schedule | None = None) -> Iterator[bytes]:
     """Yield the lines before the state. They encode the kept results, which callers may change."""
     yield b'{"batched":%d,%b' % (sessions.batched, OPENING[1:]) if sessions.batched else OPENING
     for number, (session_id, session) in enumerate(sessions.by_id.items()):
         outcomes = [_to_stored(sequence, it) for sequence, it in session.outcomes.items()]
         stored = StoredSession(session_id, session.lowest_pending, outcomes)
         yield (b',' if number else b'') + _encode(stored)
-    yield MIDDLE
+    if schedule is None or schedule.is_empty:
+        yield MIDDLE
+    else:
+        yield from chain([BEFORE_SCHEDULE], schedule.lines(), [AFTER_SCHEDULE])
+
+
+def lines_to_compare(schedule: Schedule) -> tuple[Iterable[bytes], Iterable[bytes]]:
+    """Return the lines before and after the state that make it the array [schedule, state].
+
+    There are none if the schedule is empty, so that the digest is that of earlier releases.
+    """
+    if schedule.is_empty:
+        return (), ()
+    return chain([b'[', b''], schedule.lines(), [b',']), [b']']
 
 
 def join_lines(lines: Iterable[bytes]) -> Iterator[bytes]:
@@ -125,6 +145,7 @@ class DecodedSnapshot(Struct, frozen=True):
 
     state: Any
     sessions: Sessions[Outcome]
+    schedule: Schedule
 
 
 def decode(lines: BytesIO, *, is_divided: bool = False) -> DecodedSnapshot:
@@ -140,13 +161,17 @@ def decode(lines: BytesIO, *, is_divided: bool = False) -> DecodedSnapshot:
         sessions.batched = int(found[1])
     else:
         _expect(OPENING, line)
-    while (line := _next_line(lines)) != MIDDLE:
+    while (line := _next_line(lines)) not in (MIDDLE, BEFORE_SCHEDULE):
         stored = _decode_session(line.removeprefix(b','))
         outcomes = {outcome.sequence: _to_outcome(outcome) for outcome in stored.outcomes}
         sessions.restore(stored.id, stored.lowest, outcomes)
+    schedule = Schedule()
+    if line == BEFORE_SCHEDULE:
+        schedule.read(iter(lambda: _next_line(lines), None))
+        _expect(AFTER_SCHEDULE, _next_line(lines))
     state = _read_value(lines, is_divided=is_divided)
     _expect(END, _next_line(lines))
-    return DecodedSnapshot(state, sessions)
+    return DecodedSnapshot(state, sessions, schedule)
 
 
 def _expect(expected: bytes, line: bytes) -> None:
@@ -159,6 +184,8 @@ def _expect(expected: bytes, line: bytes) -> None:
 def _to_stored(sequence: int, outcome: Outcome) -> StoredOutcome:
     if isinstance(outcome.error, ProcessorFailed):
         return StoredOutcome(sequence, error=str(outcome.error))
+    if isinstance(outcome.error, LeaseLost):
+        return StoredOutcome(sequence, error=str(outcome.error), is_lease_lost=True)
     if outcome.error is not None:  # the result was unavailable in an earlier snapshot already
         return StoredOutcome(sequence, is_unavailable=True)
     try:
@@ -169,7 +196,7 @@ def _to_stored(sequence: int, outcome: Outcome) -> StoredOutcome:
 
 def _to_outcome(stored: StoredOutcome) -> Outcome:
     if stored.error is not None:
-        return Outcome(None, ProcessorFailed(stored.error))
+        return Outcome(None, (LeaseLost if stored.is_lease_lost else ProcessorFailed)(stored.error))
     if stored.is_unavailable:
         return Outcome(
             None,

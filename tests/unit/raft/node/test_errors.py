@@ -59,6 +59,13 @@ async def _(cluster: Cluster) -> Any:
     await cluster['b'].execute('add', 'x' * (1 << 20))
 
 
+@raises(errors.LeaseLost, 'was not renewed in time.*Open a new lease')
+async def _(cluster: Cluster) -> Any:
+    async with cluster['b'].lease():
+        cluster.network.cut_off('b')
+        await asyncio.Event().wait()
+
+
 @raises(errors.InvalidAddress, 'use http://HOST:PORT')
 async def _(_: Cluster) -> Any:
     Node.from_url(URL('/path'), sender=communication.Sender([], {}))
@@ -367,6 +374,7 @@ async def test_errors_are_grouped_by_cause() -> None:
         errors.OutcomeUnknown,
         errors.InvariantViolated,
         errors.LockLost,
+        errors.LeaseLost,
     }
     assert issubclass(errors.StorageLocked, errors.StorageError)
     assert issubclass(errors.ReceiverUnavailable, errors.ClusterError)

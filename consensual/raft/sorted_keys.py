@@ -13,7 +13,7 @@ Key = TypeVar('Key', bound=Any)
 
 
 class SortedKeys(Generic[Key]):
-    """Distinct strings, sorted by code points, or pairs of a number and a string.
+    """Distinct strings, sorted by code points, or tuples that begin with a number.
 
     lowest: no key is below this.
 
@@ -80,7 +80,7 @@ class SortedKeys(Generic[Key]):
         if not block and position:  # the first block stays, even if it is empty
             del self._blocks[position], self._lower_bounds[position]
 
-    def between(self, low: Key, high: Key | None = None) -> Iterator[Key]:
+    def between(self, low: Any, high: Key | None = None) -> Iterator[Key]:
         """Yield the keys from `low` up to, but not including, `high`, in order; None for no end.
 
         Do not add or remove keys while iterating.

@@ -1,0 +1,107 @@
+"""`ManualScheduler`: timers and leases for handlers that run without a node, as in unit tests."""
+
+from collections.abc import Awaitable, Iterator, Mapping
+from contextlib import contextmanager
+from typing import Any
+
+from msgspec import json
+
+from consensual.raft.built_in import END_LEASE, MAX_LEASES, MAX_SECONDS, OPEN_LEASE, RUN_DUE
+from consensual.raft.core.log import Entry, NoOp
+from consensual.raft.core.versions import Program, changes_of
+from consensual.raft.errors import ConsensualError, Overloaded
+from consensual.raft.handlers import HandlerCall, Outcome, handler_of
+from consensual.raft.interfaces import Context, Lease, MachineHooks, Processor, current_handler
+from consensual.raft.schedule.scheduler import Scheduler
+from consensual.raft.schedule.state import Schedule
+from consensual.raft.schema.compatibility import describe_names
+
+
+class ManualScheduler(Scheduler):
+    """Applies the rules of a node in which all `processors` are active. The caller moves the clock.
+
+    Example::
+
+        scheduler = ManualScheduler(machine.processors, hooks_of(machine))
+        lease = scheduler.open_lease()
+        with scheduler.command() as context:  # or set it as `scheduler` of your own `HandlerCall`
+            machine.processors['take']({'lease': lease}, context=context)
+        scheduler.advance(60.0)
+        scheduler.end_lease(lease)
+
+    An async handler of a timer may await only what is ready, because there is no event loop.
+
+    hooks: those of the state machine, if it has any.
+    index, term, time, changes: the `Context` of the latest command. The caller may set them.
+    failures: a `ProcessorFailed` for each timer, and handler at the end of a lease, that raised.
+    """
+
+    def __init__(
+        self, processors: Mapping[str, Processor], hooks: MachineHooks | None = None
+    ) -> None:
+        handlers = {name: handler_of(each) for name, each in processors.items()}
+        schema = describe_names(handlers) if hooks is None else hooks.shape
+        active = Program(shape=schema)
+        encode_call = None if hooks is None else hooks.encode_call
+        super().__init__(handlers, schema, lambda: active, encode_call, self._add_outcome)
+        self.index, self.term, self.time = 0, 1, 0.0
+        self.changes = changes_of(active)
+        self.failures: list[ConsensualError] = []
+
+    @contextmanager
+    def command(self) -> Iterator[Context]:
+        """Run the body as the handler of the next command, at the present time."""
+        self.index += 1
+        call = HandlerCall(self)
+        call.is_active, call.index, call.changes = True, self.index, self.changes
+        call.entry = Entry(self.term, self.time, NoOp())
+        token = current_handler.set(call)
+        try:
+            yield call.context()
+        finally:
+            call.is_active = False
+            current_handler.reset(token)
+
+    def advance(self, time: float) -> None:
+        """Move the clock forward to that time. Run each timer and end each lease at its time."""
+        while self.schedule.next_time <= time:
+            self.time = max(self.time, self.schedule.next_time)
+            self._apply(RUN_DUE, None)
+        self.time = max(self.time, time)
+
+    def open_lease(self, ttl: float = MAX_SECONDS) -> Lease:
+        """Return a new lease. Nothing renews it, so by default it lasts until `end_lease`."""
+        opened = self._apply(OPEN_LEASE, {'group': str(self.index), 'ttl': ttl})
+        if opened is None:
+            raise Overloaded(f'no lease was opened: there are {MAX_LEASES} already; end some')
+        return Lease(opened[0])
+
+    def end_lease(self, lease: int) -> None:
+        """End a lease, and run the handlers for that. Does nothing if it has ended."""
+        if (group := self.schedule.group_name(lease)) is not None:
+            self._apply(END_LEASE, {'group': group, 'lease': lease})
+
+    def snapshot(self) -> str:
+        """Return the timers and leases as JSON text, as a node writes them."""
+        return b'\n'.join(self.schedule.lines()).decode()
+
+    def restore(self, text: str) -> None:
+        """Replace the timers and leases by those of `snapshot`. The clock stays as it is."""
+        self.schedule = Schedule()
+        self.schedule.read(iter(text.encode().split(b'\n')))
+
+    def _apply(self, action: str, parameters: Any) -> Any:
+        handler = self.commands[action]
+        with self.command() as context:
+            result = handler(handler.decode(json.encode(parameters).decode()), context=context)
+            return _finish(result) if isinstance(result, Awaitable) else result
+
+    def _add_outcome(self, _action: str, outcome: Outcome) -> None:
+        if outcome.error is not None:
+            self.failures.append(outcome.error)
+
+
+def _finish(awaitable: Awaitable[None]) -> None:
+    for awaited in awaitable.__await__():
+        if awaited is not None:  # None is from `asyncio.sleep(0)`
+            raise RuntimeError('a handler waits for the event loop: test it in a `Simulation`')

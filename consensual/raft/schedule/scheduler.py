@@ -1,0 +1,325 @@
+"""`Scheduler`: the rules for timers and leases, and the built-in commands that apply them.
+
+Nothing happens between commands. The leader sends one command `RUN_DUE` for each timer or lease
+that is due, and each runs the earliest one. So a timer is applied like any command: it has an index
+of its own, shares an entry with a bounded number of others, and is not repeated by a retry. A
+`RUN_DUE` for which nothing is due only records the time.
+"""
+
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from functools import partial
+from typing import Annotated, Any
+
+from msgspec import Meta, Struct, json
+
+from consensual.raft import parameters
+from consensual.raft.built_in import END_LEASE, MAX_SECONDS, OPEN_LEASE, RENEW_LEASES, RUN_DUE
+from consensual.raft.core.epochs import first_number
+from consensual.raft.core.versions import Program
+from consensual.raft.errors import (
+    InvalidParameters,
+    InvariantViolated,
+    LeaseLost,
+    NotInUse,
+    UnknownAction,
+)
+from consensual.raft.handlers import (
+    CommandHandler,
+    Outcome,
+    failure_of,
+    is_interruption,
+    missing_handler,
+    text_for_log,
+    unknown_parameters,
+)
+from consensual.raft.interfaces import Context, EncodeCall
+from consensual.raft.schedule.state import Schedule, Timer
+from consensual.raft.schema.compatibility import commands_of
+
+PROTOCOL = 3
+"""The protocol version that added timers and leases."""
+
+MAX_KEY_SIZE = 1024
+"""Maximum size of the key of a timer, in bytes of UTF-8."""
+
+_GroupName = Annotated[str, Meta(min_length=1, max_length=64)]
+
+
+class _OpenLease(Struct, forbid_unknown_fields=True):
+    group: _GroupName
+    ttl: Annotated[float, Meta(gt=0, le=MAX_SECONDS)]
+
+
+class _EndLease(Struct, forbid_unknown_fields=True):
+    group: _GroupName
+    lease: int
+
+
+class Scheduler:
+    """Sets and runs the timers of one node, and opens and ends its leases.
+
+    handlers: the handlers of the application, by command name.
+    own_schema: the schema of this node's version. Built-in commands are not in it.
+    find_active: returns the version that is active at the command that is being applied.
+    encode_call: see `MachineHooks`.
+    on_outcome: called with the command name and the outcome of each timer, and of each handler
+        that runs at the end of a lease. No caller waits for them.
+    schedule: the replicated state. A reset or a snapshot replaces it.
+    commands: the built-in commands. They are:
+        `RUN_DUE` null: see above.
+        `OPEN_LEASE` {group, ttl}: [id of the lease, id of its group]; None if there are too many.
+        `RENEW_LEASES` [group, …]: the id of each group; 0 for one that has ended.
+        `END_LEASE` {group, lease}: None. Does nothing if the lease has ended.
+    """
+
+    def __init__(
+        self,
+        handlers: Mapping[str, CommandHandler],
+        own_schema: str,
+        find_active: Callable[[], Program | None],
+        encode_call: EncodeCall | None,
+        on_outcome: Callable[[str, Outcome], None],
+    ) -> None:
+        self.schedule = Schedule()
+        self._handlers = handlers
+        self._own_commands = commands_of(own_schema)
+        self._find_active = find_active
+        self._encode_call = encode_call
+        self._on_outcome = on_outcome
+        self._at_lease_end = sorted(name for name, each in handlers.items() if each.at_lease_end)
+        self._schema, self._schema_commands = '', frozenset[str]()  # the last active ones
+        commands = {
+            RUN_DUE: _built_in(self._run_due, None),
+            OPEN_LEASE: _built_in(self._open_lease, _OpenLease),
+            RENEW_LEASES: _built_in(self._renew_leases, list[_GroupName]),
+            END_LEASE: _built_in(self._end_lease, _EndLease),
+        }
+        # An application that has one of these names keeps it, and has no timers or leases.
+        self._taken_names = sorted(commands.keys() & handlers.keys())
+        self.commands = {} if self._taken_names else commands
+
+    # What handlers call; see `Context`.
+
+    def call_later(
+        self,
+        time: float,
+        seconds: float,
+        action: Any,
+        arguments: Sequence[Any],
+        keywords: Mapping[str, Any],
+        key: str | None,
+    ) -> None:
+        """Set a timer; see `Context.call_later`. `time` is that of the present command."""
+        active = self._check_active('call_later')
+        if not isinstance(seconds, int | float) or not seconds <= MAX_SECONDS:
+            raise InvalidParameters(
+                f'invalid delay {seconds!r} for call_later: pass a number of seconds, at most '
+                f'{MAX_SECONDS:g}'
+            )
+        if key is not None:
+            _check_key(key)
+        if not isinstance(action, str) and self._encode_call is not None:
+            name, text = self._encode_call(action, arguments, keywords)
+            handler = self._find_handler(name, active)
+            parameters.check(name, text, handler.size_limit)
+        elif isinstance(action, str) and len(arguments) <= 1 and not keywords:
+            name, handler = action, self._find_handler(action, active)
+            text = parameters.encode(name, arguments[0] if arguments else None, handler.size_limit)
+        else:
+            raise InvalidParameters(
+                'invalid arguments for call_later: pass the name of a command, and its parameters '
+                'as one positional argument'
+            )
+        text = _fit(name, text, handler, active)
+        # A snapshot cannot contain subclasses of float and str.
+        self.schedule.set_timer(time + float(max(0, seconds)), key, str.__str__(name), text)
+
+    def cancel(self, key: str) -> None:
+        """Remove a timer; see `Context.cancel`."""
+        self._check_active('cancel')
+        _check_key(key)
+        self.schedule.cancel_timer(key)
+
+    def check_lease(self, lease: int) -> None:
+        """Raise `LeaseLost` unless a lease exists; see `Context.check_lease`."""
+        self._check_active('check_lease')
+        if type(lease) is not int:
+            raise InvalidParameters(
+                f'invalid lease of the type {type(lease).__name__}: pass what lease() yields'
+            )
+        if not self.schedule.has_lease(lease):
+            raise LeaseLost(
+                f'the lease {lease} has ended, or never existed: what was taken with it may '
+                'belong to another caller now. Stop the work, and open a new lease'
+            )
+
+    def _check_active(self, method: str) -> Program:
+        """Return the active version. Raises `NotInUse` if it has no timers and leases."""
+        active = self._find_active()
+        if active is None or active.release < PROTOCOL:
+            raise NotInUse(
+                f'{method} cannot be used, because consensual {PROTOCOL} is not active yet: '
+                'upgrade all members, then run `consensual upgrade`'
+            )
+        if self._taken_names:
+            raise NotInUse(
+                f'{method} cannot be used, because the application has a command with the name '
+                f'{self._taken_names[0]!r}, which timers and leases need'
+            )
+        return active
+
+    def _active_commands(self, active: Program) -> frozenset[str]:
+        if active.shape is not self._schema:
+            self._schema, self._schema_commands = active.shape, commands_of(active.shape)
+        return self._schema_commands
+
+    def _is_active(self, action: str, active: Program) -> bool:
+        """Return whether all members have a command, whether this node has it or not."""
+        if action in self._active_commands(active):
+            return True
+        handler = None if action in self._own_commands else self._handlers.get(action)
+        return handler is not None and handler.release <= active.release
+
+    def _find_handler(self, action: str, active: Program) -> CommandHandler:
+        """Return the handler for a new timer. The error is the same on nodes of all versions."""
+        if not self._is_active(action, active):
+            raise UnknownAction(
+                f'no timer was set, because the command {action!r} is unknown or not active yet: '
+                'check the name, and that all members have the command'
+            )
+        if action not in self._handlers:  # other nodes set the timer, so this one cannot go on
+            raise InvariantViolated(
+                f'a timer needs the command {action!r}, which this node lacks: start it again with '
+                'all the command handlers that the other members have'
+            )
+        return self._handlers[action]
+
+    # The built-in commands.
+
+    def _run_due(self, _: None, *, context: Context) -> Awaitable[None] | None:
+        due = self.schedule.find_due(context.time)
+        if due is None:
+            return None
+        if isinstance(due, Timer):
+            self.schedule.remove_timer(due)
+            return self._run_all(iter([due.action]), due.text, context)
+        self.schedule.end_lease(due, is_expired=True)
+        return self._announce_end(due, context)
+
+    def _open_lease(self, request: _OpenLease, *, context: Context) -> list[int] | None:
+        lease = context.index + first_number(context.term)
+        group = self.schedule.open_lease(lease, request.group, request.ttl, context.time)
+        return [lease, group] if group else None
+
+    def _renew_leases(self, groups: list[str], *, context: Context) -> list[int]:
+        return [self.schedule.renew(group, context.time) for group in groups]
+
+    def _end_lease(self, request: _EndLease, *, context: Context) -> Awaitable[None] | None:
+        # The name is random. It keeps a client that has reached another cluster from ending a
+        # lease of that cluster with the same id.
+        if self.schedule.group_name(request.lease) != request.group:
+            return None
+        self.schedule.end_lease(request.lease, is_expired=False)
+        return self._announce_end(request.lease, context)
+
+    def _announce_end(self, lease: int, context: Context) -> Awaitable[None] | None:
+        active = self._check_active('a lease')
+        actions = (name for name in self._at_lease_end if self._is_active(name, active))
+        return self._run_all(actions, f'{{"lease":{lease}}}', context)
+
+    def _run_all(
+        self, actions: Iterator[str], text: str, context: Context
+    ) -> Awaitable[None] | None:
+        """Run handlers one after another. If one is async, return what must be awaited."""
+        if (started := self._run_until_async(actions, text, context)) is None:
+            return None
+        return self._await_all(started, actions, text, context)
+
+    def _run_until_async(
+        self, actions: Iterator[str], text: str, context: Context
+    ) -> tuple[str, Awaitable[Any]] | None:
+        for action in actions:
+            call = self._prepare(action, text, context)
+            try:
+                value = call()
+            except (KeyboardInterrupt, InvariantViolated):  # as for any command
+                raise
+            except BaseException as error:  # noqa: BLE001 - the handler's outcome
+                self._on_outcome(action, failure_of(action, error))
+                continue
+            if hasattr(type(value), '__await__'):
+                return action, value
+            self._on_outcome(action, Outcome(value))
+        return None
+
+    async def _await_all(
+        self,
+        started: tuple[str, Awaitable[Any]] | None,
+        actions: Iterator[str],
+        text: str,
+        context: Context,
+    ) -> None:
+        while started is not None:
+            action, awaitable = started
+            try:
+                outcome = Outcome(await awaitable)
+            except BaseException as error:
+                if is_interruption(error):
+                    raise
+                outcome = failure_of(action, error)
+            self._on_outcome(action, outcome)
+            started = self._run_until_async(actions, text, context)
+
+    def _prepare(self, action: str, text: str, context: Context) -> Callable[[], Any]:
+        """Return the call of a handler.
+
+        Raises `InvariantViolated` if this node's version lacks what was active when a timer was
+        set. Skipping the timer would make the replicas differ.
+        """
+        if (handler := self._handlers.get(action)) is None:
+            raise InvariantViolated(str(missing_handler(context.index, action)))
+        try:
+            decoded = handler.decode(text)
+        except ValueError as error:
+            raise InvariantViolated(
+                str(unknown_parameters(context.index, action, error))
+            ) from error
+        keywords = {'context': context} if handler.takes_context else {}
+        return partial(handler.function, decoded, **keywords)
+
+
+def _built_in(function: Callable[..., Any], parameters_type: Any) -> CommandHandler:
+    return CommandHandler(function, decode=json.Decoder(parameters_type).decode, release=PROTOCOL)
+
+
+def _check_key(key: object) -> None:
+    try:
+        is_valid = type(key) is str and 0 < len(key.encode()) <= MAX_KEY_SIZE
+    except UnicodeEncodeError:  # a snapshot could not contain it
+        is_valid = False
+    if not is_valid:
+        raise InvalidParameters(
+            f'invalid key of a timer: pass a str with 1 to {MAX_KEY_SIZE} bytes of UTF-8'
+        )
+
+
+def _fit(action: str, text: str, handler: CommandHandler, active: Program) -> str:
+    """Return parameters that every member can decode, with all defaults and without line breaks.
+
+    Raises `InvalidParameters`, and `NotInUse` if a part of them is not active yet.
+    """
+    if not handler.takes_any_json:
+        text = text_for_log(action, text, handler)
+    try:
+        if handler.complete is not None:
+            text = handler.complete(text)
+        if handler.narrow is not None:
+            text = handler.narrow(text, active.shape)
+    except NotInUse as missing:
+        raise NotInUse(
+            f'no timer was set for {action!r}, because {missing} is not active yet: start the '
+            'newest version on all members'
+        ) from None
+    except ValueError as error:
+        raise InvalidParameters(f'invalid parameters of {action!r}: {error}') from error
+    return json.format(text, indent=-1)

@@ -1,0 +1,323 @@
+"""`Schedule`: the timers and leases of a cluster, in the order in which they are due.
+
+It does not read a clock. All times are in seconds of the cluster's clock; see `Context.time`.
+
+Leases are renewed in groups, so that a renewal costs the same for one lease and for thousands. A
+process has one group for each `ttl` that it uses. Example, with a `ttl` of 10 s::
+
+    0 s   lease 41 is opened       group 41 has the lease 41, until 10 s
+    2 s   lease 45 is opened       group 41 has the leases 41 and 45, until 12 s
+    5 s   the group is renewed     until 15 s
+    15 s  lease 41 expires         group 41 loses its name, so nothing renews or joins it any more
+    15 s  lease 45 expires         group 41 is removed
+"""
+
+from collections import OrderedDict
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from itertools import islice, takewhile
+from math import inf
+from typing import NamedTuple
+
+from msgspec import Raw, Struct, json
+
+from consensual.raft.built_in import MAX_LEASES
+from consensual.raft.chunks import SIZE as RECORDS_IN_LINE
+from consensual.raft.errors import Overloaded
+from consensual.raft.sorted_keys import SortedKeys
+
+MAX_TIMERS = 1 << 20
+"""Maximum number of timers that wait."""
+
+MAX_TIMERS_SIZE = 1 << 27
+"""Maximum number of characters in the keys, command names and parameters of all timers."""
+
+LINE_SIZE = 1 << 18
+"""Bytes after which a line of a snapshot ends."""
+
+_LOWEST = (-inf,)
+
+
+class Timer(NamedTuple):
+    """A command that waits for its time.
+
+    serial: orders the timers that have the same time, by when they were set.
+    text: the parameters, as JSON text without line breaks.
+    """
+
+    time: float
+    serial: int
+    key: str | None
+    action: str
+    text: str
+
+    @property
+    def size(self) -> int:
+        """What the timer counts towards `MAX_TIMERS_SIZE`."""
+        return len(self.key or '') + len(self.action) + len(self.text)
+
+
+@dataclass(slots=True, eq=False)
+class _Group:
+    """Leases that are renewed together. A group without leases does not exist.
+
+    id: the id of its first lease. It tells the group from an earlier one with the same name.
+    name: chosen by the process that holds the leases; None once one of them has expired.
+    leases: an ordered set, the oldest first.
+    """
+
+    id: int
+    name: str | None
+    ttl: float
+    deadline: float
+    leases: OrderedDict[int, None] = field(default_factory=OrderedDict)
+
+
+class StoredTimer(Struct, array_like=True, tag='timer'):
+    """A `Timer` in a snapshot."""
+
+    time: float
+    serial: int
+    key: str | None
+    action: str
+    parameters: Raw  # not a string, so that a digest does not depend on the order of fields
+
+
+class StoredGroup(Struct, array_like=True, tag='group'):
+    """A group in a snapshot. Its leases follow it."""
+
+    id: int
+    name: str | None
+    ttl: float
+    deadline: float
+
+
+class StoredLease(Struct, array_like=True, tag='lease'):
+    """A lease in a snapshot, with the id of its group."""
+
+    id: int
+    group: int
+
+
+class StoredSerial(Struct, array_like=True, tag='serial'):
+    """The `Timer.serial` that was given out last."""
+
+    last: int
+
+
+StoredRecord = StoredTimer | StoredGroup | StoredLease | StoredSerial
+
+_encode = json.Encoder().encode
+_decode_records = json.Decoder(list[StoredRecord]).decode
+
+
+class Schedule:
+    """The timers and leases on one node. No method scans them, except for `lines`.
+
+    Outside of this package, use only the properties and the `has_…` methods.
+    """
+
+    def __init__(self) -> None:
+        self._timers: SortedKeys[Timer] = SortedKeys((), _LOWEST)
+        self._timers_by_key: dict[str, Timer] = {}
+        self._timer_count = self._timers_size = 0
+        self._serial = 0  # 0 without timers, because a snapshot leaves out an empty schedule
+        # The deadlines of leases are apart from the timers: they promise only "not before".
+        self._deadlines: SortedKeys[tuple[float, int]] = SortedKeys((), _LOWEST)  # with group ids
+        self._groups: dict[int, _Group] = {}
+        self._groups_by_name: dict[str, _Group] = {}
+        self._groups_by_lease: dict[int, _Group] = {}
+
+    def __repr__(self) -> str:
+        return f'Schedule({self.timer_count} timers, {self.lease_count} leases)'
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether there is no timer and no lease."""
+        return not self._timer_count and not self._groups
+
+    @property
+    def timer_count(self) -> int:
+        """The number of timers that wait."""
+        return self._timer_count
+
+    @property
+    def lease_count(self) -> int:
+        """The number of leases that have not ended."""
+        return len(self._groups_by_lease)
+
+    @property
+    def next_timer(self) -> Timer | None:
+        """The timer that runs next; None if there is none."""
+        return self._timers.first
+
+    @property
+    def next_time(self) -> float:
+        """When the next timer or lease is due; infinity if there is none."""
+        if self.is_empty:
+            return inf
+        return min(each[0] for each in (self._timers.first, self._deadlines.first) if each)
+
+    def has_timer(self, key: str) -> bool:
+        """Return whether a timer with that key waits."""
+        return key in self._timers_by_key
+
+    def has_lease(self, lease: int) -> bool:
+        """Return whether a lease was opened and has not ended."""
+        return lease in self._groups_by_lease
+
+    def count_due(self, time: float, limit: int) -> int:
+        """Return how many timers and leases are due at that time, but at most `limit`."""
+        timers = takewhile(lambda timer: timer.time <= time, self._timers.between(_LOWEST))
+        count = sum(1 for _ in islice(timers, limit))
+        for deadline, group in self._deadlines.between(_LOWEST):
+            if deadline > time or count >= limit:
+                break
+            count += len(self._groups[group].leases)
+        return min(count, limit)
+
+    def find_due(self, time: float) -> Timer | int | None:
+        """Return the earliest timer or lease if it is due at that time; otherwise None."""
+        timer, (deadline, group) = self._timers.first, self._deadlines.first or (inf, 0)
+        if timer is not None and timer.time <= min(time, deadline):
+            return timer
+        return next(iter(self._groups[group].leases)) if deadline <= time else None
+
+    # Timers.
+
+    def set_timer(self, time: float, key: str | None, action: str, text: str) -> None:
+        """Add a timer, in place of one with the same key.
+
+        Raises `Overloaded`, and changes nothing, if that would exceed a limit.
+        """
+        timer = Timer(time, self._serial + 1, key, action, text)
+        replaced = None if key is None else self._timers_by_key.get(key)
+        count = self._timer_count + (replaced is None)
+        size = self._timers_size + timer.size - (0 if replaced is None else replaced.size)
+        if count > MAX_TIMERS or size > MAX_TIMERS_SIZE:
+            raise Overloaded(
+                f'no timer was set for {action!r}: there would be {count} timers with {size} '
+                f'characters, and the limits are {MAX_TIMERS} and {MAX_TIMERS_SIZE}. Cancel '
+                'timers that are not needed, and keep large values in the state'
+            )
+        if replaced is not None:
+            self.remove_timer(replaced)
+        self._serial = timer.serial
+        self._add_timer(timer)
+
+    def cancel_timer(self, key: str) -> None:
+        """Remove the timer with that key, if there is one."""
+        if (timer := self._timers_by_key.get(key)) is not None:
+            self.remove_timer(timer)
+
+    def remove_timer(self, timer: Timer) -> None:
+        """Remove a timer that waits."""
+        self._timers.remove(timer)
+        self._timer_count -= 1
+        self._timers_size -= timer.size
+        if timer.key is not None:
+            del self._timers_by_key[timer.key]
+        if not self._timer_count:
+            self._serial = 0
+
+    def _add_timer(self, timer: Timer) -> None:
+        self._timers.add(timer)
+        self._timer_count += 1
+        self._timers_size += timer.size
+        if timer.key is not None:
+            self._timers_by_key[timer.key] = timer
+
+    # Leases.
+
+    def open_lease(self, lease: int, name: str, ttl: float, time: float) -> int:
+        """Add a lease to the group with that name, and renew the group. Return the group's id.
+
+        Returns 0, and changes nothing, if there are `MAX_LEASES` already.
+        """
+        if self.lease_count >= MAX_LEASES:
+            return 0
+        if (group := self._groups_by_name.get(name)) is None:
+            self._add_group(group := _Group(lease, name, ttl, time + ttl))
+        else:
+            group.ttl = max(group.ttl, ttl)  # no lease may end before its holder expects it
+            self.renew(name, time)
+        self._add_lease(lease, group)
+        return group.id
+
+    def renew(self, name: str, time: float) -> int:
+        """Let a group last for its `ttl` from that time on. Return its id; 0 if it has ended.
+
+        A group that is due can still be renewed: no handler has been told of an end yet.
+        """
+        if (group := self._groups_by_name.get(name)) is None:
+            return 0
+        self._deadlines.remove((group.deadline, group.id))
+        group.deadline = time + group.ttl
+        self._deadlines.add((group.deadline, group.id))
+        return group.id
+
+    def group_name(self, lease: int) -> str | None:
+        """Return the name of a lease's group; None if the lease or its group has ended."""
+        group = self._groups_by_lease.get(lease)
+        return None if group is None else group.name
+
+    def end_lease(self, lease: int, *, is_expired: bool) -> None:
+        """Remove a lease that exists. After an expiry, the rest of its group can only expire."""
+        group = self._groups_by_lease.pop(lease)
+        del group.leases[lease]
+        if group.name is not None and (is_expired or not group.leases):
+            del self._groups_by_name[group.name]
+            group.name = None
+        if not group.leases:
+            del self._groups[group.id]
+            self._deadlines.remove((group.deadline, group.id))
+
+    def _add_group(self, group: _Group) -> None:
+        self._groups[group.id] = group
+        self._deadlines.add((group.deadline, group.id))
+        if group.name is not None:
+            self._groups_by_name[group.name] = group
+
+    def _add_lease(self, lease: int, group: _Group) -> None:
+        group.leases[lease] = None
+        self._groups_by_lease[lease] = group
+
+    # Snapshots.
+
+    def lines(self) -> Iterator[bytes]:
+        """Yield the schedule as a JSON array in short lines. Do not change it meanwhile."""
+        yield b'['
+        texts, size = [_encode(StoredSerial(self._serial))], 0
+        for record in self._records():
+            if len(texts) >= RECORDS_IN_LINE or size >= LINE_SIZE:
+                yield b','.join(texts)
+                texts, size = [b''], 0  # the next line begins with a comma
+            texts.append(_encode(record))
+            size += len(texts[-1])
+        yield b','.join(texts)
+        yield b']'
+
+    def _records(self) -> Iterator[StoredRecord]:
+        for time, serial, key, action, text in self._timers.between(_LOWEST):
+            yield StoredTimer(time, serial, key, action, Raw(text))
+        for group in self._groups.values():
+            yield StoredGroup(group.id, group.name, group.ttl, group.deadline)
+            yield from (StoredLease(lease, group.id) for lease in group.leases)
+
+    def read(self, lines: Iterator[bytes]) -> None:
+        """Fill an empty schedule from what `lines` yielded, and read no further than that.
+
+        Raises `msgspec.MsgspecError` or `LookupError` if the lines are not valid.
+        """
+        next(lines)  # the opening bracket
+        while (line := next(lines)) != b']':
+            for record in _decode_records(b'[%b]' % line.removeprefix(b',')):
+                match record:
+                    case StoredTimer(time, serial, key, action, parameters):
+                        self._add_timer(Timer(time, serial, key, action, str(parameters, 'utf-8')))
+                    case StoredGroup(group, name, ttl, deadline):
+                        self._add_group(_Group(group, name, ttl, deadline))
+                    case StoredLease(lease, group):
+                        self._add_lease(lease, self._groups[group])
+                    case StoredSerial(last):
+                        self._serial = last
