@@ -28,7 +28,16 @@ if TYPE_CHECKING:
     # Not in `__all__`, because `import *` must work without aiohttp.
     from consensual.http import BlockingClient as BlockingClient
     from consensual.http import Client as Client
-    from consensual.objects import BlockingCluster, Cluster, command, context, direct, query
+    from consensual.objects import (
+        BlockingCluster,
+        Cluster,
+        Conversion,
+        command,
+        context,
+        direct,
+        query,
+        register_type,
+    )
     from consensual.raft import Node
     from consensual.raft.errors import (
         AlreadyMember,
@@ -80,11 +89,13 @@ __all__ = [
     'TLS',
     'BlockingCluster',
     'Cluster',
+    'Conversion',
     'Node',
     'command',
     'context',
     'direct',
     'query',
+    'register_type',
     # Errors.
     'AlreadyMember',
     'AttachFailed',
@@ -138,11 +149,13 @@ if not TYPE_CHECKING:
             'BlockingCluster': 'consensual.objects.blocking',
             'Client': 'consensual.http',
             'Cluster': 'consensual.objects.cluster',
+            'Conversion': 'consensual.objects.codec.conversions',
             'Node': 'consensual.raft.node',
             'TLS': 'consensual.tls',
             'command': 'consensual.objects.decorators',
             'context': 'consensual.objects.decorators',
             'direct': 'consensual.objects.decorators',
             'query': 'consensual.objects.decorators',
+            'register_type': 'consensual.objects.codec.conversions',
         },
     )

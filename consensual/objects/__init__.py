@@ -12,6 +12,7 @@ from consensual._compat import load_lazily
 if TYPE_CHECKING:
     from consensual.objects.blocking import BlockingCluster
     from consensual.objects.cluster import Cluster
+    from consensual.objects.codec.conversions import Conversion, register_type
     from consensual.objects.decorators import command, context, direct, query
 else:
     __getattr__, __dir__ = load_lazily(
@@ -19,11 +20,22 @@ else:
         {
             'BlockingCluster': 'consensual.objects.blocking',
             'Cluster': 'consensual.objects.cluster',
+            'Conversion': 'consensual.objects.codec.conversions',
             'command': 'consensual.objects.decorators',
             'context': 'consensual.objects.decorators',
             'direct': 'consensual.objects.decorators',
             'query': 'consensual.objects.decorators',
+            'register_type': 'consensual.objects.codec.conversions',
         },
     )
 
-__all__ = ['BlockingCluster', 'Cluster', 'command', 'context', 'direct', 'query']
+__all__ = [
+    'BlockingCluster',
+    'Cluster',
+    'Conversion',
+    'command',
+    'context',
+    'direct',
+    'query',
+    'register_type',
+]

@@ -22,8 +22,13 @@ from consensual._parts import annotations_of, class_of, has_methods, is_model, i
 from consensual.objects.active_schema import Downgrade
 from consensual.objects.codec.canonical import SCALARS
 from consensual.objects.codec.codec import Comparison, Copier, attributes_of
-from consensual.objects.codec.defaults import Default, default_of, default_of_attribute
-from consensual.objects.codec.inspection import is_cached, set_field
+from consensual.objects.codec.defaults import (
+    Default,
+    default_of,
+    default_of_attribute,
+    factory_of_model_field,
+)
+from consensual.objects.codec.inspection import is_cached, seal, set_field
 from consensual.objects.decimal_context import FindContext, run_in
 from consensual.objects.parts import ReplicatedPart
 from consensual.objects.schema import Attribute
@@ -276,7 +281,7 @@ class Attributes:
         if (described := self.described) is None:
             return Any
         fields = [
-            (name, type_, field(default_factory=_factory_of(default)))
+            (name, seal(type_), field(default_factory=_factory_of(default)))
             for name, type_, default in described
         ]
         return make_dataclass(self._class, fields, kw_only=True)
@@ -501,10 +506,8 @@ def _default_of_attribute(cls: Any, name: str) -> Default | None:
     if not is_model(cls):
         return default_of_attribute(cls, name)
     described = cls.model_fields.get(name) or cls.__private_attributes__[name]
-    if described.default_factory is not None:
-        return default_of(field(default_factory=described.default_factory))
-    is_required = type(described.default).__name__ == 'PydanticUndefinedType'
-    return None if is_required else Default(partial(deepcopy, described.default), is_constant=True)
+    factory = factory_of_model_field(described)
+    return factory and default_of(field(default_factory=factory))
 
 
 def _observed(make: Callable[[], Any]) -> Default:

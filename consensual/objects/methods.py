@@ -13,6 +13,7 @@ from msgspec.structs import astuple
 from consensual._parts import TypeArguments, substitute, type_hints
 from consensual.objects.codec.canonical import SCALARS
 from consensual.objects.codec.codec import Copier
+from consensual.objects.codec.inspection import seal
 from consensual.raft.errors import InvalidParameters
 from consensual.raft.parameters import CheckedText
 
@@ -92,7 +93,7 @@ class Method:
                 raise TypeError(f'the parameter {parameter.name} of {self.name} has no annotation')
             # Only a check: raises `TypeError` if JSON cannot represent the type.
             Copier(hints[parameter.name], f'the parameter {parameter.name} of {self.name}')
-            field: tuple[Any, ...] = parameter.name, hints[parameter.name]
+            field: tuple[Any, ...] = parameter.name, seal(hints[parameter.name])
             if parameter.default is not parameter.empty:
                 copy_default = partial(deepcopy, parameter.default)
                 field = *field, msgspec.field(default_factory=copy_default)

@@ -5,7 +5,8 @@ their schemas during an upgrade.
 
 An unchanged application must always get the same text, in all releases and on all versions of
 Python. So nothing here depends on names of classes, on the order of definitions, or on the `repr`
-of types.
+of types. Only the members of a union with tags have their names in it, to notice when they are
+swapped; see `codec.unions`.
 """
 
 import enum
@@ -16,9 +17,13 @@ from typing import Any
 import msgspec
 from msgspec import inspect
 
+from consensual.objects.codec import forms
+from consensual.objects.codec.annotations import find_form
 from consensual.objects.codec.canonical import copy_default, describe_state, fill_in_defaults
 from consensual.objects.codec.defaults import Default, default_of
 from consensual.objects.codec.inspection import LIMITS, annotation_of, class_of
+from consensual.objects.codec.records import Record as RecordForm
+from consensual.objects.codec.unions import TAG, Tagged, Union
 from consensual.objects.methods import Method
 from consensual.raft.schema.downgrade import encode_sorted
 from consensual.raft.schema.types import (
@@ -62,6 +67,12 @@ _CONTAINERS: dict[type, str] = {
     inspect.DictType: 'dict',
 }
 _NAMES = _SCALARS | _CONTAINERS
+_ITEMS: dict[type, Any] = {
+    list: inspect.ListType,
+    set: inspect.SetType,
+    frozenset: inspect.FrozenSetType,
+    tuple: inspect.VarTupleType,
+}
 
 
 def describe(
@@ -101,14 +112,14 @@ class Description:
 
     def describe(self, annotation: Any) -> Any:
         """Return the description of a type."""
-        return self._describe(inspect.type_info(annotation))
+        return self._describe(find_form(annotation))
 
     def describe_attributes(self, attributes: Iterable[Attribute]) -> int:
         """Add a record with these attributes. Return its position."""
         position = self._add(object(), None)
         self.types[position] = Record(
             tuple(
-                Field(name, self.describe(annotation), _text_of(default, annotation))
+                Field(name, self.describe(annotation), _text_of(default, find_form(annotation)))
                 for name, annotation, default in sorted(attributes, key=itemgetter(0))
             )
         )
@@ -119,9 +130,12 @@ class Description:
         self.types.append(type_)
         return self._positions[key]
 
+    def _add_enum(self, enum: Enum) -> int:
+        return self._positions[enum] if enum in self._positions else self._add(enum, enum)
+
     def _describe(self, info: Any) -> Any:
-        info = _unwrap(info)
-        members = [*map(_unwrap, info.types)] if isinstance(info, inspect.UnionType) else [info]
+        """Return the description of a form, or of a type of `msgspec.inspect`."""
+        members = _members_of(info)
         # `Optional[Literal['a']]` is the same as `Literal['a', None]`.
         literals = {
             value
@@ -137,16 +151,25 @@ class Description:
         for kind in int, str:
             values = sorted(value for value in literals if type(value) is kind)
             if values and kind.__name__ not in types:
-                enum = Enum(tuple((str(value), value) for value in values), 'literal')
-                is_known = enum in self._positions
-                types.append(self._positions[enum] if is_known else self._add(enum, enum))
+                types.append(self._add_enum(Enum(tuple((str(it), it) for it in values), 'literal')))
         types = [*dict.fromkeys(types)]
         return types[0] if len(types) == 1 else ('union', *types)
 
     def _describe_member(self, info: Any) -> Any:
         match info:
+            case Tagged() | RecordForm():
+                return self._describe_form(info)
+            case forms.Pairs():
+                pairs = 'list', ('tuple', self._describe(info.key), self._describe(info.item))
+                type_: Any = 'limited', pairs, 'as=dict'
+            case forms.Converted():
+                stored = self._describe(info.stored)
+                # Another conversion, or none, would read the same text as another value. Records
+                # are compared by their fields, as they are whatever their classes are.
+                is_record = isinstance(_innermost(info), RecordForm)
+                return stored if is_record else ('limited', stored, f'as={info.conversion.name}')
             case inspect.DictType():
-                type_: Any = 'dict', self._describe(info.key_type), self._describe(info.value_type)
+                type_ = 'dict', self._describe(info.key_type), self._describe(info.value_type)
             case inspect.TupleType():
                 type_ = 'tuple', *map(self._describe, info.item_types)
             case _ if type(info) in _CONTAINERS:
@@ -158,6 +181,33 @@ class Description:
         limits = {name: getattr(info, name, None) for name in LIMITS}
         text = ' '.join(f'{name}={limit!r}' for name, limit in limits.items() if limit is not None)
         return ('limited', type_, text) if text else type_
+
+    def _describe_form(self, member: Tagged | RecordForm) -> int:
+        """Add a record that is not native, or a member of a union with its tag."""
+        tagged, form = (member, member.record) if isinstance(member, Tagged) else (None, member)
+        key = (
+            form and form.annotation,
+            tagged and (tagged.form.annotation, *tagged.rivals, tagged.tag),
+        )
+        if form is not None and key in self._positions:
+            return self._positions[key]
+        position = self._add(key, None)  # now, because the class can contain itself
+        if form is None:
+            fields = [Field('value', self._describe(tagged and tagged.form))]
+        else:
+            items = form.fields.items() if form.is_array else sorted(form.fields.items())
+            fields = [
+                Field(name, self._describe(it.type), _text_of_field(it, it.type))
+                for name, it in items
+            ]
+        if tagged is not None:
+            fields.insert(0, Field(TAG, self._add_enum(Enum(tuple(sorted(tagged.rivals))))))
+        self.types[position] = Record(
+            tuple(fields),
+            form is not None and form.is_array,
+            (TAG, tagged.tag) if tagged else getattr(form, 'tag', None),
+        )
+        return position
 
     def _describe_class(self, info: Any) -> int:
         if info.cls in self._positions:
@@ -172,11 +222,7 @@ class Description:
                 Field(
                     field.encode_name,
                     self._describe(field.type),
-                    REQUIRED
-                    if field.required
-                    else _text_of(
-                        default_of(field), annotation_of(cls, field.name), otherwise=OPTIONAL
-                    ),
+                    _text_of_field(field, annotation_of(cls, field.name)),
                 )
                 for field in (
                     info.fields if is_array else sorted(info.fields, key=attrgetter('encode_name'))
@@ -188,13 +234,51 @@ class Description:
         return position
 
 
-def _unwrap(info: Any) -> Any:
-    info = info.type if isinstance(info, inspect.Metadata) else info
-    return inspect.AnyType() if class_of(info) is object else info
+def _members_of(info: Any) -> list[Any]:
+    """Return the members of a union, or the type alone.
+
+    Each is a type of `msgspec.inspect`, whose parts can be forms, unless msgspec has no such type.
+    """
+    match info:
+        case forms.Form() if info.is_native:
+            return _members_of(inspect.type_info(info.annotation))
+        case Union():
+            members = [info.tagged.get(each, each) for each in info.members]
+            return [it for each in members for it in _members_of(each)]
+        case inspect.UnionType():
+            return [it for each in info.types for it in _members_of(each)]
+        case inspect.Metadata():
+            return _members_of(info.type)
+        case forms.Leaf():
+            return _members_of(info.info)
+        case forms.Json() | inspect.CustomType():  # the latter is `object`
+            return [inspect.AnyType()]
+    return [_as_info(info)]
+
+
+def _as_info(form: Any) -> Any:
+    lengths: Any = {name: getattr(form, name, None) for name in ('min_length', 'max_length')}
+    parts: Any = form.parts if isinstance(form, forms.Form) else ()
+    match form:
+        case forms.Items():
+            return _ITEMS[form.cls](*parts, **lengths)
+        case forms.Mapping():
+            return inspect.DictType(parts[0], parts[1], **lengths)
+        case forms.Tuple():
+            return inspect.TupleType(tuple(parts))
+    return form
+
+
+def _innermost(form: forms.Form) -> forms.Form:
+    return _innermost(form.stored) if isinstance(form, forms.Converted) else form
 
 
 def _order(info: Any) -> str:
     """Return a sort key that differs between the members of a union, but not between processes."""
+    if isinstance(info, Tagged):
+        return f'tagged {info.tag}'
+    if isinstance(info, forms.Form):
+        return f'form {sorted(info.kinds or ())} {getattr(info, "tag", None)}'
     if isinstance(info, inspect.EnumType):
         return type(next(iter(info.cls)).value).__name__
     return _NAMES.get(type(info)) or f'record {getattr(info, "tag", None)!r}'
@@ -208,13 +292,24 @@ def _describe_enum(type_: Any) -> Enum:
     return Enum(members, 'open' if is_open else 'enum')
 
 
+def _text_of_field(field: Any, annotation: Any) -> str:
+    return REQUIRED if field.required else _text_of(default_of(field), annotation, OPTIONAL)
+
+
 def _text_of(default: Default | None, annotation: Any, otherwise: str = REQUIRED) -> str:
-    """Return a default as JSON text; `ANY` if it may vary, and `otherwise` if there is none."""
+    """Return a default as JSON text; `ANY` if it may vary, and `otherwise` if there is none.
+
+    annotation: or its form.
+    """
     if default is None:
         return otherwise
     if not default.is_constant:
         return ANY
     try:
+        if isinstance(annotation, forms.Form):
+            if not annotation.is_native:
+                return encode_sorted(annotation.write(default.make(), forms.Rules())).decode()
+            annotation = annotation.annotation
         value = copy_default(default.make(), annotation)
         fill_in_defaults(value)
         state = msgspec.json.decode(msgspec.json.encode(value))

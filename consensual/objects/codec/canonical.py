@@ -30,11 +30,13 @@ _COLLECTIONS = frozenset({list, tuple, set, frozenset})
 _encode = msgspec.json.Encoder().encode
 
 
-def fill_in_defaults(value: Any) -> None:
+def fill_in_defaults(value: Any, *, as_they_are: bool = False) -> None:
     """Give all dataclass objects in a value their own attributes, so that the encoder writes them.
 
     The decoder does not set a field that the text lacks if the class has a default for it. The
     value is then read from the class, and a later version of the application can change it there.
+
+    as_they_are: `price: float = 0` gives 0, so that no command sees a change. Otherwise, 0.0.
     """
     kind: Any = type(value)
     if kind is dict:
@@ -42,32 +44,38 @@ def fill_in_defaults(value: Any) -> None:
     elif kind in _COLLECTIONS:
         items = value
     else:
-        fill_in_own_defaults(value)
+        fill_in_own_defaults(value, as_they_are=as_they_are)
         items = [getattr(value, name, None) for name in _nested_fields_of(kind)]
     for item in items:
         if type(item) not in CONSTANTS:
-            fill_in_defaults(item)
+            fill_in_defaults(item, as_they_are=as_they_are)
 
 
-def fill_in_own_defaults(record: Any) -> None:
+def fill_in_own_defaults(record: Any, *, as_they_are: bool = False) -> None:
     """Like `fill_in_defaults`, for one object, but not for the objects in it."""
     kind: Any = type(record)
-    if defaults := _defaults_of(kind):
+    if names := _defaults_of(kind):
         own = record.__dict__
-        for name, default in defaults.items():
+        for name in names:
             if name not in own:
+                default = getattr(kind, name) if as_they_are else _copy_of_default(kind, name)
                 object.__setattr__(record, name, default)
 
 
 @cache
-def _defaults_of(type_: Any) -> dict[str, Any]:
-    """Return the defaults of a dataclass that are attributes of the class."""
+def _defaults_of(type_: Any) -> tuple[str, ...]:
+    """Return the fields of a dataclass whose defaults are attributes of the class."""
     names = [field.name for field in fields(type_)] if is_dataclass(type_) else []
-    return {
-        name: copy_default(getattr(type_, name), annotation_of(type_, name))
+    return tuple(
+        name
         for name in names
         if hasattr(type_, name) and not isinstance(getattr(type_, name), MemberDescriptorType)
-    }
+    )
+
+
+@cache
+def _copy_of_default(type_: Any, name: str) -> Any:
+    return copy_default(getattr(type_, name), annotation_of(type_, name))
 
 
 @cache
@@ -83,7 +91,7 @@ def _nested_fields_of(type_: Any) -> tuple[str, ...]:
 
 
 def can_lack_defaults(types: Iterable[Any]) -> bool:
-    """Return whether `fill_in_defaults` can change values that consist of these types."""
+    """Return whether `fill_in_defaults` can change values of these types or forms."""
     return any(_defaults_of(class_of(info)) for info in types)
 
 

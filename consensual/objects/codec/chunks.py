@@ -4,138 +4,54 @@ A collection is divided into chunks with a few items each, and a record (a datac
 into its fields. An item or a field that is large itself is divided in the same way.
 """
 
-from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass, field, is_dataclass, replace
+from collections.abc import Callable, Iterator
+from dataclasses import is_dataclass
 from itertools import islice
-from types import GenericAlias, NoneType, UnionType
-from typing import Annotated, Any, TypeVar, Union, get_args, get_origin
+from typing import Any, TypeVar
 
-from msgspec import UNSET, inspect
+from msgspec import UNSET, Struct
 
-from consensual.objects.codec.canonical import fill_in_own_defaults
 from consensual.objects.codec.comparison import is_small
-from consensual.objects.codec.defaults import default_of
-from consensual.objects.codec.inspection import annotation_of, attributes_of, is_cached
-from consensual.objects.codec.restoring import ARRAYS
-from consensual.raft.chunks import SIZE, Batches
+from consensual.objects.codec.forms import Collection, Converted, Form
+from consensual.objects.codec.inspection import attributes_of, is_cached
+from consensual.objects.codec.records import Record
+from consensual.objects.codec.unions import Union
+from consensual.raft.chunks import SIZE
 
 Found = TypeVar('Found')
 
-_COLLECTIONS: dict[type, type] = {inspect.DictType: dict, **ARRAYS}
+
+def find_divisible(form: Form) -> Form | None:
+    """Return the form as which a large value can be taken apart; None if it cannot."""
+    match form:
+        case Union() if not form.tagged:
+            members = [each for each in form.members if not each.is_none]
+            return find_divisible(members[0]) if len(members) == 1 else None
+        case Collection() if not form.min_length:  # a chunk would be too short
+            return form
+        case Record() if is_dataclass(form.cls) or issubclass(form.cls, Struct):
+            # It must be written as a dict of all fields, and restored without its code.
+            return None if form.is_array or form.tag or form.omits_defaults or form.hooks else form
+    return form if isinstance(form, Converted) else None
 
 
-@dataclass(frozen=True, slots=True)
-class Layout:
-    """The parts of the values of one type.
-
-    kind: the class of the values; None if they cannot be taken apart.
-    types: the types of the parts. For a record, by the keys of its fields in JSON. A collection has
-        'item', the type of its items. A dict also has 'keys', which is `dict[KEY, None]`.
-    names: the names of the fields of a record, by their keys in JSON.
-    info: what `msgspec` knows about a record.
-    max_length: the limit that `msgspec.Meta` gives a collection.
-    """
-
-    kind: Any = None
-    types: Mapping[str, Any] = field(default_factory=dict)
-    names: Mapping[str, str] = field(default_factory=dict)
-    info: Any = None
-    max_length: int | None = None
-
-    def can_divide(self, value: Any) -> bool:
-        """Return whether a collection is valid if its chunks are. They do not show its length."""
-        return type(value) is self.kind and (
-            self.max_length is None or len(value) <= self.max_length
-        )
-
-    def read_fields(self, value: Any, *, is_complete: bool) -> dict[str, Any]:
-        """Return a record's fields by their keys in JSON; {} if it does not match this layout.
-
-        is_complete: first give the record the defaults that it lacks; see `fill_in_defaults`.
-        """
-        if self.info is None or type(value) is not self.kind:
-            return {}
-        if is_complete:
-            fill_in_own_defaults(value)
-        attributes = attributes_of(value)
-        if {name for name in attributes if not is_cached(self.kind, name)} != {
-            *self.names.values()
-        }:
-            return {}
-        fields = {key: attributes[name] for key, name in self.names.items()}
-        return {} if any(item is UNSET for item in fields.values()) else fields
-
-    def has_keys(self, state: Any) -> bool:
-        """Return whether a stored state is a record with all required and no unknown fields."""
-        return (
-            self.info is not None
-            and isinstance(state, dict)
-            and state.keys() <= self.names.keys()
-            and all(each.encode_name in state for each in self.info.fields if each.required)
-        )
-
-    def has_items(self, state: Any) -> bool:
-        """Return whether a stored state is a collection that fits to `kind`."""
-        if self.kind not in _COLLECTIONS.values():
-            return False
-        if isinstance(state, Batches):
-            return state.is_dict == (self.kind is dict)
-        return isinstance(state, dict if self.kind is dict else list)
-
-    def make_record(self, fields: dict[str, Any]) -> Any:
-        """Return a record with these fields, by name, as the decoder would make it."""
-        if not is_dataclass(self.kind):
-            return self.kind(**fields)
-        record = object.__new__(self.info.cls)
-        for each in self.info.fields:
-            if each.name in fields:
-                object.__setattr__(record, each.name, fields[each.name])
-            elif not hasattr(record, each.name) and (default := default_of(each)):
-                object.__setattr__(record, each.name, default.make())
-        return record
+def read_fields(form: Record, value: Any) -> dict[str, Any]:
+    """Return the fields of a record by their keys in JSON; {} if it has other attributes."""
+    attributes = attributes_of(value)
+    names = {name for name in attributes if not is_cached(form.cls, name)}
+    if names != {field.name for field in form.fields.values()}:
+        return {}
+    fields = {key: attributes[field.name] for key, field in form.fields.items()}
+    return {} if any(item is UNSET for item in fields.values()) else fields
 
 
-def find_layout(type_: Any) -> Layout:
-    """Return the parts of the values of a type."""
-    origin, arguments = get_origin(type_), get_args(type_)
-    if origin in (Union, UnionType):
-        members = [each for each in arguments if each is not NoneType]
-        return find_layout(members[0]) if len(members) == 1 else Layout()
-    if hasattr(type_, '__supertype__') or (origin is None and hasattr(type_, '__value__')):
-        # `NewType`, or `type X = …`
-        return find_layout(getattr(type_, '__supertype__', None) or type_.__value__)
-    info: Any = inspect.type_info(type_)
-    described = info.type if isinstance(info, inspect.Metadata) else info  # it has a title
-    if getattr(described, 'min_length', None):  # a chunk would be too short
-        return Layout()
-    limit = getattr(described, 'max_length', None)
-    if origin is Annotated:
-        layout = find_layout(arguments[0])
-        return layout if limit is None else replace(layout, max_length=limit)
-    if kind := _COLLECTIONS.get(type(info)):
-        if not isinstance(origin, type) or origin.__module__ not in ('builtins', 'collections.abc'):
-            # The arguments of a generic alias need not be those of the items.
-            return Layout(kind, max_length=limit)
-        if kind is dict:
-            keys = GenericAlias(dict, (arguments[0], None))
-            return Layout(kind, {'keys': keys, 'item': arguments[1]})
-        return Layout(kind, {'item': arguments[0]})
-    if origin is not None or not _is_plain_record(info):
-        return Layout()
-    names = {each.encode_name: each.name for each in info.fields}
-    types = {key: annotation_of(type_, name) for key, name in names.items()}
-    return Layout(type_, types, names, info)
-
-
-def _is_plain_record(info: Any) -> bool:
-    """Return whether a type is written as a dict of all fields, and restored without its code."""
-    if isinstance(info, inspect.StructType):
-        config = info.cls.__struct_config__
-        if info.array_like or info.tag is not None or config.omit_defaults:
-            return False
-    elif not isinstance(info, inspect.DataclassType) or not is_dataclass(info.cls):
-        return False
-    return not hasattr(info.cls, '__post_init__')
+def has_fields(form: Record, state: Any) -> bool:
+    """Return whether a stored state is a record with all required and no unknown fields."""
+    return (
+        isinstance(state, dict)
+        and state.keys() <= form.fields.keys()
+        and all(key in state for key, field in form.fields.items() if field.required)
+    )
 
 
 def divide(

@@ -1,15 +1,15 @@
 """Copies values as JSON, and makes sure that no copy differs from its original.
 
 State, arguments and results are sent between nodes as JSON. If a value changed on the way, the
-nodes would differ. So only types are allowed whose values JSON can represent exactly, and each
-value is compared with its copy.
+nodes would differ. So each value is compared with its copy. msgspec makes the copies if it can;
+otherwise the `forms` of the annotation do.
 
 A record is an object with fields, such as a dataclass. "JSON types" are what decoding JSON without
 a type gives: dicts, lists, strings, numbers, booleans and None.
 """
 
 from collections.abc import Callable, Generator, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from functools import cached_property, partial
 from heapq import merge
 from itertools import islice, repeat
@@ -19,23 +19,32 @@ from typing import Any, Generic, TypeVar
 import msgspec
 from msgspec import inspect
 
+from consensual.objects.codec.annotations import UnknownType, find_form
 from consensual.objects.codec.canonical import (
     SCALARS,
     can_lack_defaults,
     describe_state,
     fill_in_defaults,
+    fill_in_own_defaults,
 )
-from consensual.objects.codec.chunks import Layout, divide, find_layout
-from consensual.objects.codec.comparison import (
-    Comparison,
-    has_exact_default,
-    is_small,
-    special_number_error,
-)
+from consensual.objects.codec.chunks import divide, find_divisible, has_fields, read_fields
+from consensual.objects.codec.comparison import Comparison, has_exact_default, is_small
 from consensual.objects.codec.exact_types import ExactTypes
-from consensual.objects.codec.inspection import attributes_of, class_of, walk
-from consensual.objects.codec.replicable_types import find_problem, ignores_fields, omits_defaults
-from consensual.objects.codec.restoring import SETS, find_builder, has_floats, has_hooks
+from consensual.objects.codec.forms import (
+    Collection,
+    Converted,
+    Form,
+    Json,
+    Leaf,
+    Mapping,
+    Misfit,
+    Pairs,
+    Rules,
+    special_number,
+    step_to,
+)
+from consensual.objects.codec.inspection import attributes_of
+from consensual.objects.codec.records import Record
 from consensual.objects.decimal_context import FindContext, run_in
 from consensual.raft import RELEASE
 from consensual.raft.chunks import (
@@ -61,6 +70,7 @@ LEVELS = 8
 RUN_SIZE = 2048
 """Items of a large set that are sorted at once."""
 
+_ERRORS = TypeError, ValueError, OverflowError, RecursionError
 _encode = msgspec.json.Encoder().encode
 
 
@@ -71,12 +81,14 @@ class Copier(Generic[T]):
     name: what the values are, for error messages.
     level: the depth of nesting, if the values are parts of a large value; see `LEVELS`.
     context: returns the `decimal` context in which hooks run when a value is restored.
-    is_state: the values are attributes, in which an int stays an int in the place of a float.
+    is_state: the values are attributes, in which an int stays an int in the place of a float. Not
+        in protocol versions 1 and 2: a node of such a release would read a float.
 
-    decode(text): returns a new value, which the hooks of its classes check; see `restoring`. Raises
+    decode(text): returns a new value, which the hooks of its classes check; see `records`. Raises
         `ValueError` if the text does not fit to the type, or has a field that its class does not
         have. Raises the errors of hooks.
-    has_hooks: the type contains a class with hooks.
+    has_hooks: msgspec alone cannot restore a value: the type has a class with hooks, or is not
+        native; see `forms`.
     is_plain: the encoder's own text is that of `describe`: it has all fields, and no sets.
 
     Several methods take `protocol`, the protocol version of a text. In version 1, a text can lack
@@ -93,30 +105,29 @@ class Copier(Generic[T]):
         *,
         is_state: bool = False,
     ) -> None:
-        self._is_state = is_state
-        self.type = type_
         self.name = name
-        self._level = level
-        self._context = context
+        self._level, self._context, self._is_state = level, context, is_state
         try:
-            info = inspect.type_info(type_)
-            types = [*walk(info, set())]
-            self._decode: Callable[[str | bytes], T] = msgspec.json.Decoder(type_).decode
+            self._form = form = type_ if isinstance(type_, Form) else find_form(type_)
+            self._decode: Callable[[str | bytes], T] = (
+                form.decode if form.is_native else self._decode_by_form
+            )
         except (TypeError, NameError) as error:
-            raise TypeError(f'{name} cannot be replicated: {error}') from error
-        # Earlier releases accepted `Any` in a type with a title or description, so skip such types.
-        checked = walk(info, set(), skips_metadata=True)
-        if problem := next(filter(None, map(find_problem, checked)), ''):
-            raise TypeError(f'{name} cannot be replicated: {problem}')
-        self._has_sets = any(isinstance(each, SETS) for each in types)
-        self._has_raw = any(isinstance(each, inspect.RawType) for each in types)
-        self._omitting = [each for each in types if omits_defaults(each)]
-        self._omits_defaults = bool(self._omitting)
-        self._can_lack_defaults = can_lack_defaults(types)
-        self.is_plain = not (self._has_sets or self._omits_defaults or self._can_lack_defaults)
-        self.has_hooks = has_hooks(type_)
-        self._ignores_fields = any(map(ignores_fields, types))
-        self.decode = self._decode_all if self._ignores_fields else self._decode
+            is_unknown = any(isinstance(each, UnknownType) for each in (error, error.__cause__))
+            advice = '. Or give the object the methods snapshot() and restore()'
+            raise TypeError(
+                f'{name} cannot be replicated: {error}{advice if is_state and is_unknown else ""}'
+            ) from error
+        self.type = form.annotation if type_ is form else type_
+        self._is_native = form.is_native
+        self._omitting = [each for each in form.tree if each.omits_defaults]
+        self._can_lack_defaults = form.is_native and can_lack_defaults(form.tree)
+        self.is_plain = form.is_native and not (
+            form.has_sets or self._omitting or self._can_lack_defaults
+        )
+        self.has_hooks = form.has_hooks or not form.is_native
+        self._is_simple = not (self.has_hooks or is_state)  # msgspec alone restores it
+        self.decode = self._decode_all if form.is_native and form.has_records else self._decode
 
     def __repr__(self) -> str:
         return f'Copier({self.name})'
@@ -126,15 +137,40 @@ class Copier(Generic[T]):
 
         is_complete: return the text of `describe`, the same for equal values in all processes.
         """
-        text, copy = self._copy(value, self.restore if is_complete else self._decode)
-        if copy != value or (type(copy) is not type(value) and type(value) not in SCALARS):
-            if number := _find_special_number(value):
-                raise special_number_error(self.name, number)
-            raise ValueError(
-                f'{self.name} is {value!r:.200}, but a copy would be {copy!r:.200}: use only types '
-                'that JSON can represent, and classes whose objects are equal to their copies'
-            )
+        if not self._is_native:
+            return self._encode_by_form(value, is_complete=is_complete)
+        try:
+            text, copy = self._copy(value, self.restore if is_complete else self._decode)
+            if copy != value or (type(copy) is not type(value) and type(value) not in SCALARS):
+                raise self._inequality(value, copy)
+        except ValueError as error:
+            # Snapshots store the error of a result as its outcome, so its text must not change.
+            is_new = any(isinstance(it, Json) and not it.is_titled for it in self._form.tree)
+            if is_complete and not is_new:
+                raise
+            if not is_complete and isinstance(error.__cause__, TypeError):
+                return self._encode_by_form(value, is_complete=False)  # for a subclass of float
+            self._find_misfit(value, Rules())
+            raise
         return self.describe(value) if is_complete and not self.is_plain else text
+
+    def _encode_by_form(self, value: T, *, is_complete: bool) -> bytes:
+        text = self._write(value, Rules())
+        copy = self.restore(text) if is_complete else self._decode(text)
+        if self._write(copy, Rules()) != text:
+            raise self._inequality(value, copy)
+        if is_complete and self._form.has_floats:
+            # msgspec writes an int as it is, and another version of the type may be native.
+            return self._write(value, Rules(keeps_numbers=True))
+        return text
+
+    def _inequality(self, value: T, copy: T) -> ValueError:
+        if number := _find_special_number(value):
+            return ValueError(self.name + special_number(number))
+        return ValueError(
+            f'{self.name} is {value!r:.200}, but a copy would be {copy!r:.200}: use only types '
+            'that JSON can represent, and classes whose objects are equal to their copies'
+        )
 
     def complete(self, text: str) -> str:
         """Return a JSON text with all fields of its value, so that all nodes decode the same value.
@@ -146,146 +182,215 @@ class Copier(Generic[T]):
         value = self.restore(text, 0)
         if self._can_lack_defaults:
             fill_in_defaults(value)
-        if _encode(value) == text.encode() and not self._omits_defaults:
+        if self._is_native and _encode(value) == text.encode() and not self._omitting:
             return text  # the order of its sets does not matter
         complete = self.describe(value)
         try:
             # With `price: float = 0`, the default becomes 0.0, as if the caller had passed it.
             return self.describe(self.restore(complete)).decode()
         except ValueError:  # a default such as None does not fit to the type, so leave it out
-            if self.describe(self.restore(text, 0)) != complete:
+            if not self._is_native or self.describe(self.restore(text, 0)) != complete:
                 raise
             return text
 
     def describe(self, value: T) -> bytes:
         """Return a value as JSON text with all fields, the same for equal values."""
+        if not self._is_native:
+            return self._write(value, Rules(keeps_numbers=self._is_state))
         if self._can_lack_defaults:
-            fill_in_defaults(value)
+            fill_in_defaults(value, as_they_are=self._is_state)
         text = _encode(value)
-        if self._has_sets or self._omits_defaults:
+        if self._form.has_sets or self._omitting:
             return _encode(describe_state(value, msgspec.json.decode(text)))
         return text
 
     def restore(self, text: str | bytes, protocol: int = RELEASE) -> T:
-        """Return a stored value as it was, whatever hooks say now; see `restoring`.
+        """Return a stored value as it was, whatever hooks say now; see `records`.
 
         Raises `ValueError` if the text does not fit to the type. In protocol version 1, also if it
         has a field that its class does not have: later versions compare the schemas instead.
         """
-        if self._keeps_numbers(protocol):
-            with suppress(Exception):
-                if _encode(found := self._decode(text)) == text:
-                    return found
-            build = find_builder(self.type, protocol, True)
-            kept: T = run_in(self._context(), build, text)
-            if protocol == 0 and self._ignores_fields:
-                self._check_fields(kept, text)
-            return kept
-        protocol = protocol or 1
-        if not self.has_hooks:
-            return self.decode(text) if protocol == 1 else self._decode(text)
-        value: T = run_in(self._context(), partial(self._restore_with_hooks, text), protocol)
+        if self._is_simple or not (self.has_hooks or self._rules(protocol).keeps_numbers):
+            return self.decode(text) if protocol <= 1 else self._decode(text)
+        data = text.encode() if isinstance(text, str) else bytes(text)
+        value: T = run_in(self._context(), partial(self._restore, data), self._rules(protocol))
         return value
 
-    def _keeps_numbers(self, protocol: int) -> bool:
-        return self._is_state and protocol not in (1, 2) and has_floats(self.type)
+    def _rules(self, protocol: int) -> Rules:
+        return Rules(protocol or 1, self._is_state and protocol not in (1, 2))
 
-    def _restore_with_hooks(self, text: str | bytes, protocol: int) -> T:
-        with suppress(Exception):  # of a hook; the builder reports the other errors again
-            if protocol == 1:
-                return self.decode(text)
-            value, data = self._decode(text), text.encode() if isinstance(text, str) else text
-            own = _encode(value)
-            # The order of a set must not decide this, because it differs between nodes.
-            if own == data or (not self.is_plain and _describes(value, own, data)):
-                return value
-        built: T = find_builder(self.type, protocol)(text)
-        if protocol == 1 and self._ignores_fields:
-            self._check_fields(built, text)
+    def _restore(self, text: bytes, rules: Rules) -> T:
+        form = self._form
+        if self._is_native and (form.has_hooks or rules.protocol == 1):
+            with suppress(Exception):  # of a hook; the form reports the other errors again
+                if rules.protocol == 1 and not (rules.keeps_numbers and form.has_floats):
+                    return self.decode(text)
+                value = self._decode(text)
+                own = form.encode_again(value) if rules.keeps_numbers else _encode(value)
+                # The order of a set must not decide this, because it differs between nodes.
+                if own == text or (not self.is_plain and _describes(value, own, text)):
+                    return value
+        with self._naming_places():
+            built: T = form.read(text, rules)
         return built
 
-    def view(self, value: T, comparison: Comparison, protocol: int = 1) -> Any:
+    def _decode_by_form(self, text: str | bytes) -> T:
+        with self._naming_places():
+            data = text.encode() if isinstance(text, str) else text
+            value: T = self._form.read(data, Rules(is_new=True))
+        return value
+
+    def _write(self, value: T, rules: Rules) -> bytes:
+        with self._naming_places():
+            state = self._form.write(value, rules)
+        try:
+            return _encode(state)
+        except _ERRORS as error:  # such as a lone surrogate
+            raise ValueError(f'{self.name}: {error}') from error
+
+    def _find_misfit(self, value: T, rules: Rules, place: str = '', start: int = 0) -> None:
+        """Raise `ValueError` with the place of a part that does not fit, if there is one."""
+        with self._naming_places(place, start), suppress(RecursionError):
+            self._form.write(value, rules)
+
+    @contextmanager
+    def _naming_places(self, place: str = '', start: int = 0) -> Iterator[None]:
+        """Turn a `Misfit` into an error with the name of the value.
+
+        place, start: where the value is, if it is a chunk: its collection, and its first index.
+        """
+        try:
+            yield
+        except Misfit as error:
+            if error.steps and isinstance(error.steps[0], int):
+                error.steps[0] += start
+            place += error.place
+            if place.startswith('.') and not self._is_state:  # 'arguments of Shop.add: order.id'
+                place = f': {place[1:]}'
+            raise ValueError(self.name + place + error.reason) from error.__cause__
+        except RecursionError as error:
+            raise ValueError(f'{self.name} is nested too deeply') from error
+
+    def view(self, value: T, comparison: Comparison, protocol: int = 1, place: str = '') -> Any:
         """Return a value as JSON types, the same for equal values in all processes.
 
         A large value is returned as one of the lazy classes of `raft.chunks`.
 
+        place: where the value is in its attribute, for error messages.
+
         Raises `ValueError` if a copy could behave differently; for a large value, when it is read.
         """
-        is_large = not is_small(value)
-        if type(value) in (dict, list, tuple) and (is_large or len(value) > SIZE):  # type: ignore[arg-type]
-            if self._layout.can_divide(value):
-                chunks = self._view_chunks(value, comparison, protocol)
-                return Batches(chunks, is_dict=isinstance(value, dict))
-        elif is_large and isinstance(value, set | frozenset) and self._layout.can_divide(value):
-            return SortedBatches(self._view_set(value, comparison, protocol), is_dict=False)
-        elif (
-            is_large
-            and self._inner
-            and (fields := self._layout.read_fields(value, is_complete=protocol > 1))
+        is_large, form = not is_small(value), self._divisible
+        is_divisible = form is not None and type(value) is form.cls
+        if is_divisible and (
+            parts := self._view_parts(value, is_large, comparison, protocol, place)
         ):
-            comparison.check_owners(self.name, [value])
-            return Divided(
-                (key, self._inner[key].view(item, comparison, protocol))
-                for key, item in fields.items()
-            )
+            return parts
 
         def view() -> Any:
-            state = self._view_chunk(value, comparison.check, protocol)
+            state = self._view_chunk(value, comparison.check, protocol, place)
             return msgspec.json.decode(state) if isinstance(state, bytes) else state
 
         return Deferred(view) if is_large else view()
 
-    @cached_property
-    def _layout(self) -> Layout:
-        return find_layout(self.type)
+    def _view_parts(
+        self, value: Any, is_large: bool, comparison: Comparison, protocol: int, place: str
+    ) -> Any:
+        """Return the view of a value that is taken apart; None if it is to be copied as a whole."""
+        match form := self._divisible:
+            case Collection() if form.allows_length(len(value)):  # its chunks do not show that
+                if form.cls in (set, frozenset):
+                    texts = self._view_set(value, comparison, protocol, place)
+                    return SortedBatches(texts, is_dict=False) if is_large else None
+                if is_large or len(value) > SIZE:
+                    chunks = self._view_chunks(value, comparison, protocol, place)
+                    return Batches(chunks, is_dict=isinstance(form, Mapping))
+            case Converted() if is_large and self._inner and form.conversion.in_steps:
+                comparison.check_owners(self.name, [value])
+                with self._naming_places(place):
+                    comparison.keep(stored := form.dump(value))
+                return self._inner[form.stored].view(stored, comparison, protocol, place)
+            case Record() if is_large and self._inner:
+                is_kept = self._rules(protocol).keeps_numbers or not self._is_native
+                if protocol > 1 or is_kept:
+                    fill_in_own_defaults(value, as_they_are=is_kept)
+                if fields := read_fields(form, value):
+                    comparison.check_owners(self.name, [value])
+                    return Divided(
+                        (
+                            key,
+                            self._inner[it.type].view(
+                                fields[key], comparison, protocol, f'{place}.{it.name}'
+                            ),
+                        )
+                        for key, it in form.fields.items()
+                    )
+        return None
 
     @cached_property
-    def _exact_types(self) -> ExactTypes:
-        return ExactTypes(inspect.type_info(self.type))
+    def _divisible(self) -> Form | None:
+        return find_divisible(self._form)
 
     @cached_property
-    def _inner(self) -> dict[str, 'Copier[Any]']:
-        """The copiers for `Layout.types`; none if the parts cannot be copied on their own."""
-        types = self._layout.types if self._level < LEVELS else {}
-        try:
-            return {
-                key: Copier(
-                    type_, self.name, self._level + 1, self._context, is_state=self._is_state
-                )
-                for key, type_ in types.items()
-            }
-        except TypeError:  # an annotation cannot be evaluated, or it has `Any`
-            return {}
+    def _exact_types(self) -> dict[bool, ExactTypes]:
+        """By `Rules.keeps_numbers`."""
+        info = inspect.type_info(self.type)
+        return {keeps: ExactTypes(info, keeps_numbers=keeps) for keeps in (False, True)}
+
+    @cached_property
+    def _inner(self) -> dict[Form, 'Copier[Any]']:
+        """The copiers for the parts of `_divisible`; none below `LEVELS`."""
+        forms = self._divisible.parts if self._divisible and self._level < LEVELS else ()
+        return {
+            each: Copier(each, self.name, self._level + 1, self._context, is_state=self._is_state)
+            for each in forms
+        }
 
     def _view_chunks(
-        self, value: Any, comparison: Comparison, protocol: int
+        self, value: Any, comparison: Comparison, protocol: int, place: str
     ) -> Iterator[bytes | LargeItem]:
         comparison.check_owners(self.name, [value])
-        for chunk, is_large, objects in divide(value, self._exact_types.find_objects):
+        keeps_numbers, end = self._rules(protocol).keeps_numbers, 0
+        survey = [self._exact_types[keeps_numbers].find_objects] if self._is_native else []
+        for chunk, is_large, objects in divide(value, *survey):
+            start, end = end, end + len(chunk)
             if objects is not None and (text := self._encode_exact(chunk, protocol)):
                 for values in objects[1:]:  # the chunk itself is not in the state
                     comparison.check_owners(self.name, values)
                 yield text
-                continue
-            if not is_large or not self._inner:
-                state = self._view_chunk(chunk, comparison.check_chunk, protocol)
+            elif is_large and self._inner:
+                yield self._view_large_item(chunk, comparison, protocol, place, start)
+            else:
+                state = self._view_chunk(chunk, comparison.check_chunk, protocol, place, start)
                 yield state if isinstance(state, bytes) else _encode(state)
-                continue
-            key = b''
-            if isinstance(chunk, dict):  # cut `"key":` out of the text `{"key":null}`
-                keys = join(self._inner['keys'].view(dict.fromkeys(chunk), Comparison()))
-                key = _encode(keys).removeprefix(b'{').removesuffix(b'null}')
-            (item,) = chunk.values() if isinstance(chunk, dict) else chunk
-            yield LargeItem(key, self._inner['item'].view(item, comparison, protocol))
 
-    def _view_set(self, value: Any, comparison: Comparison, protocol: int) -> Iterator[bytes]:
+    def _view_large_item(
+        self, chunk: Any, comparison: Comparison, protocol: int, place: str, start: int
+    ) -> LargeItem:
+        form: Any = self._divisible
+        ((key, item),) = chunk.items() if form.cls is dict else enumerate(chunk, start)
+        view = self._inner[form.item].view(item, comparison, protocol, place + step_to(key))
+        if isinstance(form, Pairs):
+            first = join(self._inner[form.key].view(key, comparison, protocol, place))
+            return LargeItem(b'', Batches([_encode([first]), LargeItem(b'', view)], is_dict=False))
+        if not isinstance(form, Mapping):
+            return LargeItem(b'', view)
+        with self._naming_places(place):
+            name = form.write_key(key, Rules(is_exact=True))
+        Comparison().check(self.name, key, *form.split(_encode({name: None})))
+        return LargeItem(_encode(name) + b':', view)
+
+    def _view_set(
+        self, value: Any, comparison: Comparison, protocol: int, place: str
+    ) -> Iterator[bytes]:
         """Yield the chunks of a large set, in the order of `describe_state`: a merge sort."""
         comparison.check_owners(self.name, [value])
         items, runs, are_strings = iter(value), list[list[Any]](), True
         while batch := [*islice(items, RUN_SIZE)]:
             runs.append([])
             for chunk, _, _ in divide(batch):
-                runs[-1] += self._view_chunk(type(value)(chunk), comparison.check_chunk, protocol)
+                part = type(value)(chunk)
+                runs[-1] += self._view_chunk(part, comparison.check_chunk, protocol, place)
                 yield STEP
             are_strings = are_strings and {*map(type, runs[-1])} == {str}
         key = None if are_strings else encode_sorted if protocol > 1 else _encode
@@ -301,41 +406,64 @@ class Copier(Generic[T]):
         """Return the text of a value that has exact types; b'' to let `_view_chunk` say why not."""
         try:
             text = _encode(value)
-        except (TypeError, ValueError, OverflowError, RecursionError):  # such as a lone surrogate
+        except _ERRORS:  # such as a lone surrogate
             return b''
-        if not self._has_sets:
+        if not self._form.has_sets:
             return text
         return _encode(describe_state(value, msgspec.json.decode(text), is_complete=protocol > 1))
 
-    def _view_chunk(self, value: Any, check: Callable[[str, Any, Any], None], protocol: int) -> Any:
+    def _view_chunk(
+        self,
+        value: Any,
+        check: Callable[[str, Any, Any], None],
+        protocol: int,
+        place: str,
+        start: int = 0,
+    ) -> Any:
         """Return a value as JSON text, or as JSON types."""
-        is_complete = protocol > 1
-        if is_complete and self._can_lack_defaults:
-            fill_in_defaults(value)
-        decode = (
-            partial(self.restore, protocol=protocol)
-            if self.has_hooks or self._keeps_numbers(protocol)
-            else self._decode
-        )
+        rules = self._rules(protocol)
+        try:
+            if self._is_native:
+                return self._view_natively(value, check, protocol)
+            text = self._write(value, rules)
+            check(self.name, value, self.restore(text, protocol))
+            return msgspec.json.decode(text)
+        except ValueError:
+            self._find_misfit(value, rules._replace(is_exact=True), place, start)
+            raise
+
+    def _view_natively(
+        self, value: Any, check: Callable[[str, Any, Any], None], protocol: int
+    ) -> Any:
+        is_complete, keeps_numbers = protocol > 1, self._rules(protocol).keeps_numbers
+        if (is_complete or keeps_numbers) and self._can_lack_defaults:
+            fill_in_defaults(value, as_they_are=keeps_numbers)
+        is_restored = self.has_hooks or keeps_numbers
+        decode = partial(self.restore, protocol=protocol) if is_restored else self._decode
         text, copy = self._copy(value, decode)
         check(self.name, value, copy)
-        if not (self._has_sets or self._has_raw or (is_complete and self._omits_defaults)):
+        if not (self._form.has_sets or self._has_raw or (is_complete and self._omitting)):
             return text
         # This also removes the line breaks from a `Raw`, which would end a line of the snapshot.
         state = describe_state(
             value,
             msgspec.json.decode(text),
             is_complete=is_complete,
-            may_add=self._has_exact_default,
+            may_add=lambda *field: keeps_numbers or self._has_exact_default(*field),
         )
         # The snapshot gets this state, and not the text that was checked. For most types, they
         # differ only in the order of sets, which the decoder ignores.
-        if is_complete and (self._omits_defaults or self.has_hooks):
+        if is_complete and (self._omitting or self.has_hooks):
             Comparison().check(self.name, value, self._copy(state, decode)[1])
         return state
 
+    @cached_property
+    def _has_raw(self) -> bool:
+        leaves = (each for each in self._form.tree if isinstance(each, Leaf))
+        return any(isinstance(each.info, inspect.RawType) for each in leaves)
+
     def _has_exact_default(self, struct: Any, name: str) -> bool:
-        types = (each.cls for each in self._omitting if class_of(each) is struct)
+        types = (each.annotation for each in self._omitting if each.cls is struct)
         return all(has_exact_default(each, name) for each in types)
 
     def restore_in_steps(self, state: Any, protocol: int) -> Generator[None, None, Any]:
@@ -343,28 +471,32 @@ class Copier(Generic[T]):
 
         state: JSON types, `Batches` or `Divided`.
         """
-        decode = partial(self.restore, protocol=protocol)
         if isinstance(state, Deferred):
             state = state.make()
-        if not is_small(state):
-            layout = self._layout
-            if layout.has_items(state):
-                return (yield from self._restore_items(state, decode, protocol))
-            if layout.has_keys(state) and self._inner:
+        is_dict = state.is_dict if isinstance(state, Batches) else isinstance(state, dict)
+        match form := None if is_small(state) else self._divisible:
+            case Collection() if isinstance(state, Batches | dict | list) and (
+                is_dict == isinstance(form, Mapping)
+            ):
+                return (yield from self._restore_items(form, state, protocol))
+            case Converted() if self._inner:
+                stored = yield from self._inner[form.stored].restore_in_steps(state, protocol)
+                with self._naming_places():
+                    return run_in(self._context(), form.load, stored)
+            case Record() if self._inner and has_fields(form, state):
                 fields = {}
                 for key, item in state.items():
-                    steps = self._inner[key].restore_in_steps(item, protocol)
-                    fields[layout.names[key]] = yield from steps
-                return layout.make_record(fields)
-        value = decode(_encode(join(state)))
+                    field = form.fields[key]
+                    steps = self._inner[field.type].restore_in_steps(item, protocol)
+                    fields[field.name] = yield from steps
+                return form.make(fields, self._rules(protocol))
+        value = self.restore(_encode(join(state)), protocol)
         yield
         return value
 
-    def _restore_items(
-        self, state: Any, decode: Callable[[bytes], Any], protocol: int
-    ) -> Generator[None, None, Any]:
-        kind = self._layout.kind
-        value: Any = {dict: dict, set: set, frozenset: set}.get(kind, list)()
+    def _restore_items(self, form: Any, state: Any, protocol: int) -> Generator[None, None, Any]:
+        decode: Any = partial(self.restore, protocol=protocol)
+        value: Any = {dict: dict, set: set, frozenset: set}.get(form.cls, list)()
         add = value.extend if isinstance(value, list) else value.update
         if isinstance(state, Batches):
             for text in (each for each in state.texts if each is not STEP):
@@ -372,26 +504,38 @@ class Copier(Generic[T]):
                 yield
         else:
             for chunk, is_large, _ in divide(state):
-                if not is_large or not self._inner:
-                    add(decode(_encode(Divided(chunk).join() if kind is dict else chunk)))
-                    yield
-                    continue
-                (item,) = chunk.values() if kind is dict else chunk
-                item = yield from self._inner['item'].restore_in_steps(item, protocol)
-                if kind is dict:
-                    (key,) = self._inner['keys'].decode(_encode(dict.fromkeys(chunk)))
-                    value[key] = item
+                if is_large and self._inner:
+                    add((yield from self._restore_large_item(form, chunk, protocol)))
                 else:
-                    add([item])
-        return value if type(value) is kind else kind(value)
+                    add(
+                        decode(_encode(Divided(chunk).join() if isinstance(chunk, dict) else chunk))
+                    )
+                    yield
+        return value if type(value) is form.cls else form.cls(value)
+
+    def _restore_large_item(
+        self, form: Any, chunk: Any, protocol: int
+    ) -> Generator[None, None, Any]:
+        """Return the value of a chunk with one item, as a list or a dict."""
+        restore = partial(self._inner[form.item].restore_in_steps, protocol=protocol)
+        if isinstance(form, Pairs):
+            ((first, item),) = chunk
+            key = self._inner[form.key].restore(_encode(first), protocol)
+        elif isinstance(form, Mapping):
+            (key,), (item,) = form.split(_encode(dict.fromkeys(chunk))), chunk.values()
+        else:
+            return [(yield from restore(chunk[0]))]
+        return {key: (yield from restore(item))}
 
     def _copy(self, value: T, decode: Callable[[bytes], T]) -> tuple[bytes, T]:
         try:
             text = _encode(value)
             return text, decode(text)
-        except (TypeError, ValueError, OverflowError, RecursionError) as error:
+        except _ERRORS as error:
             if number := _find_special_number(value):
-                raise special_number_error(self.name, number) from error
+                raise ValueError(self.name + special_number(number)) from error
+            if isinstance(error, ValueError) and str(error).startswith(self.name):
+                raise  # `restore` has named it
             raise ValueError(f'{self.name}: {error}') from error
 
     def _decode_all(self, text: str | bytes) -> T:
@@ -400,10 +544,6 @@ class Copier(Generic[T]):
         The decoder alone would drop it, for example after the field was renamed in the application.
         """
         value = self._decode(text)
-        self._check_fields(value, text)
-        return value
-
-    def _check_fields(self, value: T, text: str | bytes) -> None:
         again = _encode(value)
         if again != (text.encode() if isinstance(text, str) else text):  # defaults were added?
             lost = {*_paths(msgspec.json.decode(text))} - {*_paths(msgspec.json.decode(again))}
@@ -412,6 +552,7 @@ class Copier(Generic[T]):
                     f'{self.name}: the field {".".join(min(lost))} is stored, but missing in this '
                     'version: keep it in its class, also if it is not used any more'
                 )
+        return value
 
 
 def _describes(value: Any, own: bytes, text: str | bytes) -> bool:
@@ -425,7 +566,7 @@ def _describes(value: Any, own: bytes, text: str | bytes) -> bool:
 
 def _find_special_number(value: Any) -> float | None:
     """Return an infinite number or NaN in a value that cannot be copied, or None."""
-    with suppress(TypeError, ValueError, OverflowError, RecursionError):
+    with suppress(*_ERRORS):
         parts = [msgspec.to_builtins(value, str_keys=True)]
         for part in parts:  # it grows meanwhile
             if isinstance(part, float) and not isfinite(part):

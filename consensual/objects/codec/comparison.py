@@ -6,20 +6,22 @@ is several times as fast as a Python loop over the records.
 """
 
 from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from datetime import datetime, time
 from enum import Enum
 from functools import cache, partial
 from itertools import chain, compress, repeat
-from math import isfinite
 from operator import attrgetter, is_, itemgetter
 from typing import Any
 
 from msgspec import Struct, json, structs
 
 from consensual.objects.codec.canonical import CONSTANTS, SCALARS
+from consensual.objects.codec.conversions import dump_of
 from consensual.objects.codec.defaults import default_of
-from consensual.objects.codec.inspection import attributes_of, is_cached, slots_of
+from consensual.objects.codec.forms import difference
+from consensual.objects.codec.inspection import ORIGIN, attributes_of, is_cached, slots_of
 from consensual.raft.chunks import Batches
 
 FEW = 4000
@@ -44,12 +46,12 @@ def is_small(value: Any) -> bool:
             values = select(column, types, kind) if len(kinds) > 1 else column
             if kind is str or kind is bytes:
                 count += sum(map(len, values)) // TEXT_PER_VALUE
+            elif kind not in CONSTANTS and (dump := dump_of(kind)):
+                count += _add_dumps(values, dump, columns)
             elif issubclass(kind, _CONTAINERS):
                 count += sum(map(len, values))
                 if count <= FEW:
-                    columns.append([*_flatten(values)])  # for dicts, these are the keys
-                    if issubclass(kind, dict):
-                        columns.append([*_flatten(map(dict.values, values))])
+                    columns += map(list, _columns_of_containers(values, kind))
             elif kind is Batches:
                 return False
             elif kind not in CONSTANTS and not issubclass(kind, Enum):
@@ -61,20 +63,35 @@ def is_small(value: Any) -> bool:
     return True
 
 
-def are_exact_copies(values: list[Any], copies: list[Any], objects: list[list[Any]]) -> bool:
+def _add_dumps(values: list[Any], dump: Callable[[Any], Any], columns: list[list[Any]]) -> int:
+    """Add the dumps of converted values as a column. Return how many values they count as."""
+    with suppress(TypeError):  # they have no length
+        if (count := sum(map(len, values))) > FEW:
+            return count  # without a dump, which can take long
+    with suppress(Exception):  # the copy reports it
+        columns.append([*map(dump, values)])
+    return len(values)
+
+
+def are_exact_copies(
+    values: list[Any], copies: list[Any], objects: list[list[Any]], dumps: list[Any] | None = None
+) -> bool:
     """Return True if the copies have the same types and values; False if that is not certain.
 
     values, copies: lists of the same length.
     objects: gets the containers and records that were found, in lists of one type each. The caller
         checks whether one of them is in two places.
+    dumps: gets the dumps of the converted values, to keep them alive.
     """
     try:
-        return _are_exact(values, copies, objects)
+        return _are_exact(values, copies, objects, [] if dumps is None else dumps)
     except (AttributeError, KeyError):  # objects of one class have different attributes
         return False
 
 
-def _are_exact(values: list[Any], copies: list[Any], objects: list[list[Any]]) -> bool:
+def _are_exact(
+    values: list[Any], copies: list[Any], objects: list[list[Any]], dumps: list[Any]
+) -> bool:
     types = [*map(type, values)]
     if types != [*map(type, copies)]:
         return False
@@ -83,10 +100,14 @@ def _are_exact(values: list[Any], copies: list[Any], objects: list[list[Any]]) -
         return values == copies
     if len(kinds) > 1:
         return all(
-            _are_exact(select(values, types, kind), select(copies, types, kind), objects)
+            _are_exact(select(values, types, kind), select(copies, types, kind), objects, dumps)
             for kind in kinds
         )
     kind: Any = kinds.pop()
+    if dump := dump_of(kind):
+        objects.append(values)
+        dumps += (own := [*map(dump, values)])
+        return _are_exact(own, [*map(dump, copies)], objects, dumps)
     if issubclass(kind, Enum):
         return values == copies
     if issubclass(kind, datetime | time):
@@ -100,16 +121,14 @@ def _are_exact(values: list[Any], copies: list[Any], objects: list[list[Any]]) -
     if hasattr(values[0], '__dict__') and len({*map(len, map(vars, chain(values, copies)))}) > 1:
         return False
     pairs = zip(_columns_of(values, values[0]), _columns_of(copies, values[0]), strict=True)
-    return all(_are_exact([*column], [*other], objects) for column, other in pairs)
+    return all(_are_exact([*column], [*other], objects, dumps) for column, other in pairs)
 
 
 def _columns_of(values: list[Any], sample: Any) -> list[Iterator[Any]]:
     """Return the columns of a list of values like the sample."""
-    if isinstance(sample, dict):
-        return [_flatten(values), _flatten(map(dict.values, values))]
-    if isinstance(sample, list | tuple):
-        return [_flatten(values)]
     kind: Any = type(sample)
+    if issubclass(kind, _CONTAINERS):
+        return _columns_of_containers(values, kind)
     own = [*map(vars, values)] if hasattr(sample, '__dict__') else []
     return [
         *(map(itemgetter(name), own) for name in getattr(sample, '__dict__', ())),
@@ -117,9 +136,15 @@ def _columns_of(values: list[Any], sample: Any) -> list[Iterator[Any]]:
     ]
 
 
+def _columns_of_containers(values: list[Any], kind: type) -> list[Iterator[Any]]:
+    if issubclass(kind, dict):
+        return [_flatten(values), _flatten(map(dict.values, values))]
+    return [_flatten(values)]
+
+
 def _names_of(record: Any) -> list[str]:
     kind: Any = type(record)
-    return [*getattr(record, '__dict__', ()), *slots_of(kind)]
+    return [*(name for name in getattr(record, '__dict__', ()) if name != ORIGIN), *slots_of(kind)]
 
 
 def select(values: list[Any], types: list[type], kind: type) -> list[Any]:
@@ -183,6 +208,11 @@ class Comparison:
             self._places.add([each], name)
         self._shares_frozen = shares_frozen
         self._name = ''
+        self._dumps: list[Any] = []  # `Places` has their ids, which must not be used again
+
+    def keep(self, dump: Any) -> None:
+        """Keep the dump of a converted value alive, so that its objects can be recorded."""
+        self._dumps.append(dump)
 
     def check(self, name: str, value: Any, copy: Any) -> None:
         """Raise `ValueError` if the copy could behave differently.
@@ -206,7 +236,8 @@ class Comparison:
     def check_owners(self, name: str, values: list[Any]) -> None:
         """Record where objects of one type are. Raises `ValueError` if one is in two places."""
         kind: Any = type(values[0])
-        if _is_frozen(kind) and (self._shares_frozen or kind.__eq__ is not object.__eq__):
+        is_frozen = kind.__hash__ is not None if dump_of(kind) else _is_frozen(kind)
+        if is_frozen and (self._shares_frozen or kind.__eq__ is not object.__eq__):
             return
         if found := self._places.add([*map(id, values)], name):
             value = next(each for each in values if id(each) == found[0])
@@ -219,7 +250,11 @@ class Comparison:
         kind = type(value)
         if kind is not type(copy):
             raise self._difference(value, copy)
-        if kind in CONSTANTS or issubclass(kind, Enum):
+        if kind not in CONSTANTS and (dump := dump_of(kind)):
+            self.check_owners(self._name, [value])
+            self.keep(own := dump(value))
+            self._compare(own, dump(copy))
+        elif kind in CONSTANTS or issubclass(kind, Enum):
             if value != copy:
                 raise self._difference(value, copy)
         elif issubclass(kind, datetime | time):
@@ -234,7 +269,7 @@ class Comparison:
         if len(parts) != len(copies):
             raise self._difference(value, copy)
         objects: list[list[Any]] = []
-        if len(parts) > MANY and are_exact_copies(parts, copies, objects):
+        if len(parts) > MANY and are_exact_copies(parts, copies, objects, self._dumps):
             for values in objects:
                 self.check_owners(self._name, values)
             return
@@ -245,12 +280,7 @@ class Comparison:
                 raise self._difference(part, other)
 
     def _difference(self, value: Any, copy: Any) -> ValueError:
-        if isinstance(value, float) and not isfinite(value):
-            return special_number_error(self._name, value)
-        return ValueError(
-            f'{self._name} contains {value!r:.200}, which would be {copy!r:.200} in a copy: use '
-            'exactly the types of the annotations'
-        )
+        return ValueError(self._name + difference(value, copy))
 
 
 def _parts_of(value: Any, copy: Any) -> tuple[list[Any], list[Any]]:
@@ -304,11 +334,3 @@ def has_exact_default(struct: Any, name: str) -> bool:
     except (TypeError, ValueError):
         return False
     return True
-
-
-def special_number_error(name: str, number: float) -> ValueError:
-    """Return the error for a value that contains an infinite number or NaN."""
-    return ValueError(
-        f'{name} contains {number}, which JSON cannot represent: use None instead, with the type '
-        'Optional[float]'
-    )

@@ -6,7 +6,9 @@ default must be constant: the same on all nodes, and for ever. Any other default
 """
 
 import builtins
-from collections.abc import Callable
+import ipaddress
+from collections import Counter, OrderedDict, defaultdict, deque
+from collections.abc import Callable, Iterable
 from copy import deepcopy
 from dataclasses import MISSING, is_dataclass
 from dataclasses import fields as dataclass_fields
@@ -15,7 +17,7 @@ from decimal import Decimal
 from enum import Enum
 from functools import partial
 from types import CodeType, FunctionType, ModuleType, NoneType
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, get_origin
 from uuid import UUID
 
 import msgspec
@@ -23,6 +25,13 @@ import msgspec
 _SCALARS = bool, int, float, str, bytes, Decimal, UUID, date, datetime, time, timedelta, timezone
 _CONTAINERS = list, dict, set, frozenset, tuple, bytearray
 _FUNCTIONS = abs, enumerate, len, map, max, min, range, reversed, round, sorted, sum, zip, deepcopy
+_CLASSES = deque, Counter, OrderedDict, defaultdict
+_ADDRESSES = (
+    ipaddress.IPv4Address,
+    ipaddress.IPv6Address,
+    ipaddress.IPv4Network,
+    ipaddress.IPv6Network,
+)
 _CLOCKS = {'now', 'today', 'utcnow', 'fromtimestamp', 'astimezone'}
 """Names of methods of dates that depend on the clock or the time zone of the host."""
 
@@ -46,7 +55,7 @@ def default_of(field: Any) -> Default | None:
         return Default(factory, is_constant=True)
     if factory not in (MISSING, msgspec.NODEFAULT):
         return Default(factory, _is_constant(factory, set()))
-    if value in (MISSING, msgspec.NODEFAULT):
+    if value is MISSING or value is msgspec.NODEFAULT:
         return None
     return Default(lambda: value, is_constant=True)
 
@@ -65,7 +74,27 @@ def default_of_attribute(type_: type, name: str) -> Default | None:
     return None if value is MISSING else Default(lambda: value, is_constant=True)
 
 
-def _is_constant(value: Any, seen: set[int]) -> bool:
+def factory_of_model_field(field: Any) -> Callable[[], Any] | None:
+    """Return what makes the default of a field or private attribute of a Pydantic model, if any."""
+    if field.default_factory is not None:
+        needs_fields = getattr(field, 'default_factory_takes_validated_data', False)
+        return None if needs_fields else field.default_factory
+    if type(field.default).__name__ == 'PydanticUndefinedType':
+        return None
+    return partial(deepcopy, field.default)
+
+
+def is_pure(factory: Callable[[], Any]) -> bool:
+    """Return whether a factory returns a new, equal value each time, whatever commands do.
+
+    Unlike a constant default, it must not use a container: `lambda: len(ids)` is not pure.
+    """
+    if isinstance(factory, partial) and factory.func is deepcopy:
+        return True
+    return _is_constant(factory, set(), is_strict=True)
+
+
+def _is_constant(value: Any, seen: set[int], *, is_strict: bool = False) -> bool:
     """Return whether a value, or what a function or class returns, is the same in all processes.
 
     False if that is not certain. It is certain for literals, containers, records, and functions
@@ -73,41 +102,73 @@ def _is_constant(value: Any, seen: set[int]) -> bool:
     result for the same factory, an unchanged application would not open its data.
 
     seen: the ids of the functions and classes that were visited, to end recursion.
+    is_strict: a container that can be changed is not constant.
     """
-    if any(value is each for each in (*_SCALARS, *_CONTAINERS, *_FUNCTIONS)):
+
+    def are_constant(values: Iterable[Any]) -> bool:
+        return all(_is_constant(each, seen, is_strict=is_strict) for each in values)
+
+    value = get_origin(value) or value  # such as `dict[str, int]`
+    if any(
+        value is each for each in (*_SCALARS, *_CONTAINERS, *_CLASSES, *_ADDRESSES, *_FUNCTIONS)
+    ):
         return True
-    if isinstance(value, (NoneType, *_SCALARS, Enum)):
+    if isinstance(value, (NoneType, *_SCALARS, *_ADDRESSES, Enum)):
         return True
     if isinstance(value, _CONTAINERS):
         items = [*value, *value.values()] if isinstance(value, dict) else value
-        return all(_is_constant(item, seen) for item in items)
+        return (not is_strict or isinstance(value, tuple | frozenset)) and are_constant(items)
     if isinstance(value, partial):
-        return all(_is_constant(each, seen) for each in (value.func, value.args, value.keywords))
+        return are_constant([value.func, *value.args, *value.keywords.values()])
     if id(value) in seen:
         return True
     seen.add(id(value))
     if isinstance(value, FunctionType):
-        names = _names_in(value.__code__)
-        known = {**vars(builtins), **value.__globals__}
-        used = [known[name] for name in names if name in known]
-        modules = [each for each in used if isinstance(each, ModuleType)]
-        used = [each for each in used if not isinstance(each, ModuleType)]
-        used += [vars(module)[name] for module in modules for name in names & vars(module).keys()]
-        used += [cell.cell_contents for cell in value.__closure__ or ()]
-        used += [*(value.__defaults__ or ()), *(value.__kwdefaults__ or {}).values()]
-        return not names & _CLOCKS and _is_constant(used, seen)
-    if not isinstance(value, type) or issubclass(value, Enum):
-        return isinstance(value, type)  # True for an enum class, False for any other object
-    if is_dataclass(value):
-        fields: Any = dataclass_fields(value)
-    elif issubclass(value, msgspec.Struct):
-        fields = msgspec.structs.fields(value)
+        return not _names_in(value.__code__) & _CLOCKS and are_constant(_used_by(value))
+    if (
+        hasattr(value, '__pydantic_decorators__')
+        and isinstance(value, type)
+        and not is_dataclass(value)
+    ):
+        return are_constant(_code_of_model(value))
+    return isinstance(value, type) and _is_constant_class(value, seen)
+
+
+def _is_constant_class(cls: type, seen: set[int]) -> bool:
+    if is_dataclass(cls):
+        fields: Any = dataclass_fields(cls)
+    elif issubclass(cls, msgspec.Struct):
+        fields = msgspec.structs.fields(cls)
     else:
-        return False
+        return issubclass(cls, Enum)
     defaults = [default for field in fields if (default := default_of(field))]
     return all(default.is_constant for default in defaults) and _is_constant(
-        getattr(value, '__post_init__', None), seen
+        getattr(cls, '__post_init__', None), seen
     )
+
+
+def _used_by(function: FunctionType) -> list[Any]:
+    """Return the globals, attributes of modules, outer variables and defaults that it uses."""
+    names = _names_in(function.__code__)
+    known = {**vars(builtins), **function.__globals__}
+    used = [known[name] for name in names if name in known]
+    modules = [each for each in used if isinstance(each, ModuleType)]
+    used = [each for each in used if not isinstance(each, ModuleType)]
+    used += [vars(module)[name] for module in modules for name in names & vars(module).keys()]
+    used += [cell.cell_contents for cell in function.__closure__ or ()]
+    return [*used, *(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values()]
+
+
+def _code_of_model(cls: Any) -> list[Any]:
+    """Return the functions that run when a Pydantic model is made without arguments."""
+    fields = [*cls.model_fields.values(), *cls.__private_attributes__.values()]
+    validators = cls.__pydantic_decorators__.model_validators.values()
+    methods = [getattr(cls, name) for name in ('__init__', 'model_post_init')]
+    return [
+        *(field.default_factory for field in fields),
+        *(each.func for each in validators),
+        *(each for each in methods if not each.__module__.startswith('pydantic.')),
+    ]
 
 
 def _names_in(code: CodeType) -> set[str]:

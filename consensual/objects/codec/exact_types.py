@@ -22,9 +22,18 @@ import msgspec
 from msgspec import inspect
 
 from consensual.objects.codec.comparison import FEW, TEXT_PER_VALUE, are_exact_copies, select
-from consensual.objects.codec.inspection import LIMITS, class_of, slots_of
-from consensual.objects.codec.replicable_types import KEYS
-from consensual.objects.codec.restoring import ARRAYS, SETS, hooks_of
+from consensual.objects.codec.inspection import KEYS, LIMITS, ORIGIN, class_of, slots_of
+from consensual.objects.codec.records import hooks_of
+
+_ARRAYS: dict[type, type] = {
+    inspect.ListType: list,
+    inspect.SetType: set,
+    inspect.FrozenSetType: frozenset,
+    inspect.VarTupleType: tuple,
+}
+_SETS = inspect.SetType, inspect.FrozenSetType
+_INTEGERS = inspect.IntType, inspect.EnumType, inspect.LiteralType
+"""The types that take an int before `float` does, in a union."""
 
 _LEAVES: dict[type, type] = {
     inspect.BytesType: bytes,
@@ -72,9 +81,11 @@ class ExactTypes:
     """Checks values against the types of one annotation.
 
     info: the annotation, as `msgspec.inspect` describes it.
+    keeps_numbers: see `forms.Rules`.
     """
 
-    def __init__(self, info: Any) -> None:
+    def __init__(self, info: Any, *, keeps_numbers: bool = False) -> None:
+        self._keeps_numbers = keeps_numbers
         self._records: dict[Any, list[Checks]] = {}  # by class: the checks of the fields
         self._checks = self._find_checks(info)
 
@@ -98,8 +109,11 @@ class ExactTypes:
         if kind is inspect.Metadata:
             return self._find_checks(info.type)
         if kind is inspect.UnionType:
-            members = map(self._find_checks, info.types)
-            return {cls: check for each in members for cls, check in each.items()}
+            return self._find_union_checks(info.types)
+        if kind is inspect.AnyType or class_of(info) is object:
+            return _JSON
+        if kind is inspect.FloatType and self._keeps_numbers:
+            return _SCALARS[kind] | _SCALARS[inspect.IntType]
         if kind in _SCALARS:
             return _SCALARS[kind]
         if kind is inspect.LiteralType:
@@ -113,17 +127,35 @@ class ExactTypes:
             return {cls: partial(_check_copies, msgspec.json.Decoder(GenericAlias(list, cls)))}
         return self._find_container_checks(info)
 
+    def _find_union_checks(self, members: Iterable[Any]) -> Checks:
+        members = [each.type if isinstance(each, inspect.Metadata) else each for each in members]
+        found = [self._find_checks(each) for each in members]
+        if any(each is _JSON for each in found):  # msgspec ignores the other members
+            return _JSON
+        if any(isinstance(each, (*_INTEGERS, inspect.UnionType)) for each in members):
+            found = [
+                {float: checks[float]} if isinstance(each, inspect.FloatType) and checks else checks
+                for each, checks in zip(members, found, strict=True)
+            ]
+        return {cls: check for checks in found for cls, check in checks.items()}
+
     def _find_container_checks(self, info: Any) -> Checks:
         kind = type(info)
         if kind is inspect.DictType:
             keys = self._find_checks(info.key_type) if _is_plain_key(info.key_type) else {}
+            if isinstance(info.key_type, inspect.AnyType):
+                keys = _SCALARS[inspect.StrType]
             items = self._find_checks(info.value_type)
             return {dict: partial(_check_dicts, keys, items)}
-        if kind in ARRAYS:
+        if kind in _ARRAYS:
             # A set of records or tuples can lose items, depending on how these compare.
-            if kind in SETS and type(info.item_type) not in (*_SCALARS, *_LEAVES, inspect.EnumType):
+            if kind in _SETS and type(info.item_type) not in (
+                *_SCALARS,
+                *_LEAVES,
+                inspect.EnumType,
+            ):
                 return {}
-            return {ARRAYS[kind]: partial(_check_arrays, self._find_checks(info.item_type))}
+            return {_ARRAYS[kind]: partial(_check_arrays, self._find_checks(info.item_type))}
         if kind is inspect.TupleType:
             return {tuple: partial(_check_tuples, [*map(self._find_checks, info.item_types)])}
         if kind in (inspect.DataclassType, inspect.StructType) and _is_plain(info):
@@ -234,7 +266,8 @@ def _check_records(
     columns: Iterator[Iterable[Any]] = (map(attrgetter(name), values) for name in names)
     if type(values[0]).__dictoffset__:  # read only the own attributes, and not those of the class
         own = [*map(vars, values)]
-        _require(sum(map(len, own)) == len(values) * len(names))
+        others = sum(map(len, own)) - len(values) * len(names)
+        _require(not others or others == sum(ORIGIN in each for each in own))
         columns = (map(itemgetter(name), own) for name in names)
     for checks, column in zip(fields, columns, strict=True):
         _check(checks, column, survey)
@@ -247,3 +280,7 @@ _SCALARS: dict[type, Checks] = {
     inspect.FloatType: {float: _check_floats},
     inspect.StrType: {str: _check_strings},
 }
+
+_JSON: Checks = {cls: check for checks in _SCALARS.values() for cls, check in checks.items()}
+_JSON[list] = partial(_check_arrays, _JSON)
+_JSON[dict] = partial(_check_dicts, _SCALARS[inspect.StrType], _JSON)

@@ -3,7 +3,16 @@
 from collections.abc import Iterator
 from functools import cache, cached_property
 from inspect import get_annotations
-from typing import Any, TypeVar, get_args, get_origin, get_type_hints, is_typeddict
+from typing import (
+    Any,
+    ForwardRef,
+    NewType,
+    TypeVar,
+    get_args,
+    get_origin,
+    get_type_hints,
+    is_typeddict,
+)
 
 from msgspec import Struct, inspect
 from msgspec.structs import force_setattr
@@ -11,16 +20,27 @@ from msgspec.structs import force_setattr
 LIMITS = 'ge', 'gt', 'le', 'lt', 'multiple_of', 'min_length', 'max_length', 'pattern', 'tz'
 """The constraints that `msgspec.Meta` can give a type."""
 
+ORIGIN = '__orig_class__'
+"""The attribute that `typing` gives to an object that is made by `Box[int]()`. It is not state."""
 
-def walk(info: Any, seen: set[Any], *, skips_metadata: bool = False) -> Iterator[Any]:
+KEYS = (
+    inspect.StrType,
+    inspect.IntType,
+    inspect.EnumType,
+    inspect.LiteralType,
+    inspect.DateTimeType,
+    inspect.DateType,
+    inspect.UUIDType,
+)
+"""The types of keys with which a dict is written as a JSON object."""
+
+
+def walk(info: Any, seen: set[Any]) -> Iterator[Any]:
     """Yield a type and all types that it contains, as `msgspec.inspect` describes them.
 
     seen: the classes that were visited; pass an empty set.
-    skips_metadata: do not look into types that have a title or a description in `Annotated`.
     """
     yield info
-    if skips_metadata and isinstance(info, inspect.Metadata):
-        return
     if (cls := getattr(info, 'cls', None)) in seen:
         return  # a class that contains itself
     if cls is not None:
@@ -30,13 +50,40 @@ def walk(info: Any, seen: set[Any], *, skips_metadata: bool = False) -> Iterator
     inner += [field.type for field in getattr(info, 'fields', ())]
     for part in inner:
         if isinstance(part, inspect.Type):  # not None, nor the value of a `Literal`
-            yield from walk(part, seen, skips_metadata=skips_metadata)
+            yield from walk(part, seen)
 
 
 def class_of(info: Any) -> Any:
     """Return the class of a type, also of a generic one, or None."""
     cls = getattr(info, 'cls', None)
     return getattr(cls, '__origin__', cls)
+
+
+def qualified_name(cls: type) -> str:
+    """Return the module and the name of a class."""
+    return f'{cls.__module__}.{cls.__qualname__}'
+
+
+@cache
+def hints_of(cls: Any) -> dict[str, Any]:
+    """Return the evaluated annotations of a class. Raises `NameError`."""
+    variables = {each.__name__: each for each in getattr(cls, '__type_params__', ())}
+    try:
+        return get_type_hints(cls, include_extras=True)
+    except NameError:  # before Python 3.12.4, the `T` of `class Box[T]` is not found
+        return get_type_hints(cls, localns=variables, include_extras=True)
+
+
+def seal(annotation: Any) -> Any:
+    """Return an evaluated annotation for a field of a generated class.
+
+    A recursive alias still has its own name in it, which would be looked up in the wrong module.
+    """
+    is_open = isinstance(annotation, ForwardRef) or any(
+        seal(each) is not each for each in get_args(annotation)
+    )
+    hide: Any = NewType
+    return hide('Sealed', annotation) if is_open else annotation
 
 
 @cache
@@ -47,7 +94,7 @@ def annotation_of(type_: Any, name: str) -> Any:
     """
     cls = get_origin(type_) or type_
     try:
-        annotation = get_type_hints(cls, include_extras=True)[name]
+        annotation = hints_of(cls)[name]
         # A `TypedDict` has the annotations of its bases among its own.
         if _is_generic(annotation) and (is_typeddict(cls) or name not in get_annotations(cls)):
             for base in vars(cls).get('__orig_bases__', cls.__bases__):
@@ -79,6 +126,7 @@ def _is_generic(annotation: Any) -> bool:
 def attributes_of(instance: object) -> dict[str, Any]:
     """Return an object's own attributes by name, also those in slots."""
     attributes = dict(getattr(instance, '__dict__', ()))
+    attributes.pop(ORIGIN, None)
     kind: Any = type(instance)
     for name in slots_of(kind):
         if hasattr(instance, name):

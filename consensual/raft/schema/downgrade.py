@@ -177,7 +177,7 @@ def sort_set(items: Iterable[Any]) -> list[Any]:
 
 _READERS: dict[type, list[str]] = {
     NoneType: ['null'],
-    bool: ['bool'],
+    bool: ['bool', 'int', 'float'],
     int: ['int', 'enum of int', 'float', 'decimal'],
     float: ['float', 'decimal'],
     str: [
@@ -193,7 +193,7 @@ _READERS: dict[type, list[str]] = {
 def _member_of(schema: Schema, union: Any, value: Any) -> Any:
     """Return the member of a union as which the value is decoded."""
     found = {schema.key_of(each): each for each in members(union)}
-    for key in _READERS[type(value)]:
+    for key in 'any', *_READERS[type(value)]:
         if key in found:
             return found[key]
     for each in found.values():

@@ -9,6 +9,7 @@ classes can be renamed, moved and split. A type is written as one of these JSON 
     ["dict", "str", 3]
     ["union", "int", "null"]
     ["limited", "int", "ge=0"]   a type whose values are limited
+    ["limited", "str", "as=Path"]  a type that is stored as another one
 
 `decode` turns the arrays into tuples. So in the code, a type is a str, an int or a tuple.
 """

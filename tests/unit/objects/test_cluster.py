@@ -63,7 +63,8 @@ async def test_wrong_arguments_raise_at_the_call() -> None:
     """Not only when the call is awaited, and nothing enters the log."""
     async with three_nodes() as (a, _, _):
         with pytest.raises(
-            InvalidParameters, match=r'arguments of Stock\.take: Expected .str., got'
+            InvalidParameters,
+            match=r'arguments of Stock\.take: item contains 5: Expected .str., got',
         ):
             a.state.take(5)
         with pytest.raises(TypeError, match=r"Stock.take\(\): Missing required argument 'item'"):

@@ -1,20 +1,19 @@
 """Values that would change on their way through JSON are refused, or the nodes would differ."""
 
 import math
-from collections import Counter, OrderedDict, defaultdict, deque
+from collections import defaultdict, deque
 from copy import deepcopy
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from decimal import Decimal
 from enum import IntEnum
 from functools import cached_property
-from pathlib import PosixPath
-from typing import Any, Optional
+from typing import Annotated, Any, Optional
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
 import pytest
-from msgspec import Struct
+from msgspec import Meta, Struct
 
 from consensual.objects.codec.codec import Comparison, Copier
 
@@ -71,6 +70,11 @@ class FrozenBox:
         return sum(self.items)
 
 
+@dataclass
+class Late:
+    item: 'Missing'  # type: ignore[name-defined]  # noqa: F821
+
+
 class Point(Struct):
     x: float
     y: Optional[float] = None
@@ -99,14 +103,10 @@ def test_copy_is_equal(type_: Any, value: Any) -> None:
 @pytest.mark.parametrize(
     ('type_', 'message'),
     [
-        (dict[int | str, int], 'keys of a dict must have one type'),
-        (dict[tuple[int, int], str], 'keys of a dict must have one type'),
-        (dict[str, complex], 'JSON cannot represent the type complex'),
-        (deque[int], 'type deque: use a list'),
-        (defaultdict[str, int], 'type defaultdict: use a dict, and its method `setdefault`'),
-        (dict[str, Counter[str]], 'type Counter: use a dict, and its method `get`'),
-        (OrderedDict[str, int], 'type OrderedDict: use a dict, which'),
-        (PosixPath, 'type PosixPath: use a str'),
+        (dict[str, complex], 'JSON cannot represent the type complex: .*register_type'),
+        (deque[complex], 'JSON cannot represent the type complex'),
+        (Late, "name 'Missing' is not defined"),
+        (Annotated[Animal, Meta(gt=0)], 'cannot have the constraint `gt`'),
     ],
     ids=str,
 )
@@ -149,7 +149,7 @@ def test_value_whose_copy_would_differ_is_refused(type_: Any, value: Any) -> Non
 def test_number_that_json_cannot_represent_is_named(type_: Any, value: Any) -> None:
     """JSON has `null` instead, and the error must not tell of that."""
     copier: Copier[Any] = Copier(type_, 'the value')
-    message = r'the value contains (-?inf|nan), which JSON cannot represent: use None instead'
+    message = r'the value.* contains (-?inf|nan), which JSON cannot represent: use None instead'
     with pytest.raises(ValueError, match=message):
         copier.encode(value)
     with pytest.raises(ValueError, match=message):

@@ -237,7 +237,7 @@ class Strict(Struct, forbid_unknown_fields=True):
     ('type_', 'text', 'message'),
     [
         (WithOwnError, '{"day":3,"seat":1}', 'the field seat is stored, but missing'),
-        (WithOwnError, '{"day":"3"}', r'WithOwnError\.day: Expected `int`, got `str`'),
+        (WithOwnError, '{"day":"3"}', r'the value: day: Expected `int`, got `str`'),
         (WithOwnError, '{}', 'missing required field `day`'),
         (list[WithOwnError], '[{"day":3},5]', 'Expected `object`, got `int`'),
         (Optional[WithOwnError], '[]', 'got `array`'),

@@ -164,7 +164,7 @@ def test_large_set_is_read_in_short_steps(protocol: int) -> None:
 
 
 def test_one_item_of_a_large_set_whose_copy_would_differ_is_refused() -> None:
-    with pytest.raises(ValueError, match=r'the value contains 7, which would be 7\.0'):
+    with pytest.raises(ValueError, match=r'the value{…} contains 7, which would be 7\.0'):
         write(set[float], {7, *(each + 0.5 for each in range(MANY))})
 
 
@@ -202,7 +202,7 @@ def test_large_record_can_have_no_attribute_that_is_not_a_field() -> None:
 
 
 def test_key_of_a_large_item_must_have_exactly_the_annotated_type() -> None:
-    with pytest.raises(ValueError, match=r'the value contains <Level\.LOW'):
+    with pytest.raises(ValueError, match=r'the value has the key <Level\.LOW'):
         write(dict[int, list[int]], {Level.LOW: [*range(MANY)]})
 
 
@@ -248,7 +248,7 @@ def test_one_value_among_many_whose_copy_would_differ_is_refused(
     values = [deepcopy(right) for _ in range(count)]
     write(list[type_], values, protocol=1)
     values[position] = deepcopy(wrong)
-    with pytest.raises(ValueError, match='the value contains'):
+    with pytest.raises(ValueError, match=rf'^the value(\[{position}\].*)? (contains|has the key)'):
         write(list[type_], values, protocol=1)
 
 

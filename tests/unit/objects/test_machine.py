@@ -167,7 +167,9 @@ def test_attributes_must_be_separate_replicated_objects() -> None:
 def test_invalid_initial_state_is_refused() -> None:
     with pytest.raises(TypeError, match='int has no commands: decorate the methods'):
         ObjectMachine(5)
-    with pytest.raises(ValueError, match=r'Stock\.items: Expected .int., got'):
+    with pytest.raises(
+        ValueError, match=r"Stock\.items\['apple'\] contains 'three': Expected .int., got"
+    ):
         ObjectMachine(Stock({'apple': 'three'}))  # type: ignore[dict-item]
     with pytest.raises(ValueError, match='the initial state is too large'):  # it is a command
         ObjectMachine(Stock({str(number): number for number in range(100_000)}))

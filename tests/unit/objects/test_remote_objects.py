@@ -73,7 +73,9 @@ async def test_client_has_the_methods_of_the_object() -> None:
 async def test_wrong_calls_are_refused_by_the_client() -> None:
     """It needs no connection for this, and says what is possible."""
     stock = Client([free_url()]).object(Stock)
-    with pytest.raises(InvalidParameters, match=r'arguments of Stock\.take: Expected .str., got'):
+    with pytest.raises(
+        InvalidParameters, match=r'arguments of Stock\.take: item contains 5: Expected .str., got'
+    ):
         stock.take(5)
     with pytest.raises(TypeError, match=r"Stock\.take\(\): Missing required argument 'item'"):
         stock.take()

@@ -10,6 +10,7 @@ import threading
 import time
 from collections import defaultdict
 from dataclasses import dataclass, field
+from decimal import Decimal
 from functools import cached_property, lru_cache
 from itertools import count, cycle
 from typing import Any, ClassVar, Optional
@@ -369,13 +370,13 @@ class Theatre:
         self.seats.append(self.best)
 
 
-@found('Water.litres contains 0, which would be 0.0', ('add', 2.5), ('reset',))
+@found('Water.litres contains 0, which would be Decimal', ('add', Decimal(2)), ('reset',))
 @dataclass
 class Water:
-    litres: float = 0.0
+    litres: Decimal = Decimal(0)
 
     @command
-    def add(self, litres: float) -> None:
+    def add(self, litres: Decimal) -> None:
         self.litres += litres
 
     @command
@@ -510,7 +511,7 @@ class QueryCallsQuery(IndirectCall):
 # Refused before the first call
 
 
-@found('which would be {} in a copy', ('count', 'a'))
+@found('its type must be dict, not defaultdict', ('count', 'a'))
 @dataclass
 class CountedWords:
     words: dict[str, int] = field(default_factory=lambda: defaultdict(int))

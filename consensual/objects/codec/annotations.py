@@ -1,0 +1,225 @@
+"""Finds the form of an annotation, or says why its values cannot be replicated; see `forms`."""
+
+import typing
+from collections import abc
+from collections.abc import Iterator
+from functools import partial
+from types import NoneType, UnionType
+from typing import Annotated, Any, Final, ForwardRef, NamedTuple, TypeVar, get_args, get_origin
+
+from msgspec import Meta, UnsetType, inspect
+
+from consensual.objects.codec.conversions import find_conversion
+from consensual.objects.codec.forms import Converted, Form, Items, Json, Leaf, Mapping, Pairs, Tuple
+from consensual.objects.codec.inspection import KEYS, LIMITS, substitute
+from consensual.objects.codec.models import find_stand_in
+from consensual.objects.codec.records import Record, is_record
+from consensual.objects.codec.unions import Union
+
+_COLLECTIONS: dict[Any, type] = {
+    **dict.fromkeys([list, abc.Collection, abc.Sequence, abc.MutableSequence], list),
+    **dict.fromkeys([set, abc.Set, abc.MutableSet], set),
+    **dict.fromkeys([dict, abc.Mapping, abc.MutableMapping], dict),
+    frozenset: frozenset,
+    tuple: tuple,
+}
+"""The class of the values of each collection."""
+
+_UNIONS = typing.Union, UnionType
+_QUALIFIERS = Final, typing.Required, typing.NotRequired
+_JSON_SCALARS = NoneType, bool, int, float, str, Any
+
+
+class UnknownType(TypeError):
+    """An annotation has a class that is neither known nor registered."""
+
+
+def find_form(annotation: Any) -> Form:
+    """Return the form of an annotation. Raises `TypeError` if its values cannot be replicated."""
+    try:
+        form = FormFinder().find(annotation)
+        _ = form.tree  # raise now, and not at the first value
+    except NameError as error:
+        raise TypeError(str(error)) from error
+    except RecursionError:
+        raise TypeError('the type contains itself: let it do so through a dataclass') from None
+    return form
+
+
+class _Resolved(NamedTuple):
+    """An annotation without what is only wrapped around it.
+
+    aliases: the `type` aliases that have led to it.
+    is_known: msgspec can remove those wrappers, too.
+    """
+
+    core: Any
+    metas: list[Meta]
+    aliases: list[Any]
+    is_known: bool
+
+
+def _resolve(annotation: Any) -> _Resolved:
+    metas: list[Meta] = []
+    aliases: list[Any] = []
+    is_known = True
+    while True:
+        origin, arguments = get_origin(annotation), get_args(annotation)
+        if origin is Annotated:
+            metas[:0] = [each for each in arguments[1:] if isinstance(each, Meta)]
+            annotation = arguments[0]
+        elif origin in _QUALIFIERS or getattr(origin, '_name', None) == 'ReadOnly':
+            annotation, is_known = arguments[0], is_known and origin in _QUALIFIERS
+        elif isinstance(annotation, TypeVar):  # in a generic class without arguments
+            annotation = Any if annotation.__bound__ is None else annotation.__bound__
+        elif type(origin or annotation).__name__ == 'TypeAliasType':
+            if annotation in aliases:
+                raise RecursionError
+            aliases.append(annotation)
+            is_known = is_known and type(origin or annotation).__module__ == 'typing'
+            annotation = substitute(annotation.__value__, annotation)
+        elif hasattr(annotation, '__supertype__'):  # a `NewType`
+            annotation = annotation.__supertype__
+        elif (meant := find_stand_in(annotation)) is not None:
+            annotation, is_known = meant, False
+        else:
+            return _Resolved(
+                NoneType if annotation is None else annotation, metas, aliases, is_known
+            )
+
+
+class FormFinder:
+    """Finds forms. It keeps those of classes, because a class can contain itself.
+
+    Several methods take `is_titled`: the annotation is inside of one with a title or description
+    in `msgspec.Meta`. Earlier releases did not check such types, so all that msgspec can do with
+    them must stay as it is.
+    """
+
+    def __init__(self) -> None:
+        self._classes: dict[tuple[Any, bool, bool], Form] = {}
+
+    def find(self, annotation: Any, is_titled: bool = False, outer: tuple[Any, ...] = ()) -> Form:
+        """Return the form of an annotation.
+
+        outer: the aliases that contain it, without a class in between.
+        """
+        resolved = core, metas, aliases, is_known = _resolve(annotation)
+        if _is_recursive_json(resolved):
+            form: Form = Json()
+            form.is_foreign = True
+            return form
+        if isinstance(core, str | ForwardRef) or any(each in outer for each in aliases):
+            name = getattr(core, '__forward_arg__', aliases[0] if aliases else core)
+            raise TypeError(
+                f'the alias {name} contains itself, which only an alias of JSON types can: let it '
+                'do so through a dataclass'
+            )
+        is_titled = is_titled or any(map(_is_title, metas))
+        annotation = Annotated[core, *metas] if metas else core
+        cls = get_origin(core) or core
+        if cls in _UNIONS or cls in _COLLECTIONS or core is Any or core is object:
+            form = self._find_compound(annotation, resolved, is_titled, (*outer, *aliases))
+        else:
+            form = self._find_class(resolved, is_titled) or _find_leaf(annotation, cls)
+        if not isinstance(form, Leaf) and cls not in _COLLECTIONS:
+            _refuse_limits(metas, form.name)
+        if not is_known:
+            form.is_foreign = True
+        return form
+
+    def _find_compound(
+        self, annotation: Any, resolved: _Resolved, is_titled: bool, outer: tuple[Any, ...]
+    ) -> Form:
+        core, arguments = resolved.core, get_args(resolved.core)
+        origin = get_origin(core) or core
+        find = partial(self.find, is_titled=is_titled, outer=outer)
+        if origin in _UNIONS:
+            forms = [find(each) for each in arguments if each is not UnsetType]
+            members = [it for each in forms for it in getattr(each, 'members', [each])]
+            union = Union(annotation, [*dict.fromkeys(members)])
+            union.is_foreign = any(isinstance(each, Union) and each.is_foreign for each in forms)
+            return union
+        if origin not in _COLLECTIONS:
+            return Json(core, is_titled=is_titled)
+        cls = _COLLECTIONS[origin]
+        if cls is tuple and arguments[-1:] != (...,) and core not in (tuple, typing.Tuple):  # noqa: UP006
+            _refuse_limits(resolved.metas, 'a tuple of a fixed length')
+            return Tuple(annotation, [*map(find, arguments)])
+        limits: Any = inspect.type_info(Annotated[cls, *resolved.metas] if resolved.metas else cls)
+        limits = limits.type if isinstance(limits, inspect.Metadata) else limits
+        if cls is not dict:
+            return Items(annotation, cls, find(arguments[0] if arguments else Any), limits)
+        key, item = map(find, arguments or (Any, Any))
+        is_text = isinstance(key, Json) or (isinstance(key, Leaf) and isinstance(key.info, KEYS))
+        if is_text or (is_titled and not isinstance(key, Converted)):
+            return Mapping(annotation, key, item, limits)
+        return Pairs(annotation, key, item, limits)
+
+    def _find_class(self, resolved: _Resolved, is_titled: bool) -> Form | None:
+        """Return the form of a record or a registered class; None for any other type."""
+        core, key = resolved.core, (resolved.core, is_titled, resolved.is_known)
+        if key not in self._classes:
+            cls, find = get_origin(core) or core, partial(self.find, is_titled=is_titled)
+            if conversion := find_conversion(core, may_inherit=not is_record(cls)):
+                self._classes[key] = Converted(core, cls, conversion, self.find)
+            elif is_record(cls):
+                self._classes[key] = Record(core, find)
+        return self._classes.get(key)
+
+
+def _find_leaf(annotation: Any, cls: Any) -> Leaf:
+    leaf = Leaf(annotation)
+    if isinstance(leaf.info, inspect.CustomType):
+        name = getattr(cls, '__name__', cls)
+        raise UnknownType(
+            f'JSON cannot represent the type {name}: make it a dataclass, or say how to store it '
+            f'with consensual.register_type({name}, …)'
+        )
+    return leaf
+
+
+def _is_title(meta: Meta) -> bool:
+    texts = meta.title, meta.description, meta.examples
+    return any(each is not None for each in texts) or bool(meta.extra_json_schema or meta.extra)
+
+
+def _refuse_limits(metas: list[Meta], name: str) -> None:
+    for limit in LIMITS:
+        if any(getattr(each, limit) is not None for each in metas):
+            raise TypeError(f'{name} cannot have the constraint `{limit}`')
+
+
+def _is_recursive_json(resolved: _Resolved) -> bool:
+    """Return whether it is an alias of JSON types that contains itself, which stands for `Any`.
+
+    Of `Json = Union[int, list['Json']]`, only the name is left at some depth that depends on the
+    version of Python. So any union of JSON types around a name counts.
+    """
+    members = get_args(resolved.core) if get_origin(resolved.core) in _UNIONS else ()
+    is_union = len([each for each in members if each is not NoneType]) > 1
+    if not (is_union or resolved.aliases):
+        return False
+    is_recursive = False
+    for end in _ends_of(resolved.core, resolved.aliases):
+        if isinstance(end, str | ForwardRef):
+            is_recursive = is_recursive or is_union
+        elif isinstance(end, _Resolved):
+            is_recursive = is_recursive or any(each in resolved.aliases for each in end.aliases)
+        elif end not in _JSON_SCALARS:
+            return False
+    return is_recursive
+
+
+def _ends_of(annotation: Any, outer: list[Any]) -> Iterator[Any]:
+    """Yield what is inside of all unions, lists and dicts; an outer alias as `_Resolved`."""
+    resolved = _resolve(annotation)
+    origin, arguments = get_origin(resolved.core), get_args(resolved.core)
+    cls = _COLLECTIONS.get(origin)
+    if any(each in outer for each in resolved.aliases):
+        yield resolved
+    elif origin in _UNIONS or cls is list or (cls is dict and arguments[:1] == (str,)):
+        for each in arguments:
+            yield from _ends_of(each, outer + resolved.aliases)
+    else:
+        yield resolved.core

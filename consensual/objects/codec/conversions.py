@@ -1,0 +1,202 @@
+"""`register_type`: stores a class as another type. Also the conversions that the library has."""
+
+import ipaddress
+from collections import Counter, OrderedDict, defaultdict, deque
+from collections.abc import Callable
+from copy import deepcopy
+from dataclasses import KW_ONLY, dataclass
+from datetime import datetime, time
+from functools import cache, partial
+from pathlib import PurePath
+from typing import Any, Generic, TypeVar, get_args, get_origin
+
+from consensual.objects.codec import models
+from consensual.objects.codec.canonical import CONSTANTS
+from consensual.objects.codec.defaults import is_pure
+from consensual.objects.codec.inspection import qualified_name
+
+T = TypeVar('T')
+K = TypeVar('K')
+
+
+@dataclass(frozen=True)
+class Conversion(Generic[T]):
+    """How the objects of a class are stored; see `register_type`.
+
+    stored: the annotation of what is stored, such as `list[float]`. Upgrades compare this type.
+    dump: returns what is stored for an object. It must hold all that a command can find out about
+        the object, and be the same for equal objects in all processes.
+    load: returns a new object for what `dump` has returned. If it raises for an argument, the call
+        is refused. It must accept for ever what it has accepted once.
+    name: tells this conversion from others with the same `stored`, in schemas and in unions. Logs
+        contain it, so it can never change.
+    in_steps: a large object is captured in short steps, without a trial of `load`. Set it only if
+        `load` accepts every result of `dump`.
+    """
+
+    stored: Any
+    _: KW_ONLY
+    dump: Callable[[T], Any]
+    load: Callable[[Any], T]
+    name: str = ''
+    in_steps: bool = False
+
+
+FindConversion = Callable[[Any], Conversion[Any] | None]
+
+_BUILT_IN = CONSTANTS | {list, dict, set, frozenset, tuple, object, datetime, time}
+
+_registered: dict[type | str, Conversion[Any] | FindConversion] = {}
+_in_use: dict[type, Conversion[Any]] = {}
+"""The conversion of each class that was found in an annotation."""
+
+
+def register_type(cls: type[T] | str, conversion: Conversion[T] | FindConversion) -> None:
+    """Allow a class in arguments, results and the state, by storing it as a type that is allowed.
+
+    Call it in every process that uses the class, before the first `Cluster` or call::
+
+        register_type(Fraction, Conversion(str, dump=str, load=Fraction))
+
+    cls: the class; or its module and name, such as 'numpy.ndarray', so that it is not imported.
+    conversion: for exactly this class. Or a function that gets an annotation with the class or a
+        subclass, such as `Tree[int]`, and returns its conversion; None if there is none. Only
+        `stored` and `load` may depend on the type arguments.
+
+    Raises `TypeError` for a class that is stored as it is, such as `str` or `list`.
+    """
+    if not isinstance(cls, type | str) or not (
+        isinstance(conversion, Conversion) or callable(conversion)
+    ):
+        raise TypeError(
+            f'register_type({cls!r}, {conversion!r}) needs a class without type arguments, and a '
+            'Conversion or a function that returns one'
+        )
+    if cls in _BUILT_IN:
+        raise TypeError(f'{cls!r} cannot be registered, because it is stored as it is')
+    _registered[cls] = conversion
+
+
+def find_conversion(annotation: Any, *, may_inherit: bool) -> Conversion[Any] | None:
+    """Return the conversion for an annotation, or None.
+
+    may_inherit: a function that is registered for a base class counts, too.
+    """
+    cls = get_origin(annotation) or annotation
+    for base in getattr(cls, '__mro__', ())[: None if may_inherit else 1]:
+        found = _registered.get(base) or _registered.get(qualified_name(base))
+        if isinstance(found, Conversion):
+            found = found if base is cls else None
+        elif found is not None:
+            found = found(annotation)
+        if found is not None:
+            _in_use[cls] = found
+            return found
+    return None
+
+
+def dump_of(cls: type) -> Callable[[Any], Any] | None:
+    """Return the `dump` for the objects of a class, if it or a base class is in an annotation."""
+    if _in_use:
+        for base in cls.__mro__:
+            if base in _in_use:
+                return _in_use[base].dump
+    return None
+
+
+# The conversions of the library. Logs contain their names, and the fields of these classes.
+
+
+@dataclass(frozen=True, slots=True)
+class StoredDeque(Generic[T]):
+    """A `deque`."""
+
+    items: list[T]
+    maxlen: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class StoredDefaults(Generic[K, T]):
+    """A `defaultdict`. `default` has the value that its factory returns, if it has a factory."""
+
+    items: dict[K, T]
+    default: tuple[T, ...] = ()
+
+
+def _dump_defaults(value: defaultdict[Any, Any]) -> StoredDefaults[Any, Any]:
+    factory = value.default_factory
+    if factory is not None and not is_pure(factory):
+        raise ValueError(
+            'its factory may not always return the same. Use a class such as `list`, a lambda of '
+            'literals, or a dict and its method `setdefault`'
+        )
+    return StoredDefaults(dict(value), () if factory is None else (factory(),))
+
+
+def _load_defaults(stored: StoredDefaults[Any, Any]) -> defaultdict[Any, Any]:
+    if not stored.default:
+        return defaultdict(None, stored.items)
+    (default,) = stored.default
+    cls = type(default)
+    if cls in (bool, int, float, str, list, dict, set) and not default and str(default) != '-0.0':
+        return defaultdict(cls, stored.items)
+    return defaultdict(partial(deepcopy, default), stored.items)
+
+
+def _register_collection(
+    cls: type, store: Callable[..., Any], dump: Callable[[Any], Any], load: Callable[[Any], Any]
+) -> None:
+    """store: gets the type arguments, and returns the annotation of what is stored."""
+
+    def convert(annotation: Any) -> Conversion[Any] | None:
+        if (get_origin(annotation) or annotation) is not cls:
+            return None  # a subclass can have more state
+        stored = store(*get_args(annotation))
+        return Conversion(stored, dump=dump, load=load, name=cls.__name__, in_steps=True)
+
+    register_type(cls, convert)
+
+
+def _convert_path(cls: Any) -> Conversion[Any] | None:
+    is_standard = cls.__module__.partition('.')[0] == 'pathlib'
+    return Conversion(str, dump=str, load=cls, name=cls.__name__) if is_standard else None
+
+
+@cache  # a schema has each stored class once
+def _convert_model(cls: Any) -> Conversion[Any]:
+    model = models.StoredModel(cls)
+    return Conversion(model.stored, dump=model.dump, load=model.load, in_steps=True)
+
+
+def _convert_url(cls: Any) -> Conversion[Any]:
+    name = next(it.__name__ for it in cls.__mro__ if it.__module__ == 'pydantic.networks')
+    return Conversion(str, dump=str, load=cls, name=name)
+
+
+def _register_known_types() -> None:
+    generic: Any = dict, StoredDeque, StoredDefaults  # mypy allows no variables as their arguments
+    mapping, queue, defaults = generic
+    _register_collection(
+        deque,
+        lambda item=Any: queue[item],
+        lambda value: StoredDeque([*value], value.maxlen),
+        lambda stored: deque(stored.items, stored.maxlen),
+    )
+    _register_collection(
+        defaultdict, lambda key=Any, item=Any: defaults[key, item], _dump_defaults, _load_defaults
+    )
+    _register_collection(Counter, lambda key=Any: mapping[key, int], dict, Counter)
+    _register_collection(
+        OrderedDict, lambda key=Any, item=Any: mapping[key, item], dict, OrderedDict
+    )
+    for version in 'IPv4', 'IPv6':
+        for kind in 'Address', 'Network', 'Interface':
+            cls = getattr(ipaddress, version + kind)
+            register_type(cls, Conversion(str, dump=str, load=cls, name=version + kind))
+    register_type(PurePath, _convert_path)
+    register_type('pydantic.main.BaseModel', _convert_model)
+    register_type('pydantic.networks._BaseUrl', _convert_url)
+    register_type('pydantic.networks._BaseMultiHostUrl', _convert_url)
+
+
+_register_known_types()

@@ -1,0 +1,149 @@
+"""Stores the models of Pydantic, without importing it; see `conversions`.
+
+A model is rebuilt as `pickle` rebuilds it. So its validators run once, where the caller makes it,
+and no node can get another result from them.
+"""
+
+import sys
+from collections.abc import Iterator
+from datetime import date, datetime
+from inspect import get_annotations
+from ipaddress import (
+    IPv4Address,
+    IPv4Interface,
+    IPv4Network,
+    IPv6Address,
+    IPv6Interface,
+    IPv6Network,
+)
+from typing import Any, TypedDict, get_type_hints
+
+import msgspec
+from msgspec import UNSET
+
+from consensual.objects.codec.defaults import factory_of_model_field
+from consensual.objects.codec.inspection import qualified_name, seal
+
+_STAND_INS: dict[str, Any] = {
+    'pydantic.networks.EmailStr': str,
+    'pydantic.networks.IPvAnyAddress': IPv4Address | IPv6Address,
+    'pydantic.networks.IPvAnyInterface': IPv4Interface | IPv6Interface,
+    'pydantic.networks.IPvAnyNetwork': IPv4Network | IPv6Network,
+    **{f'pydantic.types.{kind}Datetime': datetime for kind in ('Aware', 'Naive', 'Past', 'Future')},
+    **{f'pydantic.types.{kind}Date': date for kind in ('Past', 'Future')},
+}
+"""Classes that have no objects, and only name a check. Each with the type of its values."""
+
+_OWN_FIELDS = {'model__set': '$set', 'model__extra': '$extra', 'model__extra_set': '$extra_set'}
+
+_generic_models: list[Any] = []
+"""Those that were found in annotations, with their type arguments."""
+
+
+def find_stand_in(annotation: Any) -> Any:
+    """Return the type for which an annotation of Pydantic stands; None for any other annotation."""
+    if isinstance(annotation, type):
+        return _STAND_INS.get(qualified_name(annotation))
+    if type(annotation).__name__ != 'PydanticRecursiveRef':
+        return None
+    # In `Tree[int]`, the `Tree[T]` of its children is only a reference into its core schema.
+    parts = [each.__pydantic_core_schema__ for each in reversed(_generic_models)]
+    while parts:
+        part = parts.pop()
+        if isinstance(part, dict) and part.get('ref') == annotation.type_ref:
+            while 'cls' not in part:  # a validator is wrapped around the model
+                part = part['schema']
+            return part['cls']
+        if isinstance(part, dict | list | tuple):
+            parts += part.values() if isinstance(part, dict) else part
+    return None
+
+
+class StoredModel:
+    """Converts the objects of one model.
+
+    stored: a `Struct` with the fields and private attributes of the model, and with these:
+
+        $set: `model_fields_set`. It is a record, not a list of names, so that a downgrade removes
+            the flag of a new field with that field. If a caller of the REST API leaves it out, the
+            fields that differ from their defaults are set.
+        $extra, $extra_set: if the model allows extra fields, those, and the names of the set ones.
+    """
+
+    def __init__(self, cls: Any) -> None:
+        if not cls.__pydantic_complete__:  # it names a class that was defined later
+            cls.model_rebuild(raise_errors=False, _types_namespace={})
+        if not cls.__pydantic_complete__:
+            raise TypeError(f'{cls.__name__} is not fully defined: call its `model_rebuild()`')
+        if getattr(cls, '__pydantic_generic_metadata__', {}).get('origin'):
+            _generic_models.append(cls)
+        self._cls = cls
+        self._fields = dict(cls.model_fields) if cls.__base__ is not object else {}
+        self._private = [*getattr(cls, '__private_attributes__', ())]
+        self._has_extra = cls.model_config.get('extra') == 'allow'
+        flags: Any = TypedDict('Flags', dict.fromkeys(self._fields, bool), total=False)  # type: ignore[misc]
+        fields = [*self._declared_fields(), ('model__set', flags | None, None)]
+        if self._has_extra:
+            fields += ('model__extra', dict[str, Any], {}), ('model__extra_set', list[str], [])
+        self.stored = msgspec.defstruct(
+            cls.__name__, fields, frozen=True, kw_only=True, rename=_OWN_FIELDS
+        )
+
+    def _declared_fields(self) -> Iterator[tuple[Any, ...]]:
+        for name, field in self._fields.items():
+            factory = factory_of_model_field(field)
+            default = () if factory is None else (msgspec.field(default_factory=factory),)
+            yield name, seal(field.annotation), *default
+        for name in self._private:
+            factory = factory_of_model_field(self._cls.__private_attributes__[name])
+            otherwise = UNSET if factory is None else msgspec.field(default_factory=factory)
+            yield name, seal(_private_annotation(self._cls, name)), otherwise
+
+    def dump(self, model: Any) -> Any:
+        """Return what is stored for a model."""
+        values, names = vars(model), model.__pydantic_fields_set__
+        fields = {name: values[name] for name in self._fields}
+        fields['model__set'] = {name: True for name in self._fields if name in names}
+        for name in self._private:
+            fields[name] = model.__pydantic_private__.get(name, UNSET)
+        if self._has_extra:
+            fields['model__extra'] = model.__pydantic_extra__
+            fields['model__extra_set'] = sorted(names - self._fields.keys())
+        return self.stored(**fields)
+
+    def load(self, stored: Any) -> Any:
+        """Return a new model, without a call of its validators or `model_post_init`."""
+        values = {name: getattr(stored, name) for name in self._fields}
+        if stored.model__set is None:
+            names = {name for name, value in values.items() if not self._is_default(name, value)}
+        else:
+            names = {name for name, is_set in stored.model__set.items() if is_set}
+        private = {
+            name: value for name in self._private if (value := getattr(stored, name)) is not UNSET
+        }
+        model = self._cls.__new__(self._cls)
+        model.__setstate__(
+            {
+                '__dict__': values,
+                '__pydantic_fields_set__': names.union(getattr(stored, 'model__extra_set', ())),
+                '__pydantic_extra__': getattr(stored, 'model__extra', None),
+                '__pydantic_private__': private if self._private else None,
+            }
+        )
+        if self._private and model.__pydantic_private__ is None:  # a `RootModel` ignores them
+            object.__setattr__(model, '__pydantic_private__', private)
+        return model
+
+    def _is_default(self, name: str, value: Any) -> bool:
+        factory = factory_of_model_field(self._fields[name])
+        return factory is not None and (value == factory()) is True
+
+
+def _private_annotation(cls: Any, name: str) -> Any:
+    """Return the annotation of a private attribute, which Pydantic does not keep; else `Any`."""
+    for base in cls.__mro__:
+        if name in (annotations := get_annotations(base)):
+            holder = type('Holder', (), {'__annotations__': {name: annotations[name]}})
+            known = getattr(sys.modules.get(base.__module__), '__dict__', {})
+            return get_type_hints(holder, known, {base.__name__: base}, include_extras=True)[name]
+    return Any

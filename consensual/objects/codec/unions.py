@@ -1,0 +1,270 @@
+"""The form of unions.
+
+Most members can be told by their kind of JSON value: in `int | list[int] | None`, an array is the
+list. Those that cannot get the field "$type". A record has it beside its own fields, and any other
+value is wrapped::
+
+    {"$type": "amount,to", "amount": 5, "to": "ann"}
+    {"$type": "Path", "value": "/etc"}
+
+Logs contain these tags, so a tag must stay when a class is renamed, when members are added or
+reordered, and when a record gains a field. So the tag of a record consists of the fields that it
+must have, which an upgrade cannot change. Only members with the same fields are numbered by their
+position ("amount", "amount#2"), and the schema refuses to swap those.
+"""
+
+import typing
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import cached_property
+from typing import Any, NamedTuple
+
+import msgspec
+from msgspec import Raw, Struct, inspect
+
+from consensual.objects.codec.forms import (
+    KINDS,
+    Converted,
+    Form,
+    Items,
+    Json,
+    Leaf,
+    Misfit,
+    Rules,
+    Text,
+    Tuple,
+    decode,
+    encode,
+)
+from consensual.objects.codec.inspection import LIMITS
+from consensual.objects.codec.records import Record
+
+TAG = '$type'
+
+_split = msgspec.json.Decoder(dict[str, Raw] | list[Raw] | str | int | float | bool | None).decode
+
+
+class Tagged(NamedTuple):
+    """A member of a union that is written with a tag.
+
+    record: the record whose fields are beside the tag; None if the value is wrapped.
+    rivals: name and tag of each member whose tag differs only in its number, also of this one.
+    """
+
+    form: Form
+    tag: str
+    record: Record | None
+    rivals: tuple[tuple[str, str], ...]
+
+
+class Union(Form):
+    """A union.
+
+    members: none of them is a union itself.
+    """
+
+    def __init__(self, annotation: Any, members: Sequence[Form]) -> None:
+        super().__init__(annotation, ' | '.join(sorted(each.name for each in members)))
+        self.members = members
+        anys = [each for each in members if isinstance(each, Json)]
+        is_any = any(each.is_titled for each in anys) or all(
+            each in anys or _is_basic(each) for each in members
+        )
+        self._json = anys[0] if anys and is_any else None  # it has the values of all members
+
+    @property
+    def parts(self) -> Sequence[Form]:
+        """See `Form.parts`."""
+        return self.members
+
+    @cached_property
+    def is_known(self) -> bool:  # type: ignore[override]
+        """See `Form`."""
+        structs = [each for each in self.members if _is_struct(each)]
+        others = [each for each in self.members if not each.is_none]
+        has_tuple = any(isinstance(each, Tuple) and each.parts for each in self.members)
+        return not (
+            self.tagged
+            # msgspec 0.23 corrupts its memory for `Annotated[int, Meta(ge=0)] | tuple[int, str]`.
+            or (has_tuple and any(map(_has_limits, self.members)))
+            or (len(structs) > 1 and not _have_own_tags(structs))
+            or (len(others) > 1 and any(each.annotation is object for each in others))
+        )
+
+    @cached_property
+    def tagged(self) -> dict[Form, Tagged]:
+        """The members that have a tag."""
+        ambiguous = set() if self._json else _find_ambiguous(self.members)
+        groups: dict[str, list[Form]] = {}
+        for member in self.members:
+            if member in ambiguous:
+                groups.setdefault(_signature_of(member), []).append(member)
+        tagged = {}
+        for signature, group in groups.items():
+            tags = [signature, *(f'{signature}#{number}' for number in range(2, len(group) + 1))]
+            rivals: dict[str, str] = {}
+            for member, tag in zip(group, tags, strict=True):
+                rivals[f'{member.name} {tag}' if member.name in rivals else member.name] = tag
+            for member, tag in zip(group, tags, strict=True):
+                tagged[member] = Tagged(member, tag, _record_of(member), (*rivals.items(),))
+        return tagged
+
+    @cached_property
+    def _by_tag(self) -> dict[str, Tagged]:
+        return {each.tag: each for each in self.tagged.values()}
+
+    @cached_property
+    def _scalars(self) -> list[Form]:
+        """One leaf for all without a tag, so that msgspec chooses among them; then the others."""
+        leaves = [each for each in self._in_order if isinstance(each, Leaf)]
+        plain = [each for each in leaves if each not in self.tagged]
+        return [*([_join(plain)] if plain else []), *(each for each in leaves if each not in plain)]
+
+    @cached_property
+    def _in_order(self) -> list[Form]:
+        """The members in the order in which they are tried. Their order in the code can change."""
+        return sorted(self.members, key=lambda it: self.tagged[it].tag if it in self.tagged else '')
+
+    def write(self, value: Any, rules: Rules) -> Any:
+        """See `Form.write`."""
+        if self._json:
+            return self._json.write(value, rules)
+        members = [each for each in self._in_order if each.cls and isinstance(value, each.cls)]
+        members = (members or self._scalars) + [it for it in self.members if isinstance(it, Json)]
+        # With `list[float] | list[int]`, [1] must not become [1.0]: an exact member comes first.
+        exact = rules._replace(is_exact=True)
+        attempts = [exact._replace(keeps_numbers=False), exact, rules] if members[1:] else [rules]
+        errors: list[Misfit] = []
+        for attempt in dict.fromkeys(attempts):
+            errors = []
+            for member in members:
+                try:
+                    return self._add_tag(member, member.write(value, attempt))
+                except Misfit as error:
+                    errors.append(error)
+        deepest = max(errors, key=lambda error: len(error.steps), default=None)
+        if deepest and (deepest.steps or (len(errors) == 1 and self._explains(members[0]))):
+            raise deepest
+        raise Misfit(f' contains {value!r:.200}, which does not fit to {self.name}')
+
+    def _explains(self, member: Form) -> bool:
+        """Return whether the error of this member is true of the whole union."""
+        return bool(member.cls) or all(isinstance(each, Leaf) for each in self.members)
+
+    def _add_tag(self, member: Form, state: Any) -> Any:
+        if (tagged := self.tagged.get(member)) is None:
+            return state
+        return {TAG: tagged.tag, **(state if tagged.record else {'value': state})}
+
+    def _read(self, text: Text, rules: Rules) -> Any:
+        if self._json:
+            return decode(text)
+        parts = _split(text)
+        if not (self.tagged and isinstance(parts, dict)):
+            return self._find_member(parts).read(text, rules)
+        tag = decode(parts.pop(TAG, b'null'))
+        if not isinstance(tag, str) or (tagged := self._by_tag.get(tag)) is None:
+            raise Misfit(f': "{TAG}" is {tag!r:.100}, but must be one of {sorted(self._by_tag)}')
+        if not tagged.record and parts.keys() != {'value'}:
+            raise Misfit(f' must have the field "value" beside "{TAG}", and no other')
+        return tagged.form.read(encode(parts) if tagged.record else parts['value'], rules)
+
+    def _find_member(self, parts: Any) -> Form:
+        """Return the member without a tag that reads this result of `_split`."""
+        kind = KINDS[type(parts)]
+        for member in self.members:
+            is_rival = member.cls and member not in self.tagged and kind in (member.kinds or ())
+            if is_rival and (not isinstance(member, Record) or self._has_own_tag(member, parts)):
+                return member
+        if kind in ('array', 'object') or not self._scalars or self._scalars[0] in self.tagged:
+            raise Misfit(f': Expected `{self.name}`, got `{kind}`')
+        return self._scalars[0]
+
+    def _has_own_tag(self, member: Record, parts: Any) -> bool:
+        if member.tag is None:
+            return True
+        name, tag = member.tag
+        found = parts[:1] if member.is_array else [parts[name]] if name in parts else []
+        if not found:  # msgspec needs the tag only to choose among several
+            return sum(map(_is_struct, self.members)) == 1
+        return bool(decode(found[0]) == tag)
+
+
+def _find_ambiguous(members: Sequence[Form]) -> set[Form]:
+    """Return the members that need a tag.
+
+    A type that JSON has never needs one. So an upgrade can add `bytes` or `Path` to a `str`.
+    """
+    ambiguous = {each for each in members if each.kinds is None}
+    for kind in dict.fromkeys(KINDS.values()):
+        rivals = [each for each in members if kind in (each.kinds or ())]
+        leaves = [each for each in rivals if isinstance(each, Leaf)]
+        if len(rivals) > 1 and not _have_own_tags(rivals):
+            ambiguous |= {*rivals} - {*leaves}
+        if len(leaves) > 1 and not _can_join(leaves):
+            ambiguous |= {each for each in leaves if not each.is_basic}
+    if ambiguous:  # a tag is in an object
+        ambiguous |= {each for each in members if 'object' in (each.kinds or ())}
+    return ambiguous
+
+
+def _is_basic(form: Form) -> bool:
+    return isinstance(form, Leaf) and form.is_basic
+
+
+def _has_limits(form: Form) -> bool:
+    described = form.info if isinstance(form, Leaf) else form
+    return any(getattr(described, name, None) is not None for name in LIMITS)
+
+
+def _is_struct(form: Form) -> bool:
+    return isinstance(form, Record) and issubclass(form.cls, Struct)
+
+
+def _have_own_tags(forms: Sequence[Form]) -> bool:
+    """Return whether all are `Struct`s that msgspec can tell apart by their tags."""
+    tags = {each.tag for each in forms if isinstance(each, Record) and each.tag}
+    return len(tags) == len(forms) and len({(name, type(tag)) for name, tag in tags}) == 1
+
+
+def _join(leaves: Sequence[Leaf]) -> Leaf:
+    return Leaf(typing.Union[tuple(each.annotation for each in leaves)])  # noqa: UP007
+
+
+def _can_join(leaves: Sequence[Leaf]) -> bool:
+    with suppress(TypeError):
+        return bool(_join(leaves).decode)
+    return False
+
+
+def _record_of(form: Form) -> Record | None:
+    """Return the record as which a member is stored, if a tag can be added to its fields."""
+    while isinstance(form, Converted):
+        form = form.stored
+    if isinstance(form, Record) and not (form.is_array or form.tag or TAG in form.fields):
+        return form
+    return None
+
+
+def _signature_of(form: Form) -> str:
+    """Return what tells a member from others, and cannot change in an upgrade."""
+    match form:
+        case Converted():
+            return form.conversion.name or _signature_of(form.stored)
+        case Record() if form.tag:
+            return '='.join(map(str, form.tag))
+        case Record():
+            return ','.join(filter(None, map(_mark_of, sorted(form.fields.items()))))
+        case Leaf():
+            return 'enum' if isinstance(form.info, inspect.EnumType) else form.name
+        case Items(cls=cls) if cls is tuple:
+            return 'items'
+    return str(form.cls.__name__) if form.cls else 'any'
+
+
+def _mark_of(item: tuple[str, Any]) -> str:
+    key, field = item
+    values: Any = getattr(field.type.info, 'values', ()) if isinstance(field.type, Leaf) else ()
+    if len(values) == 1:  # such as `kind: Literal['cat']`
+        return f'{key}={values[0]}'
+    return key if field.required else ''

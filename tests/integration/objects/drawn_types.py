@@ -1,0 +1,139 @@
+"""The classes in drawn annotations, and a program that replicates values of them.
+
+Annotations and values are Python expressions, so that each process can make its own objects:
+
+    python -m tests.integration.objects.drawn_types write|read FOLDER
+"""
+
+# ruff: noqa: F401 - the expressions use the imported names
+
+import asyncio
+import json
+import sys
+from collections import Counter, OrderedDict, defaultdict, deque
+from contextlib import AsyncExitStack
+from dataclasses import dataclass, field, make_dataclass
+from datetime import UTC, date, datetime
+from decimal import Decimal
+from enum import Enum
+from fractions import Fraction
+from ipaddress import IPv4Address, IPv6Address, IPv6Network
+from pathlib import Path
+from typing import Any, Generic, NamedTuple, Optional, TypedDict, TypeVar, Union
+from uuid import UUID
+
+from msgspec import Struct
+from pydantic import BaseModel, RootModel
+
+from consensual import Cluster, Conversion, register_type
+from tests.unit.objects.clusters import PEERS
+from tests.unit.objects.holders import Replica, exactly, make_holder
+
+T = TypeVar('T')
+
+register_type(Fraction, Conversion(str, dump=str, load=Fraction))
+
+
+class Alien:
+    """Fits to no annotation."""
+
+
+class Colour(Enum):
+    RED = 'red'
+
+
+@dataclass(frozen=True)
+class Box(Generic[T]):
+    item: T
+
+
+@dataclass(frozen=True)
+class Twin(Generic[T]):
+    """Has the same fields as `Box`."""
+
+    item: T
+
+
+@dataclass
+class Checked(Generic[T]):
+    item: T
+    count: int = 0
+
+    def __post_init__(self) -> None:
+        assert self.count >= 0
+
+
+class Packed(Struct, Generic[T], array_like=True, tag=True):
+    item: T
+
+
+class Pair(NamedTuple, Generic[T]):
+    item: T
+    count: int = 0
+
+
+class Entry(TypedDict, Generic[T]):
+    item: T
+
+
+class Model(BaseModel, Generic[T], arbitrary_types_allowed=True):
+    item: T
+    count: int = 0
+
+
+def model(cls: Any, item: Any, **more: Any) -> Any:
+    """Return a model with exactly this item, which its validation could convert."""
+    return cls.model_construct(item=item, **more)
+
+
+def evaluate(expression: str) -> Any:
+    return eval(expression)  # noqa: S307
+
+
+async def replicate(folder: Path, *, is_writing: bool) -> None:
+    """Add the values, half of them after a snapshot. Assert that all nodes have them exactly."""
+    cases: list[tuple[str, list[str]]] = json.loads((folder / 'cases.json').read_text())
+    names = [f'part{number}' for number in range(len(cases))]
+    state = make_dataclass('State', names)
+    nodes = [
+        Cluster(
+            url,
+            peers=PEERS,
+            state=state(*(make_holder(evaluate(annotation)) for annotation, _ in cases)),
+            data=folder / url[-1],
+            timeout=60,
+            heartbeat=0.5,
+        )
+        for url in PEERS
+    ]
+    async with AsyncExitStack() as stack:
+        await asyncio.gather(*map(stack.enter_async_context, nodes))
+        for half in (slice(None, 1), slice(1, None)) if is_writing else ():
+            parts = (getattr(nodes[0].state, name) for name in names)
+            await asyncio.gather(*map(add, parts, (values[half] for _, values in cases)))
+            if half.start is None:
+                await nodes[0].node.take_snapshot()
+                await nodes[1].node.take_snapshot()  # the third node keeps its whole log
+        assert len((await nodes[0].verify()).agreeing) == 3
+        for node in nodes:
+            for name, (annotation, values) in zip(names, cases, strict=True):
+                part, expected = getattr(node.state, name), exactly([*map(evaluate, values)])
+                assert exactly(await part.get()) == expected, (annotation, values)
+                assert exactly(part.values) == expected, (annotation, values)
+
+
+async def add(part: Any, values: list[str]) -> None:
+    for value in values:
+        assert exactly(await part.add(evaluate(value))) == exactly(evaluate(value)), value
+
+
+def print_snapshots(folder: Path) -> None:
+    for annotation, values in json.loads((folder / 'cases.json').read_text()):
+        replica = Replica(evaluate(annotation))
+        replica.state.values += map(evaluate, values)
+        print(replica.capture())  # noqa: T201
+
+
+if __name__ == '__main__':
+    asyncio.run(replicate(Path(sys.argv[2]), is_writing=sys.argv[1] == 'write'))
+    print_snapshots(Path(sys.argv[2]))

@@ -1,0 +1,236 @@
+"""Values of nested types, drawn by Hypothesis, stay exactly as they are; others are refused."""
+
+import json
+import os
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import pytest
+from hypothesis import HealthCheck, Phase, given, seed, settings
+from hypothesis import strategies as st
+
+from consensual.raft.errors import InvalidParameters
+from tests.integration.objects import drawn_types
+from tests.integration.objects.drawn_types import evaluate
+from tests.unit.objects.holders import Replica, check_all_ways
+
+ROOT = Path(__file__).parents[3]
+
+drawing = settings(suppress_health_check=[*HealthCheck])
+
+
+class Kind(NamedTuple):
+    """An annotation with its values, as expressions.
+
+    misfit: a value with an `Alien` in it; place: where that is.
+    """
+
+    annotation: str
+    values: st.SearchStrategy[str]
+    is_hashable: bool = True
+    misfit: str = 'Alien()'
+    place: str = ''
+
+    def __repr__(self) -> str:
+        return self.annotation
+
+
+def leaf(annotation: str, values: st.SearchStrategy[Any], text: str = '{!r}') -> Kind:
+    return Kind(annotation, values.map(text.format))
+
+
+FLOATS = st.floats(allow_nan=False, allow_infinity=False)
+TEXTS = st.text(max_size=3) | st.sampled_from(['$type', 'red', '1'])
+JSON = st.recursive(
+    st.none() | st.booleans() | st.integers() | FLOATS | TEXTS,
+    lambda inner: st.lists(inner, max_size=3) | st.dictionaries(TEXTS, inner, max_size=3),
+    max_leaves=5,
+)
+LEAVES = [
+    *(leaf('int', st.integers()), leaf('float', FLOATS), leaf('bool', st.booleans())),
+    *(leaf('str', TEXTS), leaf('bytes', st.binary(max_size=3))),
+    leaf('Colour', st.just('Colour.RED'), '{}'),
+    leaf('Decimal', st.decimals(-9, 9, places=2), 'Decimal("{}")'),
+    leaf('UUID', st.uuids()),
+    leaf('date', st.dates(), 'date.fromisoformat("{}")'),
+    leaf('datetime', st.integers(0, 2**32), 'datetime.fromtimestamp({}, UTC)'),
+    leaf('Fraction', st.fractions()),
+    leaf('Path', st.text('ab/.', max_size=4), 'Path({!r})'),
+    leaf('IPv4Address', st.integers(1, 9), 'IPv4Address("127.0.0.{}")'),
+    *(
+        Kind('IPv6Address', st.just('IPv6Address(1)')),
+        Kind('IPv6Network', st.just('IPv6Network(1)')),
+    ),
+    Kind('Any', JSON.map(repr), is_hashable=False),
+    Kind('dict', st.dictionaries(TEXTS, JSON, max_size=2).map(repr), is_hashable=False),
+    Kind('list', st.lists(JSON, max_size=2).map(repr), is_hashable=False),
+]
+
+WRAPPERS = [  # the annotation, a value with one item, the place of that item, and if it is hashable
+    ('Box[{0}]', 'Box({1})', '.item', True),
+    ('Box[{0}]', 'Box[{0}]({1})', '.item', True),
+    ('Twin[{0}]', 'Twin({1})', '.item', True),
+    ('Pair[{0}]', 'Pair({1}, 2)', '.item', True),
+    ('tuple[int, {0}]', '(0, {1})', '[1]', True),
+    ('Checked[{0}]', 'Checked({1})', '.item', False),
+    ('Packed[{0}]', 'Packed({1})', '.item', False),
+    ('Entry[{0}]', '{{"item": {1}}}', "['item']", False),
+    ('Model[{0}]', 'model(Model[{0}], {1})', '.item', False),
+    ('Model[{0}]', 'model(Model[{0}], {1}, count=0)', '.item', False),
+]
+SEQUENCES = [  # as above, with a list of items
+    ('list[{}]', '{}', '[0]', False),
+    ('tuple[{}, ...]', 'tuple({})', '[0]', True),
+    ('deque[{}]', 'deque({})', '[0]', False),
+    ('deque[{}]', 'deque({}, 5)', '[0]', False),
+]
+SETS = [('set[{}]', 'set({})', '{…}', False), ('frozenset[{}]', 'frozenset({})', '{…}', True)]
+MAPPINGS = [
+    ('dict', 'dict({})'),
+    ('OrderedDict', 'OrderedDict({})'),
+    ('defaultdict', 'defaultdict(None, {})'),
+]
+
+
+def lists_of(values: st.SearchStrategy[str]) -> st.SearchStrategy[str]:
+    return st.lists(values, max_size=3).map(lambda items: f'[{", ".join(items)}]')
+
+
+def wrap(row: tuple[str, str, str, bool], item: Kind) -> Kind:
+    annotation, value, step, is_hashable = row
+    return Kind(
+        annotation.format(item.annotation),
+        item.values.map(lambda each: value.format(item.annotation, each)),
+        is_hashable and item.is_hashable,
+        value.format(item.annotation, item.misfit),
+        step + item.place,
+    )
+
+
+def collect(row: tuple[str, str, str, bool], item: Kind) -> Kind:
+    annotation, value, step, is_hashable = row
+    return Kind(
+        annotation.format(item.annotation),
+        lists_of(item.values).map(value.format),
+        is_hashable and item.is_hashable,
+        value.format(f'[{item.misfit}]'),
+        step + item.place,
+    )
+
+
+def mapping(row: tuple[str, str], key: Kind, item: Kind) -> Kind:
+    pairs = st.builds('({}, {})'.format, key.values, item.values)
+    return Kind(
+        f'{row[0]}[{key.annotation}, {item.annotation}]',
+        lists_of(pairs).map(row[1].format),
+        is_hashable=False,
+    )
+
+
+def groups(item: Kind) -> Kind:
+    return Kind(
+        f'defaultdict[str, list[{item.annotation}]]',
+        lists_of(item.values).map('defaultdict(list, a={})'.format),
+        is_hashable=False,
+        misfit=f'defaultdict(list, a=[{item.misfit}])',
+        place="['a'][0]" + item.place,
+    )
+
+
+def counter(key: Kind) -> Kind:
+    values = lists_of(key.values).map('Counter({})'.format)
+    return Kind(f'Counter[{key.annotation}]', values, is_hashable=False)
+
+
+def optional(item: Kind) -> Kind:
+    return item._replace(
+        annotation=f'Optional[{item.annotation}]', values=item.values | st.just('None')
+    )
+
+
+def union(members: list[Kind]) -> Kind:
+    annotation = f'Union[{", ".join(each.annotation for each in members)}]'
+    values = st.one_of([each.values for each in members])
+    return Kind(annotation, values, all(each.is_hashable for each in members))
+
+
+def kinds(depth: int, *, is_hashable: bool = False) -> st.SearchStrategy[Kind]:
+    def rows(table: list[Any]) -> st.SearchStrategy[Any]:
+        return st.sampled_from([row for row in table if row[3] or not is_hashable])
+
+    leaves = st.sampled_from([each for each in LEAVES if each.is_hashable or not is_hashable])
+    if not depth:
+        return leaves
+    inner, keys = kinds(depth - 1, is_hashable=is_hashable), kinds(depth - 1, is_hashable=True)
+    choices = [
+        leaves,
+        st.builds(wrap, rows(WRAPPERS), inner),
+        st.builds(collect, rows(SEQUENCES), inner),
+        st.builds(collect, rows(SETS), keys),
+        st.builds(optional, inner),
+        st.builds(union, st.lists(inner, min_size=2, max_size=4)),
+    ]
+    if not is_hashable:
+        mappings = st.builds(mapping, st.sampled_from(MAPPINGS), keys, inner)
+        choices += mappings, st.builds(groups, inner), st.builds(counter, keys)
+    return st.one_of(choices)
+
+
+CASES = kinds(3).flatmap(
+    lambda kind: st.tuples(st.just(kind), st.lists(kind.values, min_size=2, max_size=3))
+)
+
+
+@seed(1)
+@drawing
+@given(CASES)
+def test_value_survives_a_call_and_a_snapshot(case: tuple[Kind, list[str]]) -> None:
+    kind, values = case
+    check_all_ways(evaluate(kind.annotation), *map(evaluate, values))
+
+
+@seed(2)
+@drawing
+@given(kinds(3))
+def test_value_that_does_not_fit_is_refused_with_its_place(kind: Kind) -> None:
+    replica = Replica(evaluate(kind.annotation))
+    before = replica.capture()
+    with pytest.raises(InvalidParameters) as refusal:
+        replica.add(evaluate(kind.misfit))
+    assert f'arguments of Holder.add: value{kind.place} contains <' in str(refusal.value)
+    assert replica.capture() == before
+    replica.state.values.append(evaluate(kind.misfit))  # as a command could
+    with pytest.raises(ValueError, match='Alien') as failure:
+        replica.capture()
+    assert f'Holder.values[0]{kind.place} contains <' in str(failure.value)
+
+
+def test_values_survive_a_restart_with_another_hash_seed(tmp_path: Path) -> None:
+    """All cases are parts of one object on three nodes, because a process takes long to start."""
+    cases = []
+
+    @seed(3)
+    @settings(drawing, phases=[Phase.generate])
+    @given(CASES)
+    def draw(case: tuple[Kind, list[str]]) -> None:
+        cases.append((case[0].annotation, case[1]))
+
+    draw()
+    (tmp_path / 'cases.json').write_text(json.dumps(cases))
+    snapshots = []
+    for hash_seed, action in enumerate(['write', 'read'], 1):
+        done = subprocess.run(
+            [sys.executable, '-m', drawn_types.__name__, action, tmp_path],
+            cwd=ROOT,
+            env=os.environ | {'PYTHONHASHSEED': str(hash_seed)},
+            capture_output=True,
+            text=True,
+            timeout=600,
+            check=False,
+        )
+        assert done.returncode == 0, done.stderr
+        snapshots.append(done.stdout.splitlines())
+    assert snapshots[0] == snapshots[1]
+    assert len(snapshots[0]) == len(cases)

@@ -1,0 +1,200 @@
+"""Pydantic models in arguments, results and attributes."""
+
+from collections import deque
+from dataclasses import field
+from datetime import UTC, datetime
+from functools import cached_property
+from typing import Any, Generic, Literal, TypeVar
+from uuid import UUID, uuid4
+
+import pydantic
+import pytest
+from pydantic import BaseModel, Field, PrivateAttr, RootModel
+
+from consensual.objects.codec.codec import Copier
+from consensual.objects.codec.comparison import FEW
+from consensual.objects.codec.defaults import default_of
+from consensual.raft.chunks import SIZE
+from consensual.raft.errors import InvalidParameters, NotInUse
+from consensual.raft.schema.compatibility import find_missing
+from tests.unit.objects.clusters import output_of
+from tests.unit.objects.holders import Replica, check_all_ways, exactly
+from tests.unit.objects.snapshot_lines import read, write
+
+T = TypeVar('T')
+
+
+class User(BaseModel):
+    name: str = Field(alias='userName', min_length=1)
+    age: int = 0
+
+    @cached_property
+    def title(self) -> str:
+        return self.name.title()
+
+
+class Admin(User):
+    rights: list[str] = []
+
+
+class Person(BaseModel):
+    """`User`, renamed and with a new field."""
+
+    name: str
+    age: int = 0
+    visits: deque[int] = Field(default_factory=deque)
+
+
+class Doubled(BaseModel):
+    number: int
+
+    @pydantic.field_validator('number')
+    @classmethod
+    def double(cls, number: int) -> int:
+        return 2 * number
+
+
+class Open(BaseModel, extra='allow'):
+    _seen: set[int] = PrivateAttr(default_factory=set)
+    _late: 'User'
+
+
+class Names(RootModel[list[str]]):
+    _count: int = 0
+
+
+class Tree(BaseModel, Generic[T]):
+    item: T
+    children: list['Tree[T]'] = []
+    spare: 'deque[Tree[T]] | None' = None
+
+
+class Early(BaseModel):
+    late: 'Late'
+
+
+class Late(BaseModel, frozen=True):
+    kind: Literal['late'] = 'late'
+
+
+class Contact(BaseModel):
+    page: pydantic.HttpUrl
+    database: pydantic.PostgresDsn
+    address: pydantic.IPvAnyAddress
+    data: pydantic.JsonValue = None
+    weight: pydantic.PositiveFloat = 1.0
+
+
+class Ticket(BaseModel):
+    id: UUID = Field(default_factory=uuid4)
+
+
+def opened() -> Open:
+    model = Open(colour={'a': [1]})  # type: ignore[call-arg]
+    model._seen.add(1)  # noqa: SLF001
+    return model
+
+
+@pytest.mark.parametrize(
+    ('type_', 'values'),
+    [
+        (User, [User(userName='a'), User(userName='a', age=0)]),
+        (User | Admin | Late | None, [Admin(userName='a'), User(userName='a'), Late(), None]),
+        (Doubled, [Doubled(number=1)]),
+        (Open, [opened(), Open()]),
+        (Names, [Names(['a'])]),
+        (Tree[int], [Tree[int](item=1, children=[Tree[int](item=2)])]),
+        (Early, [Early(late=Late())]),
+        (dict[Late, int], [{Late(): 1}]),
+        (
+            Contact,
+            [
+                Contact.model_validate(
+                    {
+                        'page': 'http://127.0.0.1',
+                        'database': 'postgres://127.0.0.1/a',
+                        'address': '::1',
+                        'data': {'a': [1.0]},
+                    }
+                )
+            ],
+        ),
+    ],
+    ids=lambda it: '' if isinstance(it, list) else str(it),
+)
+def test_model_stays_as_it_is(type_: Any, values: list[Any]) -> None:
+    check_all_ways(type_, *values)
+
+
+def test_class_that_only_names_a_check_stands_for_its_values() -> None:
+    check_all_ways(pydantic.EmailStr | int, 'ann@127.0.0.1', 1)
+    parsed = pydantic.TypeAdapter(pydantic.AwareDatetime).validate_python('2026-12-18T12:00:00Z')
+    replica = Replica(pydantic.AwareDatetime)
+    assert replica.add(parsed) == datetime(2026, 12, 18, 12, tzinfo=UTC)
+    replica.state.values.append(parsed)
+    assert replica.restore(replica.capture()) == [parsed, parsed]
+
+
+def test_cached_property_is_not_stored() -> None:
+    replica = Replica(User)
+    replica.add(User(userName='ann'))
+    assert replica.state.values[0].title == 'Ann'
+    assert vars(replica.restore(replica.capture())[0]) == {'name': 'ann', 'age': 0}
+
+
+def test_subclass_and_unchecked_assignment_are_refused() -> None:
+    replica, user = Replica(list[User]), User(userName='a')
+    with pytest.raises(InvalidParameters, match=r'value\[0\] .* must be User, not Admin'):
+        replica.send([Admin(userName='a')])
+    user.age = 'old'  # type: ignore[assignment]
+    with pytest.raises(InvalidParameters, match=r"value\[0\]\.age contains 'old'"):
+        replica.send([user])
+
+
+def test_secret_is_not_written_to_the_log() -> None:
+    class Login(BaseModel):
+        password: pydantic.SecretStr
+
+    with pytest.raises(TypeError, match=r'in Login\.password, JSON cannot represent .* SecretStr'):
+        Copier(Login, 'it')
+
+
+def test_sender_fills_in_what_a_caller_of_the_rest_api_leaves_out() -> None:
+    first, second = Replica(tuple[Person, Ticket]), Replica(tuple[Person, Ticket])
+    entry = first.admit('{"value":[{"name":"a","age":3},{}]}')
+    assert exactly(first.apply(entry)) == exactly(second.apply(entry))
+    assert first.state.values[0][0].model_fields_set == {'name', 'age'}
+
+
+@pytest.mark.asyncio
+async def test_model_can_be_renamed_and_gain_a_field() -> None:
+    old = Replica(User)
+    new = Replica(Person, old.active)
+    assert find_missing(new.machine.shape, old.active) == ''
+    for entry in old.send(User(userName='a', age=0)), new.send(Person(name='b')):
+        old.apply(entry)
+        new.apply(entry)
+    with pytest.raises(NotInUse, match='visits'):
+        new.send(Person(name='c', visits=deque([1])))
+    new.state.values[0].visits = deque([1])  # a command of the new version sets it too early
+    assert new.machine.snapshot() == old.machine.snapshot()
+    await new.activate()
+    assert exactly(new.state.values) == exactly([Person(name='a', age=0), Person(name='b')])
+
+
+def test_model_is_a_constant_default_if_its_defaults_are() -> None:
+    defaults = [default_of(field(default_factory=each)) for each in (Late, Open, Ticket)]
+    assert [each and each.is_constant for each in defaults] == [True, True, False]
+
+
+def test_many_models_are_captured_and_restored_in_steps() -> None:
+    users = {number: User(userName='a') for number in range(FEW)}
+    lines = write(dict[int, User], users)
+    restored, steps = read(dict[int, User], lines)
+    assert restored == users
+    assert min(len(lines), steps) >= FEW // SIZE
+
+
+def test_pydantic_is_not_imported_by_the_library() -> None:
+    program = 'import sys; from consensual import Cluster; print("pydantic" in sys.modules)'
+    assert output_of(program) == 'False\n'

@@ -1,0 +1,193 @@
+"""Unions whose members JSON cannot tell apart, and upgrades of types that msgspec does not know."""
+
+from collections import Counter, deque
+from dataclasses import dataclass, field, make_dataclass
+from datetime import UTC, date, datetime
+from enum import StrEnum
+from ipaddress import IPv4Address, IPv6Address
+from pathlib import Path
+from typing import Annotated, Any, Literal, NotRequired, TypedDict
+
+import pytest
+from msgspec import Meta, Struct
+
+from consensual.objects.codec.codec import Copier
+from consensual.raft.errors import InvalidParameters, NotInUse
+from consensual.raft.schema.compatibility import find_missing
+from tests.unit.objects.holders import Replica, check_all_ways
+
+
+@dataclass
+class Deposit:
+    amount: int
+
+
+@dataclass
+class Withdrawal:
+    amount: int
+
+
+@dataclass
+class Transfer:
+    to: str
+    amount: int
+
+
+@dataclass
+class Payment:
+    """`Transfer`, renamed and with a new field."""
+
+    amount: int
+    to: str
+    notes: deque[str] = field(default_factory=deque)
+
+
+@dataclass
+class Closing:
+    kind: Literal['closing'] = 'closing'
+
+
+class Cat(TypedDict):
+    name: str
+    lives: NotRequired[int]
+
+
+class Dog(TypedDict):
+    name: str
+    tricks: list[str]
+
+
+class Point(Struct, tag=True):
+    at: Path
+
+
+class Line(Struct, tag=True):
+    at: Path
+
+
+NOON = datetime(2026, 12, 18, 12, tzinfo=UTC)
+
+
+class Colour(StrEnum):
+    RED = 'red'
+
+
+@pytest.mark.parametrize(
+    ('type_', 'values'),
+    [
+        (
+            Deposit | Withdrawal | Transfer | None,
+            [Withdrawal(1), Deposit(1), Transfer('a', 1), None],
+        ),
+        (Cat | Dog, [{'tricks': [], 'name': 'a'}, {'name': 'b'}, {'name': 'c', 'lives': 9}]),
+        (IPv4Address | IPv6Address, [IPv6Address('::1'), IPv4Address('127.0.0.1')]),
+        (Path | str | Deposit, [Path('a'), 'a', Deposit(1)]),
+        (Path | int | None, [Path('a'), 1, None]),
+        (str | bytes | Colour | date | datetime, ['red', b'a', Colour.RED, date.min, NOON]),
+        (list[float] | list[int] | set[int], [[1], [1.0], {1}, []]),
+        (dict[str, int] | Counter[str] | Deposit, [Counter(amount=1), {'amount': 1}, Deposit(1)]),
+        (dict[str, Any] | Deposit, [{'$type': 'amount', 'amount': 1}, Deposit(1)]),
+        (Any | Deposit, [{'amount': 1}, 1, Deposit(1)]),
+        (Annotated[int, Meta(ge=0)] | tuple[int, str], [1, (1, 'a')]),
+        (Point | Line, [Line(Path()), Point(Path())]),
+        (Point | Line | Closing, [Line(Path()), Point(Path()), Closing()]),
+    ],
+    ids=lambda it: '' if isinstance(it, list) else str(it),
+)
+def test_value_stays_the_same_member(type_: Any, values: list[Any]) -> None:
+    check_all_ways(type_, *values)
+
+
+def test_entries_have_the_documented_tags() -> None:
+    """Logs contain them."""
+    replica = Replica(Deposit | Withdrawal | Transfer | Closing | Path | str)
+    values = Deposit(1), Withdrawal(1), Transfer('a', 1), Closing(), Path('a'), 'a'
+    assert [replica.send(each)[len('{"value":') : -1] for each in values] == [
+        '{"$type":"amount","amount":1}',
+        '{"$type":"amount#2","amount":1}',
+        '{"$type":"amount,to","to":"a","amount":1}',
+        '{"$type":"kind=closing","kind":"closing"}',
+        '{"$type":"Path","value":"a"}',
+        '"a"',
+    ]
+
+
+def test_value_that_fits_no_member_is_refused() -> None:
+    replica = Replica(Deposit | Transfer | Cat | Dog)
+    with pytest.raises(InvalidParameters, match=r'value contains Withdrawal.*not fit to Cat \|'):
+        replica.send(Withdrawal(1))
+    with pytest.raises(InvalidParameters, match=r"value\['tricks'\]\[0\] contains 1"):
+        replica.send({'name': 'a', 'tricks': [1]})
+    with pytest.raises(ValueError, match=r'"\$type" is None, but must be one of'):
+        replica.admit('{"value":{"amount":1}}')
+
+
+def renamed(cls: Any, name: str) -> Any:
+    return make_dataclass(name, [*cls.__annotations__.items()])
+
+
+@pytest.mark.parametrize(
+    ('old', 'new'),
+    [
+        (Deposit | Transfer, Payment | Closing | Withdrawal | None),
+        (Deposit | Transfer, Deposit | Withdrawal | Transfer),
+        (Deposit | Withdrawal, renamed(Deposit, 'Z') | renamed(Withdrawal, 'A')),
+        (str | None, Path | bytes | str | None),
+        (Path, Path | None),
+        (IPv4Address | IPv6Address, IPv6Address | IPv4Address | str),
+        (deque[Transfer], deque[Payment]),
+        (dict[tuple[int, int], Transfer], dict[tuple[int, int], Payment]),
+        (Transfer, Payment),
+    ],
+    ids=str,
+)
+def test_upgrade_that_reads_all_old_values_as_before_is_accepted(old: Any, new: Any) -> None:
+    assert find_missing(Replica(new).machine.shape, Replica(old).active) == ''
+
+
+@pytest.mark.parametrize(
+    ('old', 'new'),
+    [
+        (Deposit | Withdrawal, Withdrawal | Deposit),
+        (Deposit | Transfer, Withdrawal | Deposit | Transfer),
+        (list[Deposit] | list[Withdrawal], list[Withdrawal] | list[Deposit]),
+        (Deposit | Transfer | Closing, Deposit | Transfer),
+        (Deposit, Deposit | Transfer),
+        (Path | None, Path | str | None),
+        (str, IPv4Address),
+        (Path, IPv4Address),
+        (dict[str, int], Counter[str]),
+        (list[tuple[float, int]], dict[float, int]),
+    ],
+    ids=str,
+)
+def test_upgrade_that_would_read_an_old_value_as_another_is_refused(old: Any, new: Any) -> None:
+    assert find_missing(Replica(new).machine.shape, Replica(old).active)
+
+
+@pytest.mark.asyncio
+async def test_versions_agree_until_the_new_one_is_active() -> None:
+    old = Replica(deque[Deposit | Transfer])
+    new = Replica(deque[Closing | Payment | Deposit], old.active)
+    for entry in old.send(deque([Transfer('a', 1)])), new.send(deque([Payment(2, 'b')], 5)):
+        old.apply(entry)
+        new.apply(entry)
+    for value in Closing(), Payment(3, 'c', deque('x')):
+        with pytest.raises(NotInUse):
+            new.send(deque([value]))
+    new.state.values[0][0].notes.append('too early')
+    assert new.machine.snapshot() == old.machine.snapshot()
+    assert old.restore(new.capture()) == [deque([Transfer('a', 1)]), deque([Transfer('b', 2)])]
+    await new.activate()
+    new.add(deque([Closing()]))
+    assert new.state.values == [
+        deque([each]) for each in (Payment(1, 'a'), Payment(2, 'b'), Closing())
+    ]
+
+
+def test_result_has_the_same_text_before_and_after_its_type_needs_a_conversion() -> None:
+    """Nodes compare the outcomes of commands."""
+    old = make_dataclass('Old', [('size', float)])
+    new = make_dataclass('New', [('size', float), ('at', Path, Path())])
+    texts = [Copier(each, 'it').encode(each(1), is_complete=True) for each in (old, new)]
+    assert texts == [b'{"size":1}', b'{"size":1,"at":"."}']
