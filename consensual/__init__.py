@@ -3,20 +3,22 @@
 `Cluster` is the easiest way to use it, and `Node` the most general one. Each package below imports
 only those after it; `lint-imports` checks that. Names with an underscore are private.
 
-    cli        the command line; only it configures its process
-    testing    the simulator, checks of determinism and linearizability, suites for adapters
-    objects    replicated Python objects: `Cluster`, `command`, `query`
-    http       nodes on a network: the transport, clients, REST, the dashboard
-    etcd       etcd's API, by JSON and by gRPC
-    _locks     holding a lock
-    _net       sockets and HTTP, for `http` and `etcd`
-    tls        certificates
-    machines   built-in state machines: the key-value store and locks
-    storage    where the log is kept: memory and SQLite
-    raft       the library: `Node`, its interfaces, the pure core, and the driver that runs it
-    _host      everything that touches the host process
-    _parts     the decorated methods and the parts of a class, for nodes and clients
-    _compat    lazy imports, and the names of earlier releases
+    cli          the command line; only it configures its process
+    testing      the simulator, checks of determinism and linearizability, suites for adapters
+    collections  ready parts for an object: `Queue`, `Dict`, `Semaphore`, `Group` and others
+    objects      replicated Python objects: `Cluster`, `command`, `query`
+    http         nodes on a network: the transport, clients, REST, the dashboard
+    etcd         etcd's API, by JSON and by gRPC
+    _calls       calls of an object's methods, and proxies, for nodes and clients
+    _locks       holding a lock
+    _net         sockets and HTTP, for `http` and `etcd`
+    tls          certificates
+    machines     built-in state machines: the key-value store and locks
+    storage      where the log is kept: memory and SQLite
+    raft         the library: `Node`, its interfaces, the pure core, and the driver that runs it
+    _host        everything that touches the host process
+    _parts       the decorated methods and the parts of a class, for nodes and clients
+    _compat      lazy imports, and the names of earlier releases
 """
 
 from typing import TYPE_CHECKING
@@ -32,13 +34,17 @@ if TYPE_CHECKING:
         BlockingCluster,
         Cluster,
         Conversion,
+        register_type,
+        at_caller,
+        cluster_of,
         command,
         context,
         direct,
+        on_lease_end,
         query,
-        register_type,
+        with_timeout,
     )
-    from consensual.raft import Node
+    from consensual.raft import Lease, Node
     from consensual.raft.errors import (
         AlreadyMember,
         AttachFailed,
@@ -52,6 +58,7 @@ if TYPE_CHECKING:
         InvalidParameters,
         InvariantViolated,
         LeadershipLost,
+        LeaseLost,
         LockLost,
         MembershipChangeInProgress,
         NodeNotEmpty,
@@ -75,6 +82,7 @@ if TYPE_CHECKING:
         StorageLocked,
         StorageMismatch,
         TooLarge,
+        TooManyWaiting,
         TransferFailed,
         UnknownAction,
         UnknownMember,
@@ -90,12 +98,17 @@ __all__ = [
     'BlockingCluster',
     'Cluster',
     'Conversion',
+    'Lease',
     'Node',
     'command',
     'context',
     'direct',
     'query',
     'register_type',
+    'at_caller',
+    'cluster_of',
+    'on_lease_end',
+    'with_timeout',
     # Errors.
     'AlreadyMember',
     'AttachFailed',
@@ -109,6 +122,7 @@ __all__ = [
     'InvalidParameters',
     'InvariantViolated',
     'LeadershipLost',
+    'LeaseLost',
     'LockLost',
     'MembershipChangeInProgress',
     'NoLeader',
@@ -132,6 +146,7 @@ __all__ = [
     'StorageLocked',
     'StorageMismatch',
     'TooLarge',
+    'TooManyWaiting',
     'TransferFailed',
     'UnknownAction',
     'UnknownMember',
@@ -150,6 +165,7 @@ if not TYPE_CHECKING:
             'Client': 'consensual.http',
             'Cluster': 'consensual.objects.cluster',
             'Conversion': 'consensual.objects.codec.conversions',
+            'Lease': 'consensual.raft.interfaces',
             'Node': 'consensual.raft.node',
             'TLS': 'consensual.tls',
             'command': 'consensual.objects.decorators',
@@ -157,5 +173,9 @@ if not TYPE_CHECKING:
             'direct': 'consensual.objects.decorators',
             'query': 'consensual.objects.decorators',
             'register_type': 'consensual.objects.codec.conversions',
+            'at_caller': 'consensual.objects.decorators',
+            'cluster_of': 'consensual.objects.decorators',
+            'on_lease_end': 'consensual.objects.decorators',
+            'with_timeout': 'consensual.objects.decorators',
         },
     )

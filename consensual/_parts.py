@@ -13,6 +13,9 @@ from typing import Any, TypeVar, get_args, get_origin, get_type_hints
 MARK = '_consensual_method'
 """The name of the attribute in which a decorated function keeps its description."""
 
+AT_CALLER = '_consensual_at_caller'
+"""The name of the attribute that marks a function with the decorator `at_caller`."""
+
 TypeArguments = Mapping[Any, Any]
 """The type for each `TypeVar`."""
 

@@ -45,8 +45,11 @@ OpenLock = Callable[[], AbstractAsyncContextManager[int]]
 """Returns a context manager for `async with` that holds the lock and yields its fencing token."""
 
 
-class ThreadLock(ContextDecorator, AbstractContextManager[int]):
-    """A lock for the `with` statement of a thread. The statement yields the fencing token.
+class ThreadLock(ContextDecorator, AbstractContextManager[Any]):
+    """A lock, a lease or what a lease holds, for the `with` statement of a thread.
+
+    The event loop runs the `async with` statement. That ends with an exception unless the thread
+    has left its body without one.
 
     thread: the event loop that acquires, renews and releases the lock.
     open_lock: returns the lock for the event loop.
@@ -65,7 +68,7 @@ class ThreadLock(ContextDecorator, AbstractContextManager[int]):
         """Return whether the `with` statement that created `holding` is still running."""
         return self._holding is holding
 
-    def __enter__(self) -> int:
+    def __enter__(self) -> Any:
         self._holding = holding = _Holding(self, self._open_lock, self._ttl)
         try:
             self._thread.submit(holding.run())
@@ -80,9 +83,10 @@ class ThreadLock(ContextDecorator, AbstractContextManager[int]):
         # The event loop releases the lock even if this method is interrupted. Before the next line:
         # this object is soon garbage, and `_Holding` has only a weak reference to it. After that
         # line: `is_held_by` returns False.
-        holding, self._holding = self._holding, None
-        if holding is None:
+        if (holding := self._holding) is None:
             return
+        holding.has_succeeded = error_type is None
+        self._holding = None
         try:
             self._thread.submit(holding.end())
             if error_type is not GeneratorExit:  # else the process may be ending: do not wait
@@ -97,7 +101,7 @@ class ThreadLock(ContextDecorator, AbstractContextManager[int]):
             with suppress(Empty):
                 self._receive(self._holding, max(0, seconds))
 
-    def _receive(self, holding: '_Holding', seconds: float | None = None) -> int:
+    def _receive(self, holding: '_Holding', seconds: float | None = None) -> Any:
         """Return the next message of the event loop, or raise it if it is an error."""
         message = holding.messages.get(timeout=seconds)
         if isinstance(message, CancelledError):  # the event loop was closed, and may be open again
@@ -108,15 +112,21 @@ class ThreadLock(ContextDecorator, AbstractContextManager[int]):
         return message
 
 
+class _BodyFailed(Exception):
+    """The body of a `with` statement in another thread has raised an exception."""
+
+
 class _Holding:
     """Acquires, holds and releases the lock on the event loop, for one `with` statement.
 
     messages: for the thread: first the token, then 0 when the lock is released. An error can take
         the place of either.
+    has_succeeded: the thread has left its body without an exception.
     """
 
     def __init__(self, lock: ThreadLock, open_lock: OpenLock, ttl: float) -> None:
-        self.messages: SimpleQueue[int | BaseException] = SimpleQueue()
+        self.messages: SimpleQueue[Any] = SimpleQueue()
+        self.has_succeeded = False
         self._lock = ref(lock)
         self._open_lock, self._ttl = open_lock, ttl
         self._is_over = Event()
@@ -133,6 +143,10 @@ class _Holding:
                     with suppress(TimeoutError):
                         async with timeout(self._ttl / 3):
                             await self._is_over.wait()
+                if not self.has_succeeded:
+                    raise _BodyFailed  # noqa: TRY301 - for `async with`
+        except _BodyFailed:
+            self.messages.put(0)
         except BaseException as error:  # noqa: BLE001 - the thread raises it
             self.messages.put(error)
         else:

@@ -13,7 +13,16 @@ if TYPE_CHECKING:
     from consensual.objects.blocking import BlockingCluster
     from consensual.objects.cluster import Cluster
     from consensual.objects.codec.conversions import Conversion, register_type
-    from consensual.objects.decorators import command, context, direct, query
+    from consensual.objects.decorators import (
+        at_caller,
+        cluster_of,
+        command,
+        context,
+        direct,
+        on_lease_end,
+        query,
+        with_timeout,
+    )
 else:
     __getattr__, __dir__ = load_lazily(
         __name__,
@@ -26,6 +35,10 @@ else:
             'direct': 'consensual.objects.decorators',
             'query': 'consensual.objects.decorators',
             'register_type': 'consensual.objects.codec.conversions',
+            'at_caller': 'consensual.objects.decorators',
+            'cluster_of': 'consensual.objects.decorators',
+            'on_lease_end': 'consensual.objects.decorators',
+            'with_timeout': 'consensual.objects.decorators',
         },
     )
 
@@ -38,4 +51,8 @@ __all__ = [
     'direct',
     'query',
     'register_type',
+    'at_caller',
+    'cluster_of',
+    'on_lease_end',
+    'with_timeout',
 ]

@@ -1,14 +1,14 @@
 """`BlockingCluster`: a `Cluster` for applications without an event loop."""
 
-from collections.abc import Collection, Coroutine
+from collections.abc import Callable, Collection, Coroutine, Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypeVar
 
 from yarl import URL
 
+from consensual._calls.proxy import BlockingObject, RemoteObject, iterate
 from consensual._host.portal import LoopThread
 from consensual._locks.api import BlockingLocks
-from consensual.http.client.proxy import RemoteObject
 from consensual.objects.cluster import NO_STATE, Cluster
 from consensual.raft.errors import InvalidParameters, NodeStopped
 
@@ -18,6 +18,7 @@ if TYPE_CHECKING:
 
 S = TypeVar('S')
 T = TypeVar('T')
+P = ParamSpec('P')
 
 
 class BlockingCluster(BlockingLocks, Generic[S]):
@@ -134,12 +135,15 @@ class BlockingCluster(BlockingLocks, Generic[S]):
         Type checkers do not know these methods: for them, the proxy is `Any`. They do know those
         of `state`; see `run`.
         """
-
-        def call(*arguments: Any) -> Any:
-            return self._thread.run(self._cluster.call(*arguments))
-
         own = getattr(self.state, '__orig_class__', type(self.state))
-        return RemoteObject(own if type_ is None else type_, call)
+        proxy = RemoteObject(own if type_ is None else type_, self._cluster)
+        return BlockingObject(proxy, self._thread)
+
+    def watch(
+        self, query: Callable[P, Coroutine[Any, Any, T]], /, *args: P.args, **kwargs: P.kwargs
+    ) -> Iterator[T]:
+        """Yield the results of a query of `state` or of `object()`; see `Cluster.watch`."""
+        return iterate(self._cluster.watch(query, *args, **kwargs), self._thread)
 
     def run(self, call: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine of `state` or of `node`, as in `cluster.run(cluster.state.total())`.

@@ -10,12 +10,13 @@ from asyncio import (
     shield,
     wait,
 )
-from collections.abc import AsyncIterator, Awaitable, Collection
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Coroutine
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 from numbers import Real
 from pathlib import Path
 from threading import Lock
-from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypeVar
 from weakref import WeakKeyDictionary
 
 from yarl import URL
@@ -40,6 +41,8 @@ if TYPE_CHECKING:
 # `from consensual import Cluster`, which matters to an application that only prints its help.
 
 S = TypeVar('S')
+P = ParamSpec('P')
+R = TypeVar('R')
 
 EXIT_CHECK_INTERVAL = 0.1
 """Seconds between two checks of whether uvicorn has to exit; see `_until_exit`."""
@@ -294,17 +297,58 @@ class Cluster(Locks, Generic[S]):
     async def __aexit__(self, *_: object) -> None:
         await self.stop()
 
-    async def call(self, action: str, method: 'Method', packed: Any) -> Any:
+    def watch(
+        self, query: Callable[P, Coroutine[Any, Any, R]], /, *args: P.args, **kwargs: P.kwargs
+    ) -> AsyncIterator[R]:
+        """Yield the present result of a query, and then each one that differs from the last.
+
+        `async for colour in cluster.watch(cluster.state.flags.get, 'colour'):`
+
+        States may be skipped, but the newest one never is. The query runs again whenever this node
+        has applied commands, so it should be quick. Watching writes nothing, and polls nothing.
+
+        query: a method of `state` or of a part, with `@query`. Its arguments follow.
+
+        The iteration raises `NoLeader` if this node has been without a leader for the `timeout` of
+        the cluster, because the last result may be out of date. It also raises the errors of the
+        query and of `Node.watch_query`. After an error, the same iterator can go on.
+        """
+        from consensual._calls.calls import watch_method  # noqa: PLC0415 - see above
+
+        watch_query = partial(self.node.watch_query, timeout=self._timeout)
+        return watch_method(watch_query, query, args, kwargs)
+
+    @property
+    def handle(self) -> Self:
+        """This cluster, for the library's own use; see `Caller`."""
+        return self
+
+    async def call(
+        self, action: str, method: 'Method', packed: Any, timeout: float | None = None
+    ) -> Any:
         """Run a command or query on the cluster. Called by its decorator; see `Caller`."""
+        if method.when is not None:
+            from consensual._calls.calls import execute_when  # noqa: PLC0415 - see above
+
+            call = execute_when(
+                self.node.conditions, self._execute, action, method, packed, timeout
+            )
+            return method.unpack_result(await call)
         if not self._preparation.allows(action):
             await self._preparation.attempt()  # other nodes may have been upgraded meanwhile
+        seconds = self._timeout if timeout is None else timeout
         if method.is_command:
-            result = await self.node.execute(action, packed, timeout=self._timeout)
+            result = await self.node.execute(action, packed, timeout=seconds)
         else:
             # Hooks are left to the state machine, which knows their `decimal` context.
             arguments = packed if method.packer.has_hooks else method.packer.decode(packed)
-            result = await self.node.query(action, arguments, timeout=self._timeout)
+            result = await self.node.query(action, arguments, timeout=seconds)
         return method.unpack_result(result)
+
+    async def _execute(self, action: str, packed: Any) -> Any:
+        if not self._preparation.allows(action):
+            await self._preparation.attempt()
+        return await self.node.execute(action, packed, timeout=self._timeout)
 
 
 @asynccontextmanager

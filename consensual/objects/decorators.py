@@ -1,36 +1,49 @@
-"""The decorators `command` and `query`, and what their methods call: `context` and `direct`.
+"""The decorators for the methods of a replicated object, and the functions that these call.
 
 The call of a decorated method is forwarded to the cluster through the `ReplicatedPart` of its
 object. Every node (for a query, one node) then calls the original function with arguments copied as
 JSON.
 """
 
-from collections.abc import Callable, Coroutine, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Coroutine
 from copy import deepcopy
-from functools import wraps
-from typing import Any, Concatenate, ParamSpec, TypeVar
+from functools import partial, wraps
+from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, cast, overload
 
-from consensual._parts import MARK
+from consensual._calls.calls import ClusterHandle, target_of
+from consensual._calls.proxy import RemoteObject, caller_of
+from consensual._parts import AT_CALLER, MARK
 from consensual.objects.codec.canonical import CONSTANTS
 from consensual.objects.methods import Method
 from consensual.objects.parts import ReplicatedPart
-from consensual.raft import RELEASE, Context, Entry
+from consensual.objects.timer_log import TimerLog
+from consensual.raft import Context
 from consensual.raft.errors import NodeStopped, WaitingInsideProcessor
-from consensual.raft.handlers import HandlerCall, current_handler, is_in_handler
-from consensual.raft.records import NoOp
+from consensual.raft.handlers import current_handler, forbid_in_handler, is_in_handler
 
 S = TypeVar('S')
 P = ParamSpec('P')
 R = TypeVar('R')
-
-ALL_PROTOCOLS = frozenset(f'consensual {number}' for number in range(2, RELEASE + 1))
-"""`Context.changes` in a new cluster without feature flags."""
+F = TypeVar('F', bound=Callable[..., Any])
 
 
+class _Decorator(Protocol):
+    def __call__(
+        self, method: Callable[Concatenate[S, P], R], /
+    ) -> Callable[Concatenate[S, P], Coroutine[Any, Any, R]]: ...
+
+
+@overload
 def command(
     method: Callable[Concatenate[S, P], R],
-) -> Callable[Concatenate[S, P], Coroutine[Any, Any, R]]:
+) -> Callable[Concatenate[S, P], Coroutine[Any, Any, R]]: ...
+
+
+@overload
+def command(*, when: Callable[..., object]) -> _Decorator: ...
+
+
+def command(method: Any = None, *, when: Callable[..., object] | None = None) -> Any:
     """Decorate a method that changes a replicated object.
 
     When the method is awaited, every node of the cluster runs it. All nodes run the same commands
@@ -39,9 +52,19 @@ def command(
 
     Arguments and results are converted to JSON by their annotations. Each node has its own copy.
 
+    If a parameter has the type `Lease`, and that lease has ended, the command is not applied, and
+    the call raises `LeaseLost`.
+
+    when: a condition, as in `@command(when=lambda self, count: self.free >= count)`. It takes the
+        object, and any parameters of the command by name, and must not change anything. A call
+        waits until the condition holds, and is applied only if it still holds then. It waits
+        without a limit, unless it is made by `with_timeout`; see `Node.execute_when`.
+
     Raises `InvalidParameters` for arguments that do not fit, and the errors of `Node.execute`.
     """
-    return _decorate(method, is_command=True)
+    if method is None and when is not None:
+        return partial(command, when=when)
+    return _decorate(Method(method, is_command=True, when=when))
 
 
 def query(
@@ -55,7 +78,64 @@ def query(
 
     Raises `InvalidParameters` for arguments that do not fit, and the errors of `Node.query`.
     """
-    return _decorate(method, is_command=False)
+    return _decorate(Method(method, is_command=False))
+
+
+def on_lease_end(
+    method: Callable[Concatenate[S, P], None],
+) -> Callable[Concatenate[S, P], Coroutine[Any, Any, None]]:
+    """Decorate a method `(self, lease: Lease) -> None` that takes back what a lease has held.
+
+    It runs once for each lease of the cluster that is released or expires, on every node, at one
+    place in the log. So it should be quick for a lease that it does not know. It is a command that
+    only the cluster sends: a test or another command can run it with `direct`.
+    """
+    return _decorate(Method(method, is_command=True, at_lease_end=True))
+
+
+def at_caller(method: F) -> F:
+    """Decorate a method that runs in the process of its caller, and uses commands and queries.
+
+    It can be an async function, generator or context manager. The proxies of clients have it, too,
+    and blocking proxies have it without `async`. There, `self` is the proxy, so the method must not
+    read attributes. `cluster_of(self)` gives it leases and watches. Put this decorator first.
+    """
+    setattr(method, AT_CALLER, True)
+    return method
+
+
+def cluster_of(instance: object) -> ClusterHandle:
+    """Return the `Cluster` of an object or part, or the `Client` of a proxy; see `at_caller`.
+
+    Raises `RuntimeError` if the object is in no cluster, and `NodeStopped` if that does not run.
+    """
+    if isinstance(instance, RemoteObject):
+        return caller_of(instance).handle
+    forbid_in_handler('cluster_of')
+    if (part := ReplicatedPart.find(instance)) is None:
+        raise RuntimeError(
+            f'this {type(instance).__name__} is in no cluster: pass it to Cluster(state=…)'
+        )
+    if part.caller is None:
+        raise NodeStopped(
+            f'the cluster of this {type(instance).__name__} does not run: use it inside '
+            '`async with cluster`'
+        )
+    return part.caller.handle
+
+
+def with_timeout(method: Callable[P, R], seconds: float | None) -> Callable[P, R]:
+    """Return a command or query with another timeout.
+
+    `await with_timeout(queue.put, 5)(mail)` limits the wait for the condition of a command: then it
+    raises `TimeoutError`, and nothing was applied. With 0, it makes one attempt. For other methods,
+    it replaces the timeout of the cluster or client.
+
+    method: a method with `@command` or `@query`, of an object or of a proxy.
+    seconds: None for the default.
+    """
+    target: Any = target_of(method, 'with_timeout(state.jobs.put, 5)')._replace(timeout=seconds)
+    return cast(Callable[P, R], target)
 
 
 def context() -> Context:
@@ -78,7 +158,9 @@ def direct(
     of a part, in the same step. A query can run other queries in this way. In a unit test,
     `direct(Counter().add)(1)` needs neither a cluster nor an event loop.
 
-    Arguments and result are copies, as in any other call. Exceptions are raised as they are.
+    Arguments and result are copies, as in any other call. Exceptions are raised as they are. If the
+    command has a condition that does not hold, the function raises `TimeoutError`. In a unit test,
+    timers do not run, and every lease counts as held.
 
     method: a method with `@command` or `@query`, bound to its object.
     context: in a unit test, what `context()` returns. Default: index 1, term 1, time 0.
@@ -101,10 +183,11 @@ def direct(
                 f'direct() would run {described.name} on this node only, because its caller is not '
                 'a command: await the method instead'
             )
-        with _as_command(context or Context(1, 1, 0.0, ALL_PROTOCOLS)):
+        with TimerLog().command_at(context or Context(1, 1, 0.0)):
             return apply(args, kwargs)
 
     def apply(arguments: tuple[Any, ...], keywords: dict[str, Any]) -> R:
+        described.check_direct_call(instance, arguments, keywords)
         copies = {name: _copy(each) for name, each in keywords.items()}
         result: R = described.function(instance, *map(_copy, arguments), **copies)
         return _copy(result)
@@ -116,46 +199,17 @@ def _copy(value: R) -> R:
     return value if type(value) in CONSTANTS else deepcopy(value)
 
 
-@contextmanager
-def _as_command(context: Context) -> Iterator[None]:
-    call = HandlerCall()
-    call.is_active, call.index, call.changes = True, context.index, context.changes
-    call.entry = Entry(context.term, context.time, NoOp())
-    token = current_handler.set(call)
-    try:
-        yield
-    finally:
-        call.is_active = False
-        current_handler.reset(token)
-
-
-def _decorate(
-    function: Callable[Concatenate[S, P], R], *, is_command: bool
-) -> Callable[Concatenate[S, P], Coroutine[Any, Any, R]]:
-    described = Method(function, is_command=is_command)
-    name = described.name
+def _decorate(described: Method) -> Callable[..., Coroutine[Any, Any, Any]]:
+    function = described.function
 
     # Not async, so that a wrong call raises at once, and not only when it is awaited.
     @wraps(function)
-    def call(self: S, /, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R]:
+    def call(self: object, /, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, Any]:
         if is_in_handler():
             raise _nested_call_error(described)
-        part = ReplicatedPart.find(self)
-        if part is None:
-            raise RuntimeError(
-                f'{name}() needs a cluster: pass the object to Cluster(state=…). In a unit test, '
-                f'call direct(….{function.__name__})(…)'
-            )
-        if part.caller is None:
-            raise NodeStopped(
-                f'{name}() needs a cluster that runs: call it inside `async with cluster`, '
-                'or after `await cluster.start()`. In a test of a web application, first let its '
-                'startup code run: `with TestClient(app) as client`'
-            )
-        if (action := part.actions.get(function)) is None:
-            raise RuntimeError(
-                f'{name}() is overridden by {type(self).__name__}, so it cannot be called'
-            )
+        part = ReplicatedPart.find(self)  # as `Method.locate`, which is slower
+        if part is None or part.caller is None or (action := part.actions.get(function)) is None:
+            raise described.explain_missing(self, part)
         method = part.methods[action]
         return part.caller.call(action, method, method.pack(args, kwargs))
 

@@ -7,7 +7,8 @@ that version lacks; see `active_schema`. `consensual N` is how protocol version 
 """
 
 import logging
-from collections.abc import Awaitable, Callable, Generator, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Generator, Iterable, Mapping, Sequence
+from dataclasses import replace
 from decimal import Context
 from functools import cached_property, partial
 from typing import Any
@@ -15,6 +16,7 @@ from typing import Any
 import msgspec
 
 from consensual._host.scheduling import finish
+from consensual._parts import MARK
 from consensual.machines import Lock
 from consensual.objects.active_schema import ActiveSchema, Downgrade, find_active_schema
 from consensual.objects.announcements import Programs
@@ -33,9 +35,11 @@ from consensual.objects.schema import describe
 from consensual.raft import CommandHandler, Processor
 from consensual.raft.chunks import Divided, join
 from consensual.raft.errors import ClusterForming, InvalidParameters, InvariantViolated
+from consensual.raft.handlers import conditional_form
 from consensual.raft.interfaces import MachineHooks
 from consensual.raft.parameters import SIZE_LIMIT
 from consensual.raft.records import Program
+from consensual.raft.waiting import CONDITIONAL
 
 logger = logging.getLogger('consensual')
 
@@ -66,10 +70,11 @@ class MethodMachine:
         self._initial_problem: ValueError | None = None
         self._attributes = divide(state, self._context_of_hooks)
         self.parts = [part for each in self._attributes.values() for part in each.walk()]
+        self._commands: dict[str, Method] = {}  # also their conditional forms
         for part in self.parts:
             for name, method in part.methods.items():
                 if method.is_command:
-                    self.processors[name] = self._handler(part, method, name)
+                    self._add_command(part, method, name)
                 else:
                     self.queries[name] = self._query(part, method)
         self._initial = msgspec.json.encode(self._read_initial())
@@ -87,9 +92,8 @@ class MethodMachine:
     @cached_property
     def shape(self) -> str:
         """The schema of the commands and the state; see `raft.schema.compatibility`."""
-        methods = {name: each for part in self.parts for name, each in part.methods.items()}
         return describe(
-            {name: method for name, method in methods.items() if method.is_command},
+            self._commands,
             {prefix: attributes.described for prefix, attributes in self._attributes.items()},
         )
 
@@ -97,7 +101,11 @@ class MethodMachine:
     def consensual_hooks(self) -> MachineHooks:
         """See `MachineHooks`."""
         return MachineHooks(
-            shape=self.shape, use=self.use, view=self.view, environment=describe_context
+            shape=self.shape,
+            use=self.use,
+            view=self.view,
+            environment=describe_context,
+            encode_call=self._encode_call,
         )
 
     @property
@@ -185,6 +193,37 @@ class MethodMachine:
         """Replace the initial state by that of another node."""
         self._initial = msgspec.json.encode(initial)
         self.reset()
+
+    def _add_command(self, part: ReplicatedPart, method: Method, name: str) -> None:
+        handler = self._handler(part, method, name)
+        if method.at_lease_end:
+            handler = replace(handler, at_lease_end=True, check=partial(_reject_lease_end, name))
+        if method.when is not None:
+            holds = method.bind_condition(part.root, part.path)
+            handler = replace(handler, when=lambda packed: run_in(self._decimal, holds, packed))
+            conditional = replace(
+                self._handler(part, method, name + CONDITIONAL), when=handler.when
+            )
+            self.processors[name + CONDITIONAL] = conditional_form(conditional)
+            self._commands[name + CONDITIONAL] = method
+        self.processors[name], self._commands[name] = handler, method
+
+    def _encode_call(
+        self, action: Any, arguments: Sequence[Any], keywords: Mapping[str, Any]
+    ) -> tuple[str, str]:
+        """Return the name and the arguments of the command of a timer; see `MachineHooks`."""
+        described, instance = getattr(action, MARK, None), getattr(action, '__self__', None)
+        part = next((each for each in self.parts if each.instance is instance), None)
+        name = part.actions.get(described.function) if part and described else None
+        if part is None or name is None or not (method := part.methods[name]).is_command:
+            raise TypeError(
+                'call_later needs a method with @command of the replicated object or of a part, as '
+                'in call_later(60, self.remind, user)'
+            )
+        if method.when is not None or method.at_lease_end:
+            raise TypeError(f'{name} cannot be a timer, because it waits for something else')
+        packed = method.packer.type(*arguments, **keywords)
+        return name, method.packer.encode(packed, is_complete=True).decode()
 
     def _handler(self, part: ReplicatedPart, method: Method, name: str) -> CommandHandler:
         """Return the handler of a command."""
@@ -410,6 +449,10 @@ class ObjectMachine(MethodMachine):
             return msgspec.json.encode(schema.downgrade_state(msgspec.json.decode(text))).decode()
 
         return CommandHandler(apply, decode=decode, complete=complete, narrow=downgrade)
+
+
+def _reject_lease_end(command: str) -> None:
+    raise InvalidParameters(f'{command!r} cannot be called: it runs by itself when a lease ends')
 
 
 def _reject(command: str) -> None:

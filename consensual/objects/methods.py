@@ -1,7 +1,7 @@
 """`Method`: copies the arguments and the result of a decorated method, by their annotations."""
 
 import inspect
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Hashable, Iterable, Mapping
 from copy import copy, deepcopy
 from functools import cached_property, partial
 from operator import attrgetter
@@ -10,11 +10,15 @@ from typing import Any
 import msgspec
 from msgspec.structs import astuple
 
-from consensual._parts import TypeArguments, substitute, type_hints
+from consensual._calls.calls import Target
+from consensual._parts import MARK, TypeArguments, substitute, type_hints
 from consensual.objects.codec.canonical import SCALARS
 from consensual.objects.codec.codec import Copier
 from consensual.objects.codec.inspection import seal
-from consensual.raft.errors import InvalidParameters
+from consensual.objects.parts import ReplicatedPart
+from consensual.raft import Lease
+from consensual.raft.errors import InvalidParameters, NodeStopped
+from consensual.raft.handlers import current_handler
 from consensual.raft.parameters import CheckedText
 
 _NOT_AWAITED = frozenset(
@@ -32,15 +36,24 @@ class Method:
     """A method with the decorator `command` or `query`.
 
     function: the original function, without the decorator.
+    when: the condition of a command, if it has one; see `command`.
+    at_lease_end: the method has the decorator `on_lease_end`.
     """
 
-    def __init__(self, function: Callable[..., Any], *, is_command: bool) -> None:
+    def __init__(
+        self,
+        function: Callable[..., Any],
+        *,
+        is_command: bool,
+        when: Callable[..., object] | None = None,
+        at_lease_end: bool = False,
+    ) -> None:
         if not inspect.isfunction(function):
             raise TypeError(
                 f'{function!r} is not an ordinary method: remove other decorators, such as '
                 '@staticmethod and @property'
             )
-        self.function = function
+        self.function: Callable[..., Any] = function
         self.is_command = is_command
         self.name = function.__qualname__.rpartition('<locals>.')[2]
         if inspect.iscoroutinefunction(function):
@@ -53,6 +66,12 @@ class Method:
                 f'{self.name} cannot be a command or query: Python calls it without `await`, so it '
                 'would do nothing. Give it an ordinary name, such as `set`'
             )
+        self.when, self.at_lease_end = when, at_lease_end
+        self._signature = inspect.signature(function)
+        names = [*self._signature.parameters][1:]
+        self._when_names = () if when is None else _names_for(when, names, self.name)
+        if at_lease_end and names != ['lease']:
+            raise TypeError(f'{self.name} must have one parameter beside self: `lease: Lease`')
         self._types: TypeArguments = {}
         self._variants: list[Method] = []
 
@@ -83,7 +102,7 @@ class Method:
         """A record type with the parameters as fields. It also binds the arguments of a call."""
         hints = self._hints
         fields: dict[bool, list[Any]] = {False: [], True: []}  # key: whether it is keyword-only
-        for parameter in [*inspect.signature(self.function).parameters.values()][1:]:
+        for parameter in [*self._signature.parameters.values()][1:]:
             if parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD):
                 raise TypeError(
                     f'{self.name} cannot have the parameter {parameter}: name each parameter, or '
@@ -128,6 +147,71 @@ class Method:
         hints = type_hints(self.function, self.name)
         return {name: substitute(hint, self._types) for name, hint in hints.items()}
 
+    @cached_property
+    def leases(self) -> tuple[str, ...]:
+        """The parameters with a lease that must not have ended when the command is applied."""
+        if not self.is_command or self.at_lease_end:
+            return ()
+        names = [*self._signature.parameters][1:]
+        return tuple(name for name in names if self._hints.get(name) in (Lease, Lease | None))
+
+    def locate(self, instance: object) -> Target:
+        """Return where the calls of this method of an object go.
+
+        Raises `RuntimeError` if the object is in no cluster, and `NodeStopped`.
+        """
+        part = ReplicatedPart.find(instance)
+        if part is None or part.caller is None or self.function not in part.actions:
+            raise self.explain_missing(instance, part)
+        action = part.actions[self.function]
+        return Target(part.caller, action, part.methods[action])
+
+    def explain_missing(self, instance: object, part: ReplicatedPart | None) -> Exception:
+        """Return why this method of an object cannot be called."""
+        if part is None:
+            return RuntimeError(
+                f'{self.name}() needs a cluster: pass the object to Cluster(state=…). In a unit '
+                f'test, call direct(….{self.function.__name__})(…)'
+            )
+        if part.caller is None:
+            return NodeStopped(
+                f'{self.name}() needs a cluster that runs: call it inside `async with cluster`, '
+                'or after `await cluster.start()`. In a test of a web application, first let its '
+                'startup code run: `with TestClient(app) as client`'
+            )
+        return RuntimeError(
+            f'{self.name}() is overridden by {type(instance).__name__}, so it cannot be called'
+        )
+
+    def condition_key(self, text: str) -> Hashable:
+        """Return a value that is equal for packed arguments that give `when` equal arguments."""
+        if not self._when_names:
+            return ''
+        arguments = msgspec.json.decode(text)
+        return msgspec.json.encode([arguments.get(name) for name in self._when_names])
+
+    def bind_condition(self, root: object, path: str) -> Callable[[Any], object]:
+        """Like `bind`, for `when`."""
+        when: Any = self.when
+        names, find = self._when_names, attrgetter(path) if path else lambda _: root
+        return lambda packed: when(find(root), **{name: getattr(packed, name) for name in names})
+
+    def check_direct_call(
+        self, instance: object, arguments: tuple[Any, ...], keywords: Mapping[str, Any]
+    ) -> None:
+        """Raise `LeaseLost`, or `TimeoutError` unless the condition holds; see `direct`."""
+        if self.when is None and not self.leases:
+            return
+        bound = self._signature.bind(instance, *arguments, **keywords)
+        bound.apply_defaults()
+        _check_leases(map(bound.arguments.get, self.leases))
+        named = {name: bound.arguments[name] for name in self._when_names}
+        if self.when is not None and not self.when(instance, **named):
+            raise TimeoutError(
+                f'{self.name} was not applied: its condition does not hold, and direct() cannot '
+                'wait. Give the calling command that condition, too'
+            )
+
     def pack(
         self, arguments: tuple[Any, ...], keywords: Mapping[str, Any]
     ) -> CheckedText | msgspec.Raw:
@@ -168,16 +252,18 @@ class Method:
             at each call, because a command may replace a part.
         """
         function, result_of = self.function, self.result
-        parameters = [*inspect.signature(function).parameters.values()][1:]
+        parameters = [*self._signature.parameters.values()][1:]
         keywords = [each.name for each in parameters if each.kind is each.KEYWORD_ONLY]
         count = len(parameters) - len(keywords)
         returned = self._hints['return'] or type(None)
         plain = returned if returned in SCALARS else None  # the result type if it needs no copy
 
-        find = attrgetter(path) if path else None
+        find, leases = attrgetter(path) if path else None, self.leases
 
         def run(packed: Any) -> Any:
             instance = root if find is None else find(root)
+            if leases:
+                _check_leases(getattr(packed, name) for name in leases)
             if keywords:
                 values = astuple(packed)
                 named = dict(zip(keywords, values[count:], strict=True))
@@ -197,3 +283,26 @@ class Method:
         if self.result.has_hooks:  # the command is applied, so they must not reject its result
             return self.result.restore(msgspec.json.encode(result))
         return msgspec.convert(result, self._hints['return'], str_keys=True)
+
+
+def _names_for(when: Any, names: list[str], method: str) -> tuple[str, ...]:
+    """Return the parameters of a command that its condition takes. Raises `TypeError`."""
+    if not callable(when) or inspect.iscoroutinefunction(when) or hasattr(when, MARK):
+        raise TypeError(
+            f'the condition of {method} must be an ordinary function without a decorator, such as '
+            '`when=lambda self: self.items`'
+        )
+    own = [*inspect.signature(when).parameters]
+    if not own or not {*own[1:]} <= {*names}:
+        raise TypeError(
+            f'the condition of {method} has the parameters ({", ".join(own)}): it must take the '
+            f'object, and may take these by name: ({", ".join(names)})'
+        )
+    return tuple(own[1:])
+
+
+def _check_leases(leases: Iterable[Any]) -> None:
+    if (call := current_handler.get()) is not None:
+        for lease in leases:
+            if lease is not None:
+                call.context().check_lease(lease)

@@ -1,23 +1,15 @@
 """`ReplicatedPart`: connects an object with decorated methods to the cluster that runs them."""
 
 import inspect
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any
 from weakref import WeakValueDictionary
 
 from consensual._parts import MARK, class_of, find_method
 from consensual.objects.codec.inspection import set_field
-from consensual.objects.methods import Method
 
-
-class Caller(Protocol):
-    """Carries out the calls of decorated methods; see `Cluster`."""
-
-    async def call(self, action: str, method: Method, packed: Any) -> Any:
-        """Run a method on the cluster.
-
-        action: the name of the command or query in the cluster.
-        packed: the arguments, from `Method.pack`.
-        """
+if TYPE_CHECKING:
+    from consensual._calls.calls import Caller
+    from consensual.objects.methods import Method
 
 
 class ReplicatedPart:
@@ -70,7 +62,7 @@ class ReplicatedPart:
         if self._holder is not None and self.instance is not self._first:
             set_field(self._holder.instance, self._name, self._first)
 
-    def connect(self, caller: Caller) -> None:
+    def connect(self, caller: 'Caller') -> None:
         """Send the calls of the object's methods to `caller`, until `disconnect`."""
         last = _parts.get(id(self.registered))
         is_connected = last is not None and last.caller is not None
@@ -113,7 +105,7 @@ The part is not stored in the object, which may have slots, and whose attributes
 """
 
 
-def _methods_of(type_: Any) -> dict[str, Method]:
+def _methods_of(type_: Any) -> dict[str, 'Method']:
     """Return the commands and queries of a class and its base classes by name."""
     found, cls = {}, class_of(type_)
     for name in dir(cls):

@@ -24,6 +24,7 @@ ConsensualError
 ├── ClusterError                    the cluster could not do it: nothing was done; retry later
 │   ├── NoLeader                    no leader was found before the timeout
 │   ├── Overloaded                  too many calls are waiting, or the node is too far behind
+│   │   └── TooManyWaiting          too many calls watch, or wait for a condition
 │   ├── ClusterForming              the cluster does not accept calls yet: some nodes are missing
 │   ├── LeadershipLost              the leader could not confirm that it is still the leader
 │   ├── NotMember                   the called node is not in a cluster, or in another one
@@ -146,6 +147,10 @@ class NoLeader(ClusterError):
 
 class Overloaded(ClusterError):
     """Too many calls are waiting, or the node is too far behind the leader. Nothing was done."""
+
+
+class TooManyWaiting(Overloaded):
+    """A node or client has reached its limit of calls that watch, or wait for a condition."""
 
 
 class ClusterForming(ClusterError):

@@ -3,7 +3,7 @@
 import inspect
 from asyncio import CancelledError
 from collections.abc import Callable, Collection, Mapping
-from dataclasses import KW_ONLY, dataclass
+from dataclasses import KW_ONLY, dataclass, replace
 from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -34,6 +34,7 @@ from consensual.raft.interfaces import (
 from consensual.raft.interfaces import current_handler as current_handler  # noqa: PLC0414 - export
 from consensual.raft.parameters import SIZE_LIMIT, CheckedText
 from consensual.raft.schema.compatibility import describe_names
+from consensual.raft.waiting import CONDITIONAL, apply_if
 
 if TYPE_CHECKING:
     from consensual.raft.schedule.scheduler import Scheduler
@@ -72,7 +73,25 @@ def collect_processors(
             raise InvalidParameters(
                 f'invalid processor {processor!r} for action {name!r}: pass functions by name'
             )
-    return handlers
+    return with_conditional_forms(handlers)
+
+
+def with_conditional_forms(handlers: Mapping[str, Processor]) -> dict[str, Processor]:
+    """Return the handlers, and a conditional form of each one that has `when`; see `waiting`."""
+    forms = {
+        name + CONDITIONAL: conditional_form(each)
+        for name, each in handlers.items()
+        if isinstance(each, CommandHandler) and each.when is not None
+    }
+    return {**forms, **handlers}
+
+
+def conditional_form(handler: 'CommandHandler') -> 'CommandHandler':
+    """Return the handler that applies this one only if its condition holds."""
+    when: Any = handler.when
+    return replace(
+        handler, function=apply_if(when, handler.function), when=None, at_lease_end=False
+    )
 
 
 def describe(
@@ -91,10 +110,10 @@ def describe(
             f"invalid changes {changes!r}: pass a list of names, such as ['no overselling']. Those "
             "that begin with 'consensual ' are reserved"
         )
-    names = {*(processors or ())}
+    names = {*with_conditional_forms(processors or {})}
     hooks = hooks_of(state_machine)
     if hooks is None:  # a state machine that does not describe itself
-        names |= getattr(state_machine, 'processors', {}).keys()
+        names |= with_conditional_forms(getattr(state_machine, 'processors', {})).keys()
     shape = '' if hooks is None else hooks.shape
     return Program(
         shape=describe_names(names, shape) if names else shape, changes=tuple(sorted({*changes}))
@@ -122,7 +141,8 @@ class CommandHandler:
         parameters `{"lease": id}`. Such handlers run in the order of their names, with the same
         `Context`. Set this from the first version on that has the command, and never remove the
         command: a node cannot know that it should have run a handler that it lacks.
-    when: takes the decoded parameters, and returns whether the command can be applied now.
+    when: takes the decoded parameters, and returns whether the command can be applied now; see
+        `Node.execute_when`. It must be deterministic, and change nothing.
 
     Attributes with the names from `decode` to `narrow` that are set on a plain function count, too.
     Of any other callable, only `decode` counts.

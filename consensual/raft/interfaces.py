@@ -14,6 +14,7 @@ from msgspec import Struct
 from yarl import URL
 
 from consensual.raft.core.effects import Stored, Write
+from consensual.raft.core.epochs import first_number
 from consensual.raft.core.messages import PROTOCOL_VERSION, MessageKind
 from consensual.raft.errors import ConsensualError
 
@@ -60,6 +61,15 @@ class Context(Struct, frozen=True):
     term: int
     time: float
     changes: frozenset[str] = frozenset()
+
+    @property
+    def token(self) -> int:
+        """A fencing token for what this command takes: `index`, unless the cluster was recovered.
+
+        After `solo()` or the restore of a backup, indexes can repeat those that were lost. Tokens
+        are greater than those, too.
+        """
+        return self.index + first_number(self.term)
 
     def call_later(
         self,

@@ -7,14 +7,17 @@ import logging
 from asyncio import AbstractEventLoop, CancelledError
 from collections.abc import AsyncGenerator, Callable, Collection, Mapping
 from contextlib import AbstractAsyncContextManager, aclosing
+from functools import partial
 from random import Random
 from types import MappingProxyType
 from typing import Any, Literal, Self
 
+from msgspec import Raw
 from msgspec.structs import replace
 from yarl import URL
 
 from consensual._compat import with_old_names
+from consensual.raft import parameters as codec
 from consensual.raft.core.events import ConnectionLost
 from consensual.raft.core.messages import MessageKind
 from consensual.raft.core.state import Settings
@@ -48,6 +51,7 @@ from consensual.raft.validation import (
     peers_of,
     settings_of,
 )
+from consensual.raft.waiting import CONDITIONAL, Conditions, QueryResults
 
 Consistency = Literal['linearizable', 'local']
 
@@ -104,6 +108,7 @@ class Node:
         self._lease_holder = LeaseHolder(
             self.execute, lambda: f'{random.getrandbits(96):024x}', self._can_retry
         )
+        self._conditions = Conditions(self._client_sessions.next_result, 5.0, self._can_retry)
 
     @classmethod
     def from_url(  # noqa: PLR0913 - all but two have defaults
@@ -226,6 +231,11 @@ class Node:
     def lease_holder(self) -> LeaseHolder:
         """Holds the leases of this node, for `lease` and for the locks of a `Cluster`."""
         return self._lease_holder
+
+    @property
+    def conditions(self) -> Conditions:
+        """The calls of this node that wait for a condition, for `execute_when` and `Cluster`."""
+        return self._conditions
 
     @property
     def sender(self) -> Sender:
@@ -483,6 +493,44 @@ class Node:
                 f"invalid consistency {consistency!r}: use 'linearizable' or 'local'"
             )
         return await result if hasattr(type(result), '__await__') else result
+
+    def watch_query(
+        self, name: str, parameters: Any = None, *, timeout: float = 5.0
+    ) -> QueryResults:
+        """Yield the present result of a query, and then each one that differs from the last.
+
+        States may be skipped, but the newest one never is. The query runs again whenever this node
+        has applied entries, so it should be quick. Watching writes nothing, and polls nothing.
+
+        name: the name of a query that is not async. Its parameters and results are copied as JSON.
+        timeout: seconds for which this node may be without a leader. Then the iteration raises
+            `NoLeader`, because the last result may be out of date.
+
+        The iteration also raises the errors of `query`, `NotInUse` until protocol version 3 is
+        active, and `TooManyWaiting` if 10,000 calls watch on this node.
+        """
+        text = codec.encode(name, parameters)
+        return QueryResults(self._client_sessions.next_result, name, text, check_timeout(timeout))
+
+    async def execute_when(
+        self, action: str, parameters: Any = None, *, timeout: float | None = None
+    ) -> Any:
+        """Wait until the condition of a command holds, apply the command, and return its result.
+
+        The condition is `CommandHandler.when`. Each node checks it again when it applies the entry.
+        If another caller was faster, nothing is done, and this call goes on waiting. It also waits
+        while there is no leader. In contrast, `execute` applies the command without the condition.
+
+        action, parameters: see `execute`.
+        timeout: seconds; None for no limit, and 0 for one attempt. An attempt that has begun is
+            completed, which can take 5 s.
+
+        Raises `TimeoutError` if the command was not applied in time, `NotInUse` until protocol
+        version 3 is active, `TooManyWaiting`, and the errors of `execute` that are not temporary.
+        """
+        text = codec.encode(action, parameters)
+        send = partial(self.execute, action + CONDITIONAL, Raw(text.encode()))
+        return await self.conditions.execute(action, text, send, timeout)
 
     # Membership.
 

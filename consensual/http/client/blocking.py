@@ -1,15 +1,15 @@
 """The client for applications without an event loop: the calls of `Client`, but blocking."""
 
 import ssl
-from collections.abc import Collection, Iterator
-from typing import Any, Self
+from collections.abc import Callable, Collection, Iterator
+from typing import Any, Self, cast, overload
 
 from yarl import URL
 
+from consensual._calls.proxy import BlockingObject, RemoteObject, iterate
 from consensual._host.portal import LoopThread
 from consensual._locks.api import BlockingLocks
 from consensual.http.client.client import Client, ClientClosed, Consistency
-from consensual.http.client.proxy import RemoteObject, send
 from consensual.machines import KeyChange
 from consensual.raft import NodeStatus
 
@@ -88,19 +88,19 @@ class BlockingClient(BlockingLocks):
         The methods of the proxy block and return their results: `client.object(Counter).add(1)`.
         Type checkers do not know these methods: for them, the proxy is `Any`.
         """
+        return BlockingObject(cast(RemoteObject, self._client.object(type_)), self._thread)
 
-        def call(*arguments: Any) -> Any:
-            return self._thread.run(send(self._client, *arguments))
-
-        return RemoteObject(type_, call)
-
+    @overload
     def watch(
         self, prefix: str = '', *, since: KeyChange | int | None = None
-    ) -> Iterator[KeyChange]:
-        """Yield the changes of the keys with that prefix as they happen. See `Client.watch`."""
-        changes = self._client.watch(prefix, since=since)
-        while True:
-            yield self._thread.run(anext(changes))
+    ) -> Iterator[KeyChange]: ...
+
+    @overload
+    def watch(self, query: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Iterator[Any]: ...
+
+    def watch(self, *args: Any, **kwargs: Any) -> Iterator[Any]:
+        """Watch a query of `object`, or the keys with a prefix. See `Client.watch`."""
+        yield from iterate(self._client.watch(*args, **kwargs), self._thread)
 
     def status(self, *, timeout: float | None = None) -> NodeStatus:
         """Return the status of the connected node. See `Client.status`."""

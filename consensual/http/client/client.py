@@ -8,16 +8,20 @@ sends it again (thesis §6.3). See `leader_tracker` for how the client finds the
 import ssl
 from asyncio import CancelledError, Future, Task, wait
 from collections import deque
-from collections.abc import AsyncGenerator, Collection, Iterator
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Coroutine, Iterator
+from contextlib import suppress
 from functools import partial
+from math import inf
 from random import Random
-from typing import Any, Literal, Self, TypeVar, cast
+from typing import Any, Literal, ParamSpec, Self, TypeVar, cast, overload
 from uuid import uuid4
 
 import msgspec
 from msgspec import Struct, field
 from yarl import URL
 
+from consensual._calls.calls import execute_when, watch_method
+from consensual._calls.proxy import RemoteObject
 from consensual._host.owning_loop import OwningLoop
 from consensual._host.scheduling import OpenCalls
 from consensual._locks.api import Locks
@@ -37,9 +41,10 @@ from consensual.http.client.protocol import (
     Request,
     Result,
     Status,
+    Unwatch,
+    Watch,
     error_of,
 )
-from consensual.http.client.proxy import RemoteObject, send
 from consensual.machines import KeyChange, watch
 from consensual.raft import NodeStatus
 from consensual.raft import parameters as codec
@@ -52,13 +57,16 @@ from consensual.raft.errors import (
     LeaseLost,
     NodeStopped,
     NoLeader,
+    NotInUse,
     NotMember,
     OutcomeUnknown,
     ProcessorFailed,
     SessionLost,
+    TooManyWaiting,
 )
-from consensual.raft.lease_holder import LeaseHolder
+from consensual.raft.lease_holder import LeaseHolder, is_temporary
 from consensual.raft.validation import check_timeout, hide_credentials
+from consensual.raft.waiting import CONDITIONAL, Conditions, QueryResults, digest
 
 WINDOW, WINDOW_SIZE = CALL_LIMIT // 2, SIZE_LIMIT // 2
 """Limits for the calls in flight on a connection: their number, and their total size in characters.
@@ -70,7 +78,10 @@ NODE_TIMEOUT_SHARE, MIN_MARGIN = 0.95, 0.1
 time. The margin is at least `MIN_MARGIN` seconds, or a quarter of the remaining time if that is
 less. Examples: 5 s become 4.75 s, 1 s becomes 0.9 s, and 0.2 s become 0.15 s."""
 
-Kind = Literal['open session', 'command', 'linearizable query', 'local query', 'status']
+Kind = Literal['open session', 'command', 'linearizable query', 'local query', 'status', 'watch']
+
+WATCH_LIMIT = WINDOW // 2
+"""Maximum number of watches of a client. The rest of `WINDOW` remains for other calls."""
 
 
 class Session(Struct, eq=False):
@@ -108,6 +119,7 @@ class PendingCall(Struct, eq=False):
     cluster: the id of the cluster to which the call was sent last.
     may_have_been_applied: the call was sent, but its response was lost or did not tell the outcome.
     error: why the last attempt was rejected.
+    seen, is_condition: those of a watch; see `protocol.Watch`.
     """
 
     kind: Kind
@@ -123,6 +135,8 @@ class PendingCall(Struct, eq=False):
     cluster: str = ''
     may_have_been_applied: bool = False
     error: ConsensualError | None = None
+    seen: str = ''
+    is_condition: bool = False
 
     @property
     def remaining_time(self) -> float:
@@ -175,6 +189,9 @@ def request_of(call: PendingCall, now: float) -> Request:
         return OpenSession(call.number, timeout)
     if call.kind == 'status':
         return Status(call.number)
+    if call.kind == 'watch':
+        timeout = min(call.timeout * NODE_TIMEOUT_SHARE, TIMEOUT_LIMIT) if call.seen else timeout
+        return Watch(call.number, call.name, call.text, call.seen, call.is_condition, timeout)
     return Query(call.number, call.name, call.text, call.kind == 'linearizable query', timeout)
 
 
@@ -187,6 +204,7 @@ def outcome_unknown(call: PendingCall, reason: str) -> OutcomeUnknown:
 
 
 S = TypeVar('S')
+P = ParamSpec('P')
 
 RETRY_DELAY = 0.05
 """Average seconds until a call is sent again after an error that may be temporary."""
@@ -198,6 +216,10 @@ class ClientClosed(CallerError, RuntimeError):
     """The client is not open, or was closed. Use it inside `async with`, or `with`."""
 
     __module__ = 'consensual.http.client'
+
+
+class _Interrupted(ConsensualError):
+    """A watch has lost its connection, or its node has lost the leader."""
 
 
 class Client(Locks):
@@ -251,6 +273,8 @@ class Client(Locks):
         self._waiting: deque[PendingCall] = deque()
         self._sent = CallsInFlight()
         self._is_flush_due = False
+        self._watch_count = 0
+        self._conditions = Conditions(self._next_result, self._timeout, is_temporary)
 
     def __repr__(self) -> str:
         seeds = hide_credentials(str([str(seed) for seed in self._seeds]))
@@ -332,18 +356,59 @@ class Client(Locks):
         kind: Kind = 'linearizable query' if consistency == 'linearizable' else 'local query'
         return await self._call(kind, name, parameters, timeout)
 
+    @overload
     def watch(
         self, prefix: str = '', *, since: KeyChange | int | None = None
-    ) -> AsyncGenerator[KeyChange, None]:
-        """Yield the changes of the keys of a `KeyValueStore` that begin with `prefix`.
+    ) -> AsyncGenerator[KeyChange, None]: ...
 
-        since: yield only changes after this one, or after a revision; see `machines.watch`.
-            Default: from now on.
+    @overload
+    def watch(
+        self, query: Callable[P, Coroutine[Any, Any, S]], /, *args: P.args, **kwargs: P.kwargs
+    ) -> AsyncIterator[S]: ...
 
-        Goes on when the leader changes, and waits while no node can be reached. Raises
-        `HistoryCompacted` if some of the changes are not available any more, and `ClientClosed`.
+    def watch(self, *args: Any, **kwargs: Any) -> AsyncIterator[Any]:  # type: ignore[misc]
+        """Watch a query of the replicated object, or keys of a `KeyValueStore`.
+
+        `watch(client.object(Flags).get, 'colour')` yields the present result of a query, and then
+        each one that differs; see `Cluster.watch`.
+
+        `watch(prefix='', *, since=None)` yields the changes of the keys that begin with `prefix`:
+        from now on, or after the change or revision `since`; see `machines.watch`. It goes on when
+        the leader changes, and waits while no node can be reached. It raises `HistoryCompacted` if
+        some of the changes are not available any more, and `ClientClosed`.
         """
+        if args and callable(args[0]):
+            return watch_method(self.watch_query, args[0], args[1:], kwargs)
+        return self._watch_keys(*args, **kwargs)
+
+    def _watch_keys(
+        self, prefix: str = '', *, since: KeyChange | int | None = None
+    ) -> AsyncGenerator[KeyChange, None]:
         return watch(self.query, prefix, since=since)
+
+    def watch_query(
+        self, name: str, parameters: Any = None, *, timeout: float | None = None
+    ) -> QueryResults:
+        """Yield the present result of a query, and then each one that differs from the last.
+
+        timeout: seconds for which the client may reach no node that has a leader. Then the
+            iteration raises a `ClusterError`. Default: the timeout of the client.
+
+        See `Node.watch_query`, also for the errors. A client can have 1,024 watches.
+        """
+        seconds = self._timeout if timeout is None else check_timeout(timeout)
+        return QueryResults(self._next_result, name, codec.encode(name, parameters), seconds)
+
+    async def execute_when(
+        self, action: str, parameters: Any = None, *, timeout: float | None = None
+    ) -> Any:
+        """Wait until the condition of a command holds, apply the command, and return its result.
+
+        See `Node.execute_when`, also for the parameters and the errors.
+        """
+        text = codec.encode(action, parameters)
+        send = partial(self.execute, action + CONDITIONAL, msgspec.Raw(text.encode()))
+        return await self._conditions.execute(action, text, send, timeout)
 
     async def status(self, *, timeout: float | None = None) -> NodeStatus:
         """Return the status of the connected node: the leader, if the client can reach it.
@@ -365,7 +430,7 @@ class Client(Locks):
         `TypeError` for invalid arguments. Raises `TypeError` if neither the class nor its annotated
         attributes have such methods.
         """
-        return cast(S, RemoteObject(type_, partial(send, self)))
+        return cast(S, RemoteObject(type_, _MethodCalls(self, self._conditions)))
 
     async def _call(self, kind: Kind, name: str, parameters: Any, timeout: float | None) -> Any:
         if len(name) > NAME_LIMIT or not name.isascii():
@@ -379,7 +444,56 @@ class Client(Locks):
             self._forget(call)
             raise
 
-    def _start_call(self, kind: Kind, name: str, text: str, timeout: float) -> PendingCall:
+    async def _next_result(
+        self, name: str, text: str, seen: str, timeout: float, *, is_condition: bool
+    ) -> str:
+        """Wait for another result; see `NextResult`.
+
+        A watch that waits has no deadline, and is not retried. After a problem, the present result
+        is read instead, as any query is: with retries, until the timeout.
+        """
+        _check_name(name)
+        if self._watch_count >= WATCH_LIMIT:
+            raise TooManyWaiting(
+                f'this client has {WATCH_LIMIT} watches, which is the limit: share one watch '
+                'between tasks, or use more clients'
+            )
+        self._watch_count += 1
+        try:
+            while True:
+                if seen:
+                    with suppress(_Interrupted):
+                        return await self._watch(name, text, seen, timeout, is_condition)
+                result = await self._watch(name, text, '', timeout, is_condition)
+                if digest(result) != seen:
+                    return result
+        finally:
+            self._watch_count -= 1
+
+    async def _watch(
+        self, name: str, text: str, seen: str, timeout: float, is_condition: bool
+    ) -> str:
+        call = self._start_call('watch', name, text, timeout, seen=seen, is_condition=is_condition)
+        try:
+            result: str = await call.future
+        except CancelledError:
+            if call in self._sent and (connection := self._leader_tracker.connection) is not None:
+                connection.put(Unwatch(0, call.number), 0)
+                connection.flush()
+            self._forget(call)
+            raise
+        return result
+
+    def _start_call(
+        self,
+        kind: Kind,
+        name: str,
+        text: str,
+        timeout: float,
+        *,
+        seen: str = '',
+        is_condition: bool = False,
+    ) -> PendingCall:
         """Return a new call, which is sent as soon as possible. Raises `ClientClosed`."""
         owner = self._owning_loop
         if owner is None or not owner.is_current or self._calls is None:
@@ -389,6 +503,7 @@ class Client(Locks):
         deadline = owner.loop.time() + timeout
         size, future = len(name) + len(text), owner.loop.create_future()
         call = PendingCall(kind, name, text, size, timeout, deadline, future)
+        call.seen, call.is_condition = seen, is_condition
         self._calls.add(call)
         self._submit(call)
         return call
@@ -453,6 +568,8 @@ class Client(Locks):
             if session is not None and session.cluster != connection.cluster:
                 lost.append(call)
                 continue
+            if call.kind == 'watch' and not self._prepare_watch(call, connection):
+                continue
             call.cluster = connection.cluster
             self._last_number = call.number = self._last_number + 1
             self._sent.add(call)
@@ -461,6 +578,16 @@ class Client(Locks):
         for call in lost:
             error = SessionLost('the client is now connected to another cluster')
             self._handle_lost_session(call, error)
+
+    def _prepare_watch(self, call: PendingCall, connection: ClientConnection) -> bool:
+        """Return whether a watch can be sent. Once it is, the node may keep it for ever."""
+        if connection.version < 2:
+            text = f'waiting for {call.name!r} is not possible on {connection.url.host}'
+            self._fail(call, NotInUse(f'{text}: start the newest version on all members'))
+            return False
+        if call.seen:
+            call.deadline = inf
+        return True
 
     # connections
 
@@ -473,7 +600,10 @@ class Client(Locks):
         """Send all calls in flight again: their responses may be lost with the connection."""
         lost, self._sent = [*self._sent], CallsInFlight()
         for call in lost:
-            call.may_have_been_applied = True  # a node may have received it
+            if call.seen:
+                self._fail(call, _Interrupted())
+            else:
+                call.may_have_been_applied = True  # a node may have received it
         self._waiting.extendleft(reversed(lost))  # at the front, in the same order
         self._flush()
 
@@ -491,7 +621,7 @@ class Client(Locks):
 
     def _succeed(self, call: PendingCall, result: str) -> None:
         try:
-            value = codec.decode(result)
+            value = result if call.kind == 'watch' else codec.decode(result)
         except (ValueError, RecursionError, msgspec.MsgspecError) as error:
             return self._fail(
                 call, ConsensualError(f'{call.name!r}: the result is not valid JSON: {error}')
@@ -505,9 +635,12 @@ class Client(Locks):
         """Retry a call if its error is temporary and there is time left; fail it otherwise."""
         if isinstance(error, SessionLost) and call.session is not None:
             return self._handle_lost_session(call, error)
-        if isinstance(error, (ClusterError, NodeStopped, OutcomeUnknown)):
+        is_final = call.kind == 'watch' and isinstance(error, NotInUse | TooManyWaiting)
+        if isinstance(error, (ClusterError, NodeStopped, OutcomeUnknown)) and not is_final:
             if isinstance(error, (NodeStopped, NotMember)):
                 self._leader_tracker.switch_node()
+            if call.seen:
+                return self._fail(call, _Interrupted())
             if isinstance(error, NodeStopped):  # not the caller's error: other nodes may run
                 error = NoLeader(str(error))
             call.error = error
@@ -585,6 +718,25 @@ class Client(Locks):
         self._sent.pop(call.number)
         if call.session is not None:
             call.session.unfinished.discard(call.sequence)
+
+
+class _MethodCalls:
+    """Carries out the calls of a proxy; see `Caller`."""
+
+    def __init__(self, client: Client, conditions: Conditions) -> None:
+        self.handle, self._conditions = client, conditions
+
+    async def call(
+        self, action: str, method: Any, packed: Any, timeout: float | None = None
+    ) -> Any:
+        """Run a method on the cluster."""
+        client = self.handle
+        if method.when is not None:
+            call = execute_when(self._conditions, client.execute, action, method, packed, timeout)
+        else:
+            run = client.execute if method.is_command else client.query
+            call = run(action, packed, timeout=timeout)
+        return method.unpack_result(await call)
 
 
 def _check_name(name: str) -> None:

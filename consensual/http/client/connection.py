@@ -60,6 +60,7 @@ class ClientConnection:
     leader: the URL of the leader, as the node has reported it; None if no leader is known.
     cluster: the id of the node's cluster; empty if the node is not in one. Set by the first message
         and never changed: a node that changes its cluster closes the connection.
+    version: see `Answers`.
     """
 
     def __init__(
@@ -71,6 +72,7 @@ class ClientConnection:
         self.url = url
         self.leader: URL | None = None
         self.cluster = ''
+        self.version = 1
         self._on_response = on_response
         self._on_update = on_update
         self._loop = get_running_loop()
@@ -176,7 +178,7 @@ class ClientConnection:
 
     def _handle_message(self, _kind: int, _number: int, data: bytes) -> None:
         message = decode_answers(data)
-        self.cluster = message.cluster
+        self.cluster, self.version = message.cluster, message.version
         self._is_ready.set()
         for response in message.answers:
             self._on_response(response)

@@ -109,7 +109,31 @@ class Disconnect(Struct, array_like=True, frozen=True, gc=False, tag=5):
     session: int = 0
 
 
-Request = OpenSession | Execute | Query | Status | Disconnect
+class Watch(Struct, array_like=True, frozen=True, gc=False, tag=6):
+    """Wait for another result of a query or condition; see `raft.waiting.NextResult`.
+
+    The response is that result. `timeout` limits only the time without a leader.
+    """
+
+    number: int
+    name: str
+    parameters: str
+    seen: str
+    is_condition: bool
+    timeout: float
+
+
+class Unwatch(Struct, array_like=True, frozen=True, gc=False, tag=7):
+    """Cancel the `Watch` with the number `watch`. Neither request gets a response."""
+
+    number: int
+    watch: int
+
+
+Request = OpenSession | Execute | Query | Status | Disconnect | Watch | Unwatch
+
+VERSION = 2
+"""`Answers.version` of this release."""
 
 
 class Result(Struct, array_like=True, frozen=True, gc=False, tag=0):
@@ -137,8 +161,8 @@ class Answers(Struct, array_like=True, frozen=True, gc=False):
     leader: the URL of the leader, empty if the node knows none.
     cluster: the id of the node's cluster, empty if the node is not in one. It is the same in all
         messages of a connection: the node closes the connection when it changes its cluster.
-    version: the kinds of requests that the node knows: 1 for the tags 1 to 5. Earlier releases omit
-        it. A release that adds a kind must send 2, and use that kind only with nodes that send 2.
+    version: the kinds of requests that the node knows: 1 for the tags 1 to 5, and 2 for 1 to 7. The
+        first releases omit it. A client sends only the kinds that the node knows.
     """
 
     leader: str

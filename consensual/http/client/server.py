@@ -33,6 +33,7 @@ from consensual.http.client.protocol import (
     REQUEST_LIMIT,
     RESULT_LIMIT,
     SIZE_LIMIT,
+    VERSION,
     Answers,
     Disconnect,
     Execute,
@@ -41,6 +42,8 @@ from consensual.http.client.protocol import (
     Query,
     Request,
     Result,
+    Unwatch,
+    Watch,
     decode_requests,
     encode,
     failure_of,
@@ -240,6 +243,7 @@ class _Client:
         self._in_flight: dict[int, tuple[PendingCommand | None, int]] = {}
         self._size = 0  # characters of all parameters in `_in_flight`
         self._tasks: set[Future[Any]] = set()
+        self._watches: dict[int, Future[Any]] = {}  # those of `_tasks` that wait for a change
         self.connection = Connection(
             f'{node.url}: the connection of a client',
             self._handle_message,
@@ -287,7 +291,7 @@ class _Client:
 
     def _send(self, responses: list[Result | Failure]) -> None:
         self._sent_leader = self._leader
-        data = encode(Answers(self._sent_leader, self._cluster, responses))
+        data = encode(Answers(self._sent_leader, self._cluster, responses, VERSION))
         self.connection.send(0, 0, data)
         self._backpressure.add(self.connection, len(data))
 
@@ -323,7 +327,7 @@ class _Client:
             self._flush()
         return None
 
-    def _handle_request(self, request: Request, linearizable: list[Query]) -> None:
+    def _handle_request(self, request: Request, linearizable: list[Query]) -> None:  # noqa: C901
         """Start a call. A linearizable query is only appended to `linearizable`.
 
         Raises `ConsensualError` if the call is rejected.
@@ -350,6 +354,12 @@ class _Client:
                 linearizable.append(request)
             else:
                 self._start_query(request, self._run_local(request))
+        elif type(request) is Watch:
+            self._check_limits(request.timeout, size := len(request.parameters))
+            self._watches[number] = task = self._start_task(self._run_watch(request))
+            task.add_done_callback(partial(self._end_watch, request))
+        elif type(request) is Unwatch:
+            return self._cancel_watch(request.watch)
         elif isinstance(request, OpenSession):
             self._check_limits(request.timeout, size := 0)
             call = self._sessions.open_session(request.timeout)
@@ -398,6 +408,9 @@ class _Client:
     def drain(self) -> None:
         """Reject new calls, and close the connection when no call is in progress."""
         self._is_draining = True
+        for number in [*self._watches]:  # they would never end by themselves
+            self._cancel_watch(number)
+            self._fail(number, NodeStopped(f'{self._node.url} is shutting down: use another node'))
         self._close_when_idle()
 
     def _close_when_idle(self) -> None:
@@ -517,6 +530,27 @@ class _Client:
         if iscoroutine(result):  # never awaited if the task is cancelled before its first step
             task.add_done_callback(lambda _: result.close())
         task.add_done_callback(respond)
+
+    # watches
+
+    async def _run_watch(self, watch: Watch) -> msgspec.Raw:
+        await self._budget.wait()
+        result = await self._sessions.next_result(
+            watch.name, watch.parameters, watch.seen, watch.timeout, is_condition=watch.is_condition
+        )
+        return msgspec.Raw(result.encode())
+
+    def _end_watch(self, watch: Watch, task: 'Future[Any]') -> None:
+        if self._watches.get(watch.number) is task:
+            del self._watches[watch.number]
+            self._respond_when_done(watch.number, watch.name, task)
+        elif not task.cancelled():
+            task.exception()  # read it, or asyncio would log it
+
+    def _cancel_watch(self, number: int) -> None:
+        if (task := self._watches.pop(number, None)) is not None:
+            task.cancel()
+            self._size -= self._in_flight.pop(number)[1]
 
 
 async def _without_exit(name: str, result: Awaitable[Any]) -> Any:

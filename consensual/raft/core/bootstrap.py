@@ -90,8 +90,13 @@ def _report_obstacles(state: State, found: list[str]) -> None:
     discovery = state.discovery
     discovery.stalled = discovery.stalled + 1 if found == state.obstacles else 0
     state.obstacles = found
-    is_first = not (discovery.reported or state.is_attached)
-    if not discovery.reported.issuperset(found) and (is_first or discovery.stalled >= PATIENCE):
+    if state.is_attached:
+        is_urgent = False
+    elif len(discovery.replies) < len(_others(state)):
+        is_urgent = not discovery.reported
+    else:  # all nodes run, and the next step is up to the first one
+        is_urgent = _listed(state)[0] == state.id
+    if not discovery.reported.issuperset(found) and (is_urgent or discovery.stalled >= PATIENCE):
         discovery.reported = frozenset(found)
         state.warn(f'{state.id} waits for the other nodes: {"; ".join(found)}')
 

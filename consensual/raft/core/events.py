@@ -96,6 +96,15 @@ class ResetRequested(Struct, frozen=True, tag=True):
     """The user erases the data of this node, which is not a member of a cluster."""
 
 
+class WatchChanged(Struct, frozen=True, tag=True):
+    """Callers on this node begin or cease to wait for changes of its state.
+
+    While they do, its replies ask the leader to send each commit at once.
+    """
+
+    is_watched: bool
+
+
 class MemberProgram(Struct, frozen=True):
     """What a member has reported about the version that it runs; see `versions` and `upgrades`.
 
@@ -135,4 +144,5 @@ Event = (
     | LeaveRequested
     | ResetRequested
     | ProgramsReported
+    | WatchChanged
 )

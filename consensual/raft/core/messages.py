@@ -286,6 +286,7 @@ class AppendEntriesReply(Struct, frozen=True, tag='append_entries'):
 
     hint_index, hint_term: if `success` is False, the last entry of the follower that may agree with
         the leader's log. The leader goes on from there (§5.3).
+    is_watched: callers on the follower wait for changes, so it needs each commit at once.
     """
 
     route: Route
@@ -295,6 +296,7 @@ class AppendEntriesReply(Struct, frozen=True, tag='append_entries'):
     hint_index: Natural = 0
     hint_term: Natural = 0
     version: int = PROTOCOL_VERSION
+    is_watched: bool = False
 
 
 class WriteInProgress(Struct, frozen=True, tag='write_in_progress'):

@@ -43,6 +43,7 @@ from consensual.raft.core.events import (
     RestoreRequested,
     SnapshotTaken,
     SoloRequested,
+    WatchChanged,
     WriteCompleted,
 )
 from consensual.raft.core.messages import (
@@ -111,7 +112,7 @@ class Raft:
     def __repr__(self) -> str:
         return f'Raft({self.state!r})'
 
-    def step(self, event: Event, now: float) -> None:  # noqa: C901 - a table
+    def step(self, event: Event, now: float) -> None:  # noqa: C901, PLR0912 - one case for each event
         """Process one event that happened at the time `now`.
 
         Raises `InvariantViolated` for a state that correct nodes cannot reach, such as two leaders
@@ -133,6 +134,8 @@ class Raft:
                 election.handle_connection_lost(state, node)
             case WriteCompleted(number=number):
                 state.durability.complete_write(number)
+            case WatchChanged():
+                state.is_watched = event.is_watched
             case DeadlineReached():
                 self._handle_deadline()
             case SnapshotTaken():

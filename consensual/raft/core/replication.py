@@ -275,6 +275,8 @@ def handle_append_entries_reply(
         if reply.success:
             progress.advance_match_index(request.prev_log_index + len(request.entries))
             progress.acked_commit = max(progress.acked_commit, request.leader_commit)
+            if reply.is_watched:
+                progress.awaited_commit = max(progress.awaited_commit, progress.match_index)
         elif is_first:
             _back_up_next_index(state, progress, request, reply)
     elif isinstance(reply, WriteInProgress):
@@ -413,7 +415,9 @@ def handle_append_entries(state: State, call: RequestId, request: AppendEntries)
         return state.durability.reply_now(
             call, WriteInProgress(reply_route, request.number, durable)
         )
-    reply = AppendEntriesReply(reply_route, state.current_term, request.number, True)
+    reply = AppendEntriesReply(
+        reply_route, state.current_term, request.number, True, is_watched=state.is_watched
+    )
     return state.durability.reply_when_durable(call, reply)
 
 

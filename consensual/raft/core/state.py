@@ -194,6 +194,7 @@ class State:
     discovery, discovery_deadline: the latest round of requests to the other nodes while a cluster
         is being bootstrapped, and when the next round is due.
     obstacles: messages that say what the bootstrap still waited for when the last round ended.
+    is_watched: see `WatchChanged`.
     """
 
     __slots__ = (
@@ -214,6 +215,7 @@ class State:
         'incoming_snapshot',
         'is_attached',
         'is_open',
+        'is_watched',
         'last_checked_configuration',
         'latest_configuration',
         'log',
@@ -257,6 +259,7 @@ class State:
         self.pre_vote_round = 0
         self.discovery, self.discovery_deadline = Discovery(), now
         self.obstacles: list[str] = []
+        self.is_watched = False
         self.snapshot = stored.snapshot if stored is not None else None
         self.incoming_snapshot: IncomingSnapshot | None = None
         self.log = _recovered_log(stored) if stored is not None else Log()

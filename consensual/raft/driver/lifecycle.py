@@ -32,6 +32,7 @@ from consensual.raft.driver.requests.admission import CommandCheck
 from consensual.raft.driver.requests.commands import CommandRequests
 from consensual.raft.driver.requests.membership import MembershipRequests
 from consensual.raft.driver.requests.reads import ReadRequests
+from consensual.raft.driver.requests.watches import Watches
 from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.errors import ConsensualError, NodeStopped, WrongLoop
 
@@ -46,6 +47,7 @@ class Run:
         self.command_requests = commands = CommandRequests(runtime, CommandCheck(runtime, reports))
         self.retained_results = RetainedResults(runtime)
         self.read_requests = ReadRequests(runtime)
+        self.watches = Watches(runtime)
         self.membership_requests = MembershipRequests(runtime)
         self.snapshotter = Snapshotter(runtime)
         self.backlog_reporter = BacklogReporter(runtime)
@@ -61,6 +63,7 @@ class Run:
             self.retained_results,
             self.command_requests,
             self.read_requests,
+            self.watches,
             self.membership_requests,
             self.snapshotter,
             self.upgrades,

@@ -14,7 +14,6 @@ from msgspec import Meta, Struct, json
 
 from consensual.raft import parameters
 from consensual.raft.built_in import END_LEASE, MAX_SECONDS, OPEN_LEASE, RENEW_LEASES, RUN_DUE
-from consensual.raft.core.epochs import first_number
 from consensual.raft.core.versions import Program
 from consensual.raft.errors import (
     InvalidParameters,
@@ -207,7 +206,7 @@ class Scheduler:
         return self._announce_end(due, context)
 
     def _open_lease(self, request: _OpenLease, *, context: Context) -> list[int] | None:
-        lease = context.index + first_number(context.term)
+        lease = context.token
         group = self.schedule.open_lease(lease, request.group, request.ttl, context.time)
         return [lease, group] if group else None
 

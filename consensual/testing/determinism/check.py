@@ -1,21 +1,29 @@
 """`check_commands`: finds commands that do not do the same on every replica of an object."""
 
-from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
+from asyncio import Runner, get_running_loop, new_event_loop
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from inspect import iscoroutine
+from itertools import count
 from operator import attrgetter
 from typing import Any, TypeVar
 
 from consensual.objects.machine import MethodMachine
 from consensual.objects.methods import Method
-from consensual.raft import Context
+from consensual.objects.timer_log import TimerLog
+from consensual.raft import Context, Lease
+from consensual.raft.handlers import handler_of
+from consensual.raft.waiting import CONDITIONAL
 from consensual.testing.determinism import definitions
 from consensual.testing.determinism.comparison import find_difference
 from consensual.testing.determinism.process import Call, Request, apply
 from consensual.testing.simulation.simulated_object import object_machine
 
 State = TypeVar('State')
+
+MAX_TIMERS = 100
+"""Timers that `check_commands` runs. A timer may set the next one, for ever."""
 
 
 class CopiesDiffer(AssertionError):
@@ -36,7 +44,9 @@ def check_commands(
 
     make_object: returns the object that is passed to `Cluster`, such as its class.
     calls: the calls of commands and queries, in order. Each is the name of a method with its
-        arguments, as in `('add', 40)`, or a function that gets the object and calls a method.
+        arguments, as in `('add', 40)`, or a function that gets the object and calls a method. A
+        command whose condition does not hold is checked, but not applied. Any number counts as a
+        lease. After the calls, the first 100 timers run, and then the leases end.
 
     Raises `CopiesDiffer`, which names the difference, and usually the reason. Raises `ValueError`
     if another process cannot import the class, and the errors of `Cluster` for an invalid object.
@@ -52,27 +62,46 @@ def check_commands(
     for part in machine.parts:
         part.connect(caller)
     try:
-        for call in calls:
-            _make(made, call)
+        _run_on_a_loop(partial(_make_all, made, [*calls, lambda _: caller.finish()]))
     finally:
         for part in machine.parts:
             part.disconnect()
     make = make_object if isinstance(make_object, type) else partial(_same, make_object())
-    twice = [
-        call._replace(context=_context_of(index)) for index, call in enumerate(caller.calls * 2, 1)
-    ]
+    twice = [*caller.calls, *(_repeat(call, caller.calls[-1].context) for call in caller.calls)]
     difference = find_difference(Request(definitions.dumps(make), initial, twice))
     if difference is not None:
         raise CopiesDiffer(difference)
 
 
-def _context_of(index: int) -> Context:
-    """Return the context of a call: term 1, and one call every 0.1 s."""
-    return Context(index, 1, index / 10)
+def _repeat(call: Call, last: Context) -> Call:
+    """Return a call as it is made again after the last one."""
+    index, time = call.context.index + last.index, call.context.time + last.time
+    return call._replace(context=Context(index, 1, time))
 
 
 def _same(value: State) -> State:
     return value
+
+
+def _run_on_a_loop(function: Callable[[], None]) -> None:
+    """Call a function in a task, because a method with `at_caller` may use asyncio."""
+
+    async def run() -> None:
+        function()
+
+    try:
+        get_running_loop()
+    except RuntimeError:
+        pass
+    else:
+        return function()
+    with Runner(loop_factory=new_event_loop) as runner:
+        return runner.run(run())
+
+
+def _make_all(made: Any, calls: Iterable[Any]) -> None:
+    for call in calls:
+        _make(made, call)
 
 
 def _make(made: Any, call: Sequence[Any] | Callable[[Any], Any]) -> None:
@@ -85,27 +114,92 @@ def _make(made: Any, call: Sequence[Any] | Callable[[Any], Any]) -> None:
     if not iscoroutine(coroutine):
         raise TypeError(f'{call!r} calls no command or query: decorate its method with one of them')
     # `_Caller` applies the call at once, so the coroutine must end at its first step.
-    with suppress(StopIteration):
+    with suppress(StopIteration, _WouldWait):
         coroutine.send(None)
         coroutine.close()
-        raise TypeError(f'{call!r} can wait only for one command or query of the object')
+        raise TypeError(f'{call!r} can wait only for commands and queries of the object')
+
+
+class _WouldWait(Exception):
+    """The condition of a command does not hold, and no other caller could change that."""
 
 
 class _Caller:
-    """Records the calls of commands and queries for the other processes; see `parts.Caller`.
+    """Records the calls of commands and queries for the other processes; see `Caller`.
 
     It also applies them in this process, so that debuggers and coverage tools see the methods run.
+    Timers and the ends of leases are recorded as calls, too. It is its own `ClusterHandle`.
     """
 
     def __init__(self, machine: MethodMachine) -> None:
         self.calls: list[Call] = []
+        self.handle: Any = self
         self._machine = machine
+        self._log = TimerLog(machine.consensual_hooks.encode_call)
+        self._timers: dict[Any, tuple[float, str, str]] = {}
+        self._numbers = count(1 << 32)  # for leases, and for timers without a key
+        self._waited = 0.0
 
-    async def call(self, action: str, method: Method, packed: Any) -> None:
+    async def call(self, action: str, method: Method, packed: Any, _: float | None = None) -> Any:
         """Apply a command or query. Its result and errors are compared later."""
         text = bytes(packed).decode()
         if method.is_command:
             text = method.packer.complete(text)  # as the node that sends it does
-        call = Call(action, text, _context_of(len(self.calls) + 1), not method.is_command)
+        name = action if method.when is None else action + CONDITIONAL
+        result, has_raised = await self._apply(name, text, is_query=not method.is_command)
+        if has_raised:
+            return None
+        if method.when is not None and result is None:
+            raise _WouldWait
+        return method.unpack_result(result if method.when is None else result[0])
+
+    async def _apply(self, action: str, text: str, *, is_query: bool = False) -> tuple[Any, bool]:
+        """Apply a call in term 1, and 0.1 s after the last one."""
+        index = len(self.calls) + 1
+        call = Call(action, text, Context(index, 1, self._waited + index / 10), is_query)
         self.calls.append(call)
-        await apply(self._machine, call)
+        outcome = await apply(self._machine, call, self._log)
+        for key, *timer in self._log.events:
+            self._timers.pop(key, None)
+            if timer:
+                self._timers[key or next(self._numbers)] = timer[0], timer[1], timer[2]
+        self._log.events.clear()
+        return outcome
+
+    async def finish(self) -> None:
+        """Run the timers, each at its time. Then end the leases that calls have used."""
+        for _ in range(MAX_TIMERS):
+            if self._timers:
+                time, action, text = self._timers.pop(
+                    min(self._timers, key=self._timers.__getitem__)
+                )
+                self._waited = max(self._waited, time - len(self.calls) / 10)
+                await self._apply(action, text)
+        for lease in [*self._log.leases]:
+            await self._end(lease)
+
+    async def _end(self, lease: int) -> None:
+        if lease not in self._log.ended:
+            self._log.ended.add(lease)
+            for name, processor in sorted(self._machine.processors.items()):
+                if handler_of(processor).at_lease_end:
+                    await self._apply(name, f'{{"lease":{lease}}}')
+
+    @asynccontextmanager
+    async def lease(self, **_: Any) -> AsyncIterator[Lease]:
+        """Yield a new lease, and end it afterwards."""
+        lease = next(self._numbers)
+        try:
+            yield Lease(lease)
+        finally:
+            await self._end(lease)
+
+    @asynccontextmanager
+    async def lock(self, _name: str, **_: Any) -> AsyncIterator[int]:
+        """Yield a new token: there is no other caller."""
+        yield next(self._numbers)
+
+    async def watch(self, query: Any, /, *args: Any, **kwargs: Any) -> AsyncIterator[Any]:
+        """Yield the present result of a query: no other caller could change it."""
+        yield await query(*args, **kwargs)
+        raise _WouldWait

@@ -21,11 +21,11 @@ from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 
-from consensual.objects.decorators import ALL_PROTOCOLS
 from consensual.objects.machine import MethodMachine
-from consensual.raft import Context, Entry, SupportsSnapshot
-from consensual.raft.handlers import HandlerCall, current_handler, handler_of
-from consensual.raft.records import NoOp
+from consensual.objects.timer_log import TimerLog
+from consensual.raft import Context, SupportsSnapshot
+from consensual.raft.handlers import handler_of
+from consensual.raft.interfaces import MachineHooks, hooks_of
 from consensual.testing.determinism import another_host, definitions
 from consensual.testing.determinism.hidden_state import HiddenState
 from consensual.testing.invariants.fingerprint import fingerprint
@@ -244,30 +244,31 @@ async def _apply_all(machine: Any, request: Request) -> list[Step]:
     return steps
 
 
-async def apply(machine: Any, call: Call) -> tuple[Any, bool]:
-    """Apply a call to the state machine; return `outcome` and `has_raised`, as in `Step`."""
+async def apply(machine: Any, call: Call, timers: TimerLog | None = None) -> tuple[Any, bool]:
+    """Apply a call to the state machine; return `outcome` and `has_raised`, as in `Step`.
+
+    timers: gets the timers that the call sets. Without it, they are a part of the outcome.
+    """
     functions = machine if isinstance(machine, Mapping) else machine.processors
     if call.is_query:
         functions = machine.queries
     if call.name not in functions:
         return None, False  # skip an unknown command, such as one of `SimulatedCluster.lock`
     handler = handler_of(functions[call.name])
-    running = HandlerCall()  # for `consensual.context`
-    running.is_active, running.index = True, call.context.index
-    running.entry = Entry(call.context.term, call.context.time, NoOp())
-    running.changes = ALL_PROTOCOLS
-    token = current_handler.set(running)
+    log = timers or TimerLog((hooks_of(machine) or MachineHooks()).encode_call)
     try:
-        keywords = {'context': call.context} if handler.takes_context else {}
-        result = handler.function(handler.decode(call.arguments), **keywords)
-        if isawaitable(result):
-            result = await result
-        # The methods of an object return JSON types, the same for equal results in all processes.
-        return result if isinstance(machine, MethodMachine) else fingerprint(result), False
+        with log.command_at(call.context):
+            keywords = {'context': call.context} if handler.takes_context else {}
+            result = handler.function(handler.decode(call.arguments), **keywords)
+            if isawaitable(result):
+                result = await result
     except (Exception, CancelledError, SystemExit) as error:  # noqa: BLE001 - the outcome
         return type(error).__name__, True
-    finally:
-        current_handler.reset(token)
+    # The methods of an object return JSON types, the same for equal results in all processes.
+    outcome = result if isinstance(machine, MethodMachine) else fingerprint(result)
+    if timers is None and log.events:
+        return {'result': outcome, 'timers': msgspec.to_builtins(log.events)}, False
+    return outcome, False
 
 
 def _parts_of(machine: Any) -> list[object]:

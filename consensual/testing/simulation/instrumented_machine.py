@@ -18,7 +18,7 @@ from typing import Any
 from consensual.raft import Context, Processor, StateMachine, SupportsSnapshot
 from consensual.raft import parameters as codec
 from consensual.raft.errors import InvalidParameters
-from consensual.raft.handlers import handler_of
+from consensual.raft.handlers import handler_of, with_conditional_forms
 from consensual.raft.interfaces import MachineHooks, hooks_of, is_being_cancelled
 from consensual.raft.schema.compatibility import describe_names
 from consensual.testing.invariants.checker import NodeChecker
@@ -85,7 +85,9 @@ class InstrumentedMachine:
         self._time_zone = time_zone
         self._inputs = OutsideInputs()
         self._last_awaitables: tuple[Awaitable[Any], ...] = ()
-        processors = machine if isinstance(machine, Mapping) else machine.processors
+        processors = with_conditional_forms(
+            machine if isinstance(machine, Mapping) else machine.processors
+        )
         self.processors = {
             action: self._instrument(action, processor) for action, processor in processors.items()
         }

@@ -15,11 +15,13 @@ from uuid import UUID
 from msgspec.structs import replace
 from yarl import URL
 
+from consensual._calls.calls import watch_method
 from consensual._locks.api import Locks
 from consensual._locks.leases import NodeLease
 from consensual.raft import Node, NodeStatus
 from consensual.raft import parameters as codec
 from consensual.raft.sansio import Recorder, Settings, State
+from consensual.raft.waiting import CONDITIONAL
 from consensual.testing.invariants.checker import NodeChecker
 from consensual.testing.linearizability.history import Returned, outcome_of
 from consensual.testing.simulation.call import Call
@@ -101,6 +103,11 @@ class SimulatedCluster(Locks):
 
     def __repr__(self) -> str:
         return f'SimulatedCluster({self.node!r})'
+
+    def watch(self, query: Any, /, *args: Any, **kwargs: Any) -> AsyncIterator[Any]:
+        """See `Cluster.watch`."""
+        watch_query = partial(self.node.watch_query, timeout=self._world.timeout)
+        return watch_method(watch_query, query, args, kwargs)
 
     def lock(self, name: str, *, ttl: float = 10.0) -> AbstractAsyncContextManager[int]:
         """See `Cluster.lock`. If two holders overlap and the test fails, its error names them."""
@@ -217,7 +224,7 @@ class SimulatedNode(Generic[Made]):
     def cluster(self) -> 'Cluster[Made]':
         """A stand-in for `Cluster`, for coroutines that run in `call`.
 
-        It has only `state`, `node`, `lease`, `lock` and `run_exclusively`.
+        It has only `state`, `node`, `watch`, `lease`, `lock` and `run_exclusively`.
         """
         return cast('Cluster[Made]', SimulatedCluster(self.life, self._world))
 
@@ -268,6 +275,20 @@ class SimulatedNode(Generic[Made]):
         if self._world.is_watched:
             call.on_end(partial(checker.check_outcome, node_checker, key))
         return call
+
+    def execute_when(
+        self, action: str, parameters: Any = None, *, timeout: float | None = None
+    ) -> Call[Any]:
+        """Apply a command when its condition holds; see `Node.execute_when`.
+
+        The history has each attempt, as the command `action + '?'`.
+        """
+
+        async def send() -> Any:
+            return await self.execute(action + CONDITIONAL, parameters)
+
+        text = codec.encode(action, parameters)
+        return self.call(self.node.conditions.execute(action, text, send, timeout))
 
     def query(
         self,

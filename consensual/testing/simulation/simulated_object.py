@@ -4,13 +4,15 @@ A *replicated object* has methods that are decorated with `@command` or `@query`
 attributes with such methods. As in a `Cluster`, calls of these methods go through the node.
 """
 
-from collections.abc import Coroutine, Generator, Mapping
+from collections.abc import Callable, Coroutine, Generator, Mapping
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary
 
 import msgspec
 
+from consensual._calls.calls import ClusterHandle, execute_when
 from consensual._locks.leases import PREFIX
 from consensual._parts import has_methods
 from consensual.machines import Lock
@@ -80,11 +82,11 @@ class SimulatedObject(MethodMachine):
         self.begin_with(world.initial_state)
         for part in self.parts:
             part.connect(self)
-            # A simulated node does not `complete` the arguments of a command. So the hooks of their
-            # classes have not run yet, and each node must decode them, and not only restore them.
-            for action in part.methods.keys() & self.processors.keys():
-                handler, packer = handler_of(self.processors[action]), part.methods[action].packer
-                self.processors[action] = replace(handler, decode=packer.decode)
+        # A simulated node does not `complete` the arguments of a command. So the hooks of their
+        # classes have not run yet, and each node must decode them, and not only restore them.
+        for action, method in self._commands.items():
+            handler = handler_of(self.processors[action])
+            self.processors[action] = replace(handler, decode=method.packer.decode)
 
     def view(self) -> Any:
         """Return the state for a snapshot: the object's, and that of the locks if they are used."""
@@ -114,24 +116,38 @@ class SimulatedObject(MethodMachine):
         for part in self.parts:
             part.disconnect()
 
-    def call(self, action: str, method: Method, packed: Any) -> Coroutine[Any, Any, Any]:
+    @property
+    def handle(self) -> ClusterHandle:
+        """The stand-in for the `Cluster`; see `Caller`."""
+        return self._node.cluster
+
+    def call(
+        self, action: str, method: Method, packed: Any, timeout: float | None = None
+    ) -> Coroutine[Any, Any, Any]:
         """Run a decorated method through the node, and record it in the simulation's history.
 
-        See `objects.parts.Caller` for the parameters.
+        See `Caller` for the parameters. Each attempt of a conditional command is recorded.
         """
-        coroutine = self._call(action, method, packed)
+        coroutine = self._call(action, method, packed, timeout)
         # `SimulatedNode.call` shows the name in messages.
         coroutine.__name__ = action  # type: ignore[attr-defined]
         return coroutine
 
-    async def _call(self, action: str, method: Method, packed: Any) -> Any:
+    async def _call(self, action: str, method: Method, packed: Any, timeout: float | None) -> Any:
+        node = self._node
+        if method.when is not None:
+            execute = partial(self._submit, node.execute, None)
+            call = execute_when(node.node.conditions, execute, action, method, packed, timeout)
+        else:
+            submit = node.execute if method.is_command else node.query
+            call = self._submit(submit, timeout, action, packed)
+        return method.unpack_result(await call)
+
+    async def _submit(
+        self, submit: Callable[..., Any], timeout: float | None, action: str, packed: Any
+    ) -> Any:
         arguments = msgspec.json.decode(packed)
-        submit = self._node.execute if method.is_command else self._node.query
-        return method.unpack_result(
-            await submit(
-                action,
-                arguments,
-                request=(action, *arguments.values()),
-                timeout=self._timeout,
-            )
+        seconds = self._timeout if timeout is None else timeout
+        return await submit(
+            action, arguments, request=(action, *arguments.values()), timeout=seconds
         )

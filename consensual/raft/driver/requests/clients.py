@@ -7,13 +7,24 @@ was applied already is not applied again: the client receives the stored outcome
 """
 
 from collections.abc import Callable
+from inspect import iscoroutine
 from typing import TYPE_CHECKING, Any
+
+from msgspec import json
 
 from consensual.raft import parameters
 from consensual.raft.core.log import Command
+from consensual.raft.core.versions import PROTOCOL_3
 from consensual.raft.driver.requests.commands import PendingCommand
-from consensual.raft.errors import InvalidParameters, NodeStopped, NotMember
-from consensual.raft.handlers import admit, forbid_in_handler
+from consensual.raft.errors import (
+    InvalidParameters,
+    NodeStopped,
+    NotInUse,
+    NotMember,
+    UnknownAction,
+    UnknownQuery,
+)
+from consensual.raft.handlers import admit, forbid_in_handler, text_for_log
 from consensual.raft.validation import check_timeout
 
 if TYPE_CHECKING:
@@ -122,6 +133,60 @@ class ClientSessions:
             return call()
 
         return await self._applier.call_between_commands(call_unless_reset)
+
+    async def next_result(
+        self, name: str, text: str, seen: str, timeout: float, *, is_condition: bool
+    ) -> str:
+        """Wait for another result of a query or condition; see `waiting.NextResult`.
+
+        The result of a query is at least as new as one that any node has returned before the call.
+        That of a condition may be out of date: the command checks it again.
+
+        Raises `UnknownQuery`, `UnknownAction`, `InvalidParameters`, `NotInUse`, `TooManyWaiting`,
+        the errors of `Node.ensure_linearizable`, and the exception of the function.
+        """
+        run = await self._lifecycle.running()
+        forbid_in_handler('a watch')
+        read = (self._find_condition if is_condition else self._find_query)(name, text)
+        if not is_condition or PROTOCOL_3 not in self._applier.machine.changes:
+            await self.begin_read(timeout)
+            if PROTOCOL_3 not in self._applier.machine.changes:
+                raise NotInUse(
+                    f'waiting for {name!r} needs {PROTOCOL_3}, which is not active yet: start the '
+                    'newest version on all members, then run `consensual upgrade`'
+                )
+        return await run.watches.wait((is_condition, name, text), read, seen, timeout)
+
+    @property
+    def watch_count(self) -> int:
+        """The number of calls that wait in `next_result`."""
+        return 0 if self._lifecycle.run is None else len(self._lifecycle.run.watches)
+
+    def _find_query(self, name: str, text: str) -> Callable[[], str]:
+        queries = getattr(self._applier.machine.state_machine, 'queries', {})
+        if name not in queries:
+            raise UnknownQuery(
+                f'unknown query {name!r} on {self._node_id}; available: {sorted(queries)}'
+            )
+        function, value = queries[name], parameters.decode(parameters.check(name, text))
+
+        def read() -> str:
+            if iscoroutine(result := function(value)):
+                result.close()
+                raise InvalidParameters(f'the query {name!r} is async, so it cannot be watched')
+            return json.encode(result).decode()
+
+        return read
+
+    def _find_condition(self, action: str, text: str) -> Callable[[], str]:
+        handler = self._applier.handlers.get(action)
+        if handler is None or (when := handler.when) is None:
+            raise UnknownAction(
+                f'{self._node_id} has no command {action!r} with a condition: start the newest '
+                'version of the application there'
+            )
+        value = handler.decode(text_for_log(action, parameters.check(action, text), handler))
+        return lambda: 'true' if when(value) else 'false'
 
     def _running(self) -> 'Run':
         """Return the current run of the node; raise the reason if the node is not running."""

@@ -7,6 +7,7 @@ import traceback
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 from yarl import URL
@@ -57,6 +58,12 @@ async def _(cluster: Cluster) -> Any:
 @raises(errors.TooLarge, '1048578 bytes, and the limit is 1048573 ')
 async def _(cluster: Cluster) -> Any:
     await cluster['b'].execute('add', 'x' * (1 << 20))
+
+
+@raises(errors.TooManyWaiting, 'which is the limit: share one watch')
+async def _(cluster: Cluster) -> Any:
+    with patch('consensual.raft.driver.requests.watches.LIMIT', 0):
+        await anext(cluster['b'].watch_query('entries'))
 
 
 @raises(errors.LeaseLost, 'was not renewed in time.*Open a new lease')

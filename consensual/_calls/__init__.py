@@ -1,0 +1,1 @@
+"""Calls of the methods of a replicated object, the same on nodes and on clients."""

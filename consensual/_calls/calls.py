@@ -1,0 +1,146 @@
+"""Carries out the call of a decorated method: a command, a conditional one, a query or a watch."""
+
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Hashable, Mapping
+from contextlib import AbstractAsyncContextManager
+from functools import partial
+from typing import TYPE_CHECKING, Any, NamedTuple, ParamSpec, Protocol, TypeVar
+
+import msgspec
+
+from consensual._parts import MARK
+from consensual.raft.waiting import CONDITIONAL, Conditions
+
+if TYPE_CHECKING:
+    from consensual.raft import Lease
+
+P = ParamSpec('P')
+R = TypeVar('R')
+
+
+class DecoratedMethod(Protocol):
+    """Converts the arguments and results of a method with the decorator `command` or `query`."""
+
+    function: Callable[..., Any]
+    is_command: bool
+    when: Callable[..., object] | None
+
+    def pack(self, arguments: tuple[Any, ...], keywords: Mapping[str, Any]) -> Any:
+        """Return the arguments of a call as JSON text."""
+
+    def unpack_result(self, result: Any) -> Any:
+        """Return the result as the type of its annotation."""
+
+    def condition_key(self, text: str) -> Hashable:
+        """Return a value that is equal for packed arguments that give `when` equal arguments."""
+
+    def locate(self, instance: object) -> 'Target':
+        """Return where the calls of this method of an object go. Raises if nowhere."""
+
+
+class ClusterHandle(Protocol):
+    """What a method that runs at the caller can use of its `Cluster` or `Client`."""
+
+    def lease(self, *, ttl: float = 10.0) -> AbstractAsyncContextManager['Lease']:
+        """Hold a lease; see `Cluster.lease`."""
+
+    def lock(self, name: str, *, ttl: float = 10.0) -> AbstractAsyncContextManager[int]:
+        """Hold a lock; see `Cluster.lock`."""
+
+    def watch(
+        self, query: Callable[P, Coroutine[Any, Any, R]], /, *args: P.args, **kwargs: P.kwargs
+    ) -> AsyncIterator[R]:
+        """Yield the results of a query; see `Cluster.watch`."""
+
+
+class Caller(Protocol):
+    """Carries out the calls of decorated methods; see `Cluster`."""
+
+    @property
+    def handle(self) -> ClusterHandle:
+        """What `cluster_of` returns."""
+
+    def call(
+        self, action: str, method: Any, packed: Any, timeout: float | None = None
+    ) -> Coroutine[Any, Any, Any]:
+        """Run a method on the cluster.
+
+        action: the name of the command or query in the cluster.
+        packed: the arguments, from `DecoratedMethod.pack`.
+        timeout: see `with_timeout`; None for the default.
+        """
+
+
+class Target(NamedTuple):
+    """A decorated method of one object or proxy. Calling it sends the call to the cluster.
+
+    finish: takes the coroutine of a call. A blocking proxy runs it there.
+    """
+
+    caller: Caller
+    action: str
+    method: DecoratedMethod
+    timeout: float | None = None
+    finish: Callable[[Any], Any] = lambda call: call
+
+    def __call__(self, /, *arguments: Any, **keywords: Any) -> Any:
+        """Return the coroutine of the call, or what `finish` makes of it."""
+        packed = self.method.pack(arguments, keywords)
+        return self.finish(self.caller.call(self.action, self.method, packed, self.timeout))
+
+
+def target_of(function: object, usage: str) -> Target:
+    """Return the target of a bound command or query. Raises `TypeError` for anything else.
+
+    usage: an example of the right call, for the error message.
+    """
+    if isinstance(function, Target):
+        return function
+    method, instance = getattr(function, MARK, None), getattr(function, '__self__', None)
+    if method is None or instance is None:
+        raise TypeError(
+            f'{function!r:.200} is not a command or query of the object: pass the method itself, '
+            f'without calling it, as in {usage}'
+        )
+    target: Target = method.locate(instance)
+    return target
+
+
+def execute_when(
+    conditions: Conditions,
+    execute: Callable[[str, Any], Awaitable[Any]],
+    action: str,
+    method: DecoratedMethod,
+    packed: Any,
+    timeout: float | None,
+) -> Awaitable[Any]:
+    """Apply a command that has a condition; see `Node.execute_when`. The result is JSON types."""
+    text = bytes(packed).decode()
+    send = partial(execute, action + CONDITIONAL, packed)
+    return conditions.execute(action, text, send, timeout, method.condition_key(text))
+
+
+def watch_method(
+    watch_query: Callable[[str, Any], AsyncIterator[Any]],
+    query: object,
+    arguments: tuple[Any, ...],
+    keywords: Mapping[str, Any],
+) -> AsyncIterator[Any]:
+    """Return the results of a bound query; see `Cluster.watch`."""
+    _, action, method, *_ = target_of(query, 'watch(state.flags.get, "colour")')
+    if method.is_command:
+        raise TypeError(f'{action} is a command, so it cannot be watched: pass a @query')
+    results = watch_query(action, msgspec.Raw(bytes(method.pack(arguments, keywords))))
+    return _Results(results, method.unpack_result)
+
+
+class _Results:
+    """The converted results of a watch. Between two of them, nothing has to be closed."""
+
+    def __init__(self, results: AsyncIterator[Any], convert: Callable[[Any], Any]) -> None:
+        self._results, self._convert = results, convert
+
+    def __aiter__(self) -> '_Results':
+        return self
+
+    async def __anext__(self) -> Any:
+        return self._convert(await anext(self._results))

@@ -1,0 +1,226 @@
+"""`Dict`, `Set`, `List` and `Counter`: Python's containers as parts. Each method is one step."""
+
+import builtins
+from dataclasses import dataclass, field
+from typing import Generic, TypeVar
+
+from consensual import command, query
+
+K = TypeVar('K')
+V = TypeVar('V')
+T = TypeVar('T')
+
+
+@dataclass
+class Dict(Generic[K, V]):
+    """A replicated dict. Without type arguments, it has str keys and JSON values.
+
+    data: the items on this node, which may be out of date. Do not change them.
+    """
+
+    data: dict[K, V] = field(default_factory=dict)
+
+    @command
+    def set(self, key: K, value: V) -> None:
+        """Set the value of a key."""
+        self.data[key] = value
+
+    @command
+    def setdefault(self, key: K, value: V) -> V:
+        """Set the value of a key unless it has one; return the value that it has afterwards."""
+        return self.data.setdefault(key, value)
+
+    @command
+    def compare_and_set(self, key: K, expected: V, value: V) -> bool:
+        """Set the value of a key if it has the expected one; return whether it had."""
+        if key not in self.data or self.data[key] != expected:
+            return False
+        self.data[key] = value
+        return True
+
+    @command
+    def update(self, items: dict[K, V]) -> None:
+        """Set the values of several keys."""
+        self.data.update(items)
+
+    @command
+    def pop(self, key: K) -> V | None:
+        """Remove a key and return its value; None if it had none."""
+        return self.data.pop(key, None)
+
+    @command
+    def clear(self) -> None:
+        """Remove all keys."""
+        self.data.clear()
+
+    @query
+    def get(self, key: K) -> V | None:
+        """Return the value of a key; None if it has none."""
+        return self.data.get(key)
+
+    @query
+    def contains(self, key: K) -> bool:
+        """Return whether a key has a value."""
+        return key in self.data
+
+    @query
+    def size(self) -> int:
+        """Return the number of keys."""
+        return len(self.data)
+
+    @query
+    def keys(self) -> list[K]:
+        """Return all keys, in the order in which they were added."""
+        return [*self.data]
+
+    @query
+    def copy(self) -> dict[K, V]:
+        """Return all items."""
+        return self.data
+
+
+@dataclass
+class Set(Generic[T]):
+    """A replicated set. Its items keep the order in which they were added.
+
+    data: the items on this node, as keys: a set would have another order on each node.
+    """
+
+    data: dict[T, None] = field(default_factory=dict)
+
+    @command
+    def add(self, item: T) -> bool:
+        """Add an item; return whether it is new."""
+        is_new = item not in self.data
+        self.data[item] = None
+        return is_new
+
+    @command
+    def update(self, items: list[T]) -> None:
+        """Add several items."""
+        self.data.update(dict.fromkeys(items))
+
+    @command
+    def discard(self, item: T) -> bool:
+        """Remove an item; return whether it was there."""
+        return self.data.pop(item, False) is None
+
+    @command
+    def pop(self) -> T | None:
+        """Remove the newest item and return it; None if there is none."""
+        return self.data.popitem()[0] if self.data else None
+
+    @command
+    def clear(self) -> None:
+        """Remove all items."""
+        self.data.clear()
+
+    @query
+    def contains(self, item: T) -> bool:
+        """Return whether an item is there."""
+        return item in self.data
+
+    @query
+    def size(self) -> int:
+        """Return the number of items."""
+        return len(self.data)
+
+    @query
+    def copy(self) -> builtins.set[T]:
+        """Return all items."""
+        return {*self.data}
+
+
+@dataclass
+class List(Generic[T]):
+    """A replicated list. Indexes are as in Python. An invalid one raises, and changes nothing.
+
+    data: the items on this node, which may be out of date. Do not change them.
+    """
+
+    data: list[T] = field(default_factory=list)
+
+    @command
+    def append(self, item: T) -> int:
+        """Add an item at the end; return its index."""
+        self.data.append(item)
+        return len(self.data) - 1
+
+    @command
+    def extend(self, items: list[T]) -> None:
+        """Add several items at the end."""
+        self.data += items
+
+    @command
+    def insert(self, index: int, item: T) -> None:
+        """Add an item before an index."""
+        self.data.insert(index, item)
+
+    @command
+    def set(self, index: int, item: T) -> None:
+        """Replace the item at an index."""
+        self.data[index] = item
+
+    @command
+    def pop(self, index: int = -1) -> T:
+        """Remove the item at an index and return it."""
+        return self.data.pop(index)
+
+    @command
+    def remove(self, item: T) -> bool:
+        """Remove the first equal item; return whether there was one."""
+        if is_found := item in self.data:
+            self.data.remove(item)
+        return is_found
+
+    @command
+    def clear(self) -> None:
+        """Remove all items."""
+        self.data.clear()
+
+    @query
+    def get(self, index: int) -> T:
+        """Return the item at an index."""
+        return self.data[index]
+
+    @query
+    def contains(self, item: T) -> bool:
+        """Return whether an equal item is there."""
+        return item in self.data
+
+    @query
+    def size(self) -> int:
+        """Return the number of items."""
+        return len(self.data)
+
+    @query
+    def copy(self, start: int = 0, stop: int | None = None) -> list[T]:
+        """Return all items, or a slice."""
+        return self.data[start:stop]
+
+
+@dataclass
+class Counter:
+    """A replicated integer.
+
+    value: the value on this node, which may be out of date. Do not change it.
+    """
+
+    value: int = 0
+
+    @command
+    def add(self, amount: int = 1) -> int:
+        """Add an amount, which may be negative; return the new value."""
+        self.value += amount
+        return self.value
+
+    @command
+    def set(self, value: int) -> int:
+        """Replace the value; return the old one."""
+        old, self.value = self.value, value
+        return old
+
+    @query
+    def get(self) -> int:
+        """Return the value."""
+        return self.value

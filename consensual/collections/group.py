@@ -1,0 +1,101 @@
+"""`Group`: which processes are alive, which of them leads, and which one owns a key."""
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
+from hashlib import blake2b
+from typing import Generic, TypeVar
+
+from consensual import Lease, at_caller, command, context, on_lease_end, query, with_timeout
+from consensual.collections.holding import hold
+
+T = TypeVar('T')
+
+
+@dataclass
+class Group(Generic[T]):
+    """Members with a name and a value, such as an address. One that fails is removed by itself.
+
+    Watch a query to learn of changes. A member acts on a change a moment after it is made, so two
+    may briefly work on the same key: where that does harm, also take a lock, or check a token.
+    """
+
+    values: dict[str, T] = field(default_factory=dict)  # in the order of joining
+    names: dict[Lease, list[str]] = field(default_factory=dict)
+
+    @at_caller
+    @asynccontextmanager
+    async def join(
+        self, name: str, value: T, *, timeout: float | None = None, ttl: float = 10.0
+    ) -> AsyncIterator[int]:
+        """Be a member while the body runs: `async with group.join('a', address) as token:`.
+
+        Waits while another member has the name, such as this process before its restart. The
+        fencing token is greater than that of each earlier member, and so of each earlier leader.
+
+        timeout: seconds to wait; None for no limit.
+        ttl: seconds after which the member is removed if this process fails.
+
+        Raises `TimeoutError`. Raises `LeaseLost` if the lease could not be renewed while the body
+        ran: that is cancelled then.
+        """
+        holding = hold(
+            self,
+            lambda lease, seconds: with_timeout(self.claim, seconds)(lease, name, value),
+            timeout,
+            ttl,
+        )
+        async with holding as (_, token):
+            yield token
+
+    @command(when=lambda self, name: name not in self.values)
+    def claim(self, lease: Lease, name: str, value: T) -> int:
+        """Wait until the name is free, and add a member until the lease ends; return its token."""
+        if name in self.values:
+            raise ValueError(f'the group has a member {name!r} already')
+        self.values[name] = value
+        self.names.setdefault(lease, []).append(name)
+        return context().token
+
+    @command
+    def set_value(self, name: str, value: T) -> bool:
+        """Replace the value of a member; return whether there is one with that name."""
+        if is_member := name in self.values:
+            self.values[name] = value
+        return is_member
+
+    @on_lease_end
+    def take_back(self, lease: Lease) -> None:
+        """Remove the members of a lease."""
+        for name in self.names.pop(lease, ()):
+            del self.values[name]
+
+    @query
+    def members(self) -> dict[str, T]:
+        """Return the values of all members by name, the oldest member first."""
+        return self.values
+
+    @query
+    def leader(self) -> str | None:
+        """Return the name of the oldest member; None if there is none."""
+        return next(iter(self.values), None)
+
+    @query
+    def owner(self, key: str) -> str | None:
+        """Return the name of the member that owns a key; None if there is none.
+
+        A member that joins gets only its share of the keys, and only those of one that leaves move:
+        rendezvous hashing. It takes one hash for each member.
+        """
+        return self._find_owner(key)
+
+    @query
+    def owned(self, name: str, keys: list[str]) -> list[str]:
+        """Return those of the keys that a member owns."""
+        return [key for key in keys if self._find_owner(key) == name]
+
+    def _find_owner(self, key: str) -> str | None:
+        def weigh(name: str) -> bytes:
+            return blake2b(f'{len(name)}:{name}{key}'.encode(), digest_size=8).digest()
+
+        return max(self.values, key=weigh, default=None)

@@ -1,0 +1,68 @@
+"""`Semaphore`: at most a number of holders at a time, in all processes."""
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
+
+from consensual import Lease, at_caller, command, context, on_lease_end, query, with_timeout
+from consensual.collections.holding import hold
+
+
+@dataclass
+class Semaphore:
+    """A number of permits. Those of a process that has failed come back by themselves.
+
+    Waiting callers are not served in order, and one that needs many permits may wait for ever. A
+    lock has a fair queue.
+
+    limit: the number of permits.
+    """
+
+    limit: int
+    held: dict[Lease, int] = field(default_factory=dict)
+    used: int = 0  # the sum of `held`
+
+    @at_caller
+    @asynccontextmanager
+    async def acquire(
+        self, count: int = 1, *, timeout: float | None = None, ttl: float = 10.0
+    ) -> AsyncIterator[int]:
+        """Wait for permits, and hold them: `async with semaphore.acquire() as token:`.
+
+        The fencing token is greater than that of each earlier holder.
+
+        timeout: seconds to wait; None for no limit.
+        ttl: seconds after which the permits come back if this process fails.
+
+        Raises `TimeoutError`. Raises `LeaseLost` if the lease could not be renewed while the body
+        ran: that is cancelled then, and others may get the permits.
+        """
+        holding = hold(
+            self, lambda lease, left: with_timeout(self.claim, left)(lease, count), timeout, ttl
+        )
+        async with holding as (_, token):
+            yield token
+
+    @command(when=lambda self, count: count < 1 or self.used + count <= self.limit)
+    def claim(self, lease: Lease, count: int = 1) -> int:
+        """Wait for permits, and take them until the lease ends; return the fencing token."""
+        if not 0 < count <= self.limit - self.used:
+            raise ValueError(f'cannot take {count} permits: {self.limit - self.used} are free')
+        self.held[lease] = self.held.get(lease, 0) + count
+        self.used += count
+        return context().token
+
+    @on_lease_end
+    def take_back(self, lease: Lease) -> None:
+        """Free the permits of a lease."""
+        self.used -= self.held.pop(lease, 0)
+
+    @command
+    def resize(self, limit: int) -> None:
+        """Change the number of permits. Those that are held stay, even above the new limit."""
+        self.limit = limit
+
+    @query
+    def free(self) -> int:
+        """Return the number of permits that nobody holds."""
+        return max(0, self.limit - self.used)
