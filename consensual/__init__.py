@@ -34,7 +34,6 @@ if TYPE_CHECKING:
         BlockingCluster,
         Cluster,
         Conversion,
-        register_type,
         at_caller,
         cluster_of,
         command,
@@ -42,6 +41,7 @@ if TYPE_CHECKING:
         direct,
         on_lease_end,
         query,
+        register_type,
         with_timeout,
     )
     from consensual.raft import Lease, Node
