@@ -1,6 +1,6 @@
 """The methods for locks that clusters and clients have in common.
 
-`Locks` is for asyncio, and `BlockingLocks` for all other applications. See `leases` for how a lock
+`Locks` is for asyncio, and `BlockingLocks` for all other applications. See `service` for how a lock
 is held.
 
 For a blocking thread, an event loop holds the lock: see `ThreadLock`. The thread can be interrupted
@@ -22,18 +22,18 @@ from contextlib import (
 from functools import partial
 from inspect import isawaitable, iscoroutinefunction, signature
 from queue import Empty, SimpleQueue
-from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
+from typing import TYPE_CHECKING, Annotated, Any, Self, TypeVar, cast
 from weakref import ref
 
-from msgspec import Struct
+from msgspec import Meta, Struct
 
 from consensual._host.portal import LoopThread
 from consensual._host.signals import is_from_signal_handler
-from consensual._locks.leases import ACQUIRE, Lease, NodeLease, hold, reason_of
-from consensual.machines.parameters import Seconds, check_key, decode
+from consensual._locks.leases import ACQUIRE, NodeLease, reason_of
+from consensual._locks.service import LockService, NodeLocks
+from consensual.machines.parameters import TTL_LIMIT, Seconds, check_key, decode
 from consensual.raft.errors import ConsensualError, InvalidParameters, LockLost
 from consensual.raft.interfaces import is_being_cancelled
-from consensual.raft.lease_holder import LeaseHolder
 
 if TYPE_CHECKING:
     from consensual import raft
@@ -180,6 +180,7 @@ class _Arguments(Struct):
     name: str
     ttl: Seconds
     every: Seconds | None = None
+    timeout: Annotated[float, Meta(ge=0, le=TTL_LIMIT)] | None = None
 
     def __post_init__(self) -> None:
         check_key(self.name, 'name')
@@ -188,12 +189,10 @@ class _Arguments(Struct):
 class Locks:
     """Adds `lease`, `lock` and `run_exclusively` to a `Cluster` or a `Client`.
 
-    The subclass sets `_open_lease`, which returns a new `Lease` for a name and a `ttl`, and
-    `_lease_holder`.
+    The subclass sets `_lock_service`.
     """
 
-    _lease_holder: LeaseHolder
-    _open_lease: Callable[[str, float], Lease]
+    _lock_service: LockService
 
     def _connect_locks(self, node: 'Node', locks: 'Lock', timeout: float) -> None:
         """Use the locks of a `Cluster` through one of its nodes.
@@ -201,8 +200,7 @@ class Locks:
         locks: the node's replica of the locks.
         timeout: seconds for one command.
         """
-        self._open_lease = partial(NodeLease, node, locks, timeout)
-        self._lease_holder = node.lease_holder
+        self._lock_service = NodeLocks(node, timeout, partial(NodeLease, node, locks, timeout))
 
     def lease(self, *, ttl: float = 10.0) -> AbstractAsyncContextManager['raft.Lease']:
         """Hold a lease while the body runs: `async with cluster.lease() as lease:`.
@@ -211,9 +209,11 @@ class Locks:
 
         See `Node.lease`, also for the errors. A client raises `ClientClosed` for `NodeStopped`.
         """
-        return self._lease_holder.hold(ttl)
+        return self._lock_service.holder.hold(ttl)
 
-    def lock(self, name: str, *, ttl: float = 10.0) -> AbstractAsyncContextManager[int]:
+    def lock(
+        self, name: str, *, ttl: float = 10.0, timeout: float | None = None
+    ) -> AbstractAsyncContextManager[int]:
         """Hold a lock of the cluster: `async with cluster.lock('printer') as token:`.
 
         This waits until no other caller holds the lock, in any process. While the body runs, the
@@ -227,12 +227,15 @@ class Locks:
 
         name: 1 to 1,024 bytes of UTF-8.
         ttl: seconds after which another caller can get the lock if this process fails.
+        timeout: seconds to wait for the lock; None for no limit, and 0 for one attempt. The first
+            attempt may take as long as a command may. Leaving the queue takes up to 1 s more.
 
         Raises `LockLost` if the lock was not renewed in time, and `InvalidParameters`. Before the
-        body runs, also `NotMember` and `NodeStopped`; a client raises `ClientClosed` instead.
+        body runs, also `TimeoutError`, `Overloaded` if 10,000 callers wait for the lock, the errors
+        of `lease`, and `TooManyWaiting` beyond the limit for watches: one for each awaited lock.
         """
-        decode('lock', {'name': name, 'ttl': ttl}, _Arguments)  # raises if they are invalid
-        return hold(partial(self._open_lease, name, ttl))
+        decode('lock', {'name': name, 'ttl': ttl, 'timeout': timeout}, _Arguments)  # may raise
+        return self._lock_service.lock(name, ttl, timeout)
 
     async def run_exclusively(
         self,
@@ -252,7 +255,8 @@ class Locks:
             run for ever.
         every: seconds from the start of one run to that of the next. Then this call never
             returns, and the lock is held between the runs. By default, this call returns when the
-            job does. Processes that still wait run the job after that.
+            job does. Processes that still wait run the job after that. From protocol version 3 on,
+            the cluster knows when the last completed run started, and the next holder goes by that.
         ttl: seconds after which another process can run the job if this one fails.
 
         If the job raises an exception, this is logged, and the lock is released. This process tries
@@ -269,7 +273,9 @@ class Locks:
             results: list[Result] = []
             try:
                 async with self.lock(name, ttl=ttl) as token:
-                    results.append(await _run(name, job, token, every))
+                    results.append(
+                        await _run(name, job, token, _Periodic.of(self, name, every, ttl))
+                    )
             except (LockLost, _JobFailed) as error:
                 if not results:  # otherwise the job is done, although the lock was lost meanwhile
                     logger.warning('%s', error)
@@ -297,15 +303,18 @@ class BlockingLocks:
         held = ThreadLock(self.__thread, partial(self.__owner.lease, ttl=ttl), ttl)
         return cast('AbstractContextManager[raft.Lease]', held)
 
-    def lock(self, name: str, *, ttl: float = 10.0) -> AbstractContextManager[int]:
+    def lock(
+        self, name: str, *, ttl: float = 10.0, timeout: float | None = None
+    ) -> AbstractContextManager[int]:
         """Hold a lock of the cluster: `with cluster.lock('printer') as token:`.
 
         The body is not interrupted if the lock is lost. `LockLost` is raised at its end, so the
         protected resource must check the token.
 
-        name, ttl: see `Locks.lock`, also for the token and the errors.
+        name, ttl, timeout: see `Locks.lock`, also for the token and the errors.
         """
-        return ThreadLock(self.__thread, partial(self.__owner.lock, name, ttl=ttl), ttl)
+        open_lock = partial(self.__owner.lock, name, ttl=ttl, timeout=timeout)
+        return ThreadLock(self.__thread, open_lock, ttl)
 
     def run_exclusively(
         self,
@@ -327,6 +336,7 @@ class BlockingLocks:
         _check_job(name, job, every, ttl)
         if iscoroutinefunction(job):
             raise InvalidParameters(f'invalid job {job!r}: pass an ordinary function')
+        periodic = _Periodic.of(self.__owner, name, every, ttl)
         pause = FIRST_PAUSE / 2
         while True:
             started_at = time.monotonic()
@@ -334,7 +344,7 @@ class BlockingLocks:
             lock = ThreadLock(self.__thread, partial(self.__owner.lock, name, ttl=ttl), ttl)
             try:
                 with lock as token:
-                    results.append(_run_in_thread(name, job, token, every, lock))
+                    results.append(_run_in_thread(name, job, token, periodic, lock, self.__thread))
             except (LockLost, _JobFailed) as error:
                 if not results:
                     logger.warning('%s', error)
@@ -342,6 +352,31 @@ class BlockingLocks:
                 return results[0]
             pause = _next_pause(pause, time.monotonic() - started_at)
             time.sleep(pause)
+
+
+class _Periodic(Struct, frozen=True):
+    """The schedule of a job that runs `every` so many seconds, for the holder of its lock."""
+
+    service: LockService
+    name: str
+    every: float
+    ttl: float
+
+    @classmethod
+    def of(cls, owner: Locks, name: str, every: float | None, ttl: float) -> '_Periodic | None':
+        """Return the schedule of a job; None if the job runs once."""
+        return None if every is None else cls(owner._lock_service, name, every, ttl)  # noqa: SLF001 - a helper of that class
+
+    async def find_delay(self) -> float:
+        """Return the seconds until the first run of this holder."""
+        return await self.service.find_delay(self.name, self.every)
+
+    async def end_run(self, duration: float) -> float:
+        """Record a completed run that took so many seconds. Return the seconds until the next."""
+        clock = get_running_loop().time
+        started_at = clock() - duration
+        await self.service.record_run(self.name, self.every, started_at, self.ttl)
+        return max(0.0, started_at + self.every - clock())
 
 
 class _JobFailed(Exception):
@@ -373,10 +408,12 @@ def _next_pause(last_pause: float, duration: float) -> float:
 
 
 async def _run(
-    name: str, job: Callable[[int], Awaitable[Result]], token: int, every: float | None
+    name: str, job: Callable[[int], Awaitable[Result]], token: int, periodic: _Periodic | None
 ) -> Result:
     """Run a job once and return its result; or run it regularly, for ever."""
     clock = get_running_loop().time
+    if periodic is not None:
+        await sleep(await periodic.find_delay())
     while True:
         started_at = clock()
         try:
@@ -389,15 +426,22 @@ async def _run(
             raise _JobFailed(name, error) from error
         if not is_async:
             raise InvalidParameters(f'invalid job {job!r}: pass an async function')
-        if every is None:
+        if periodic is None:
             return result
-        await sleep(max(0, started_at + every - clock()))
+        await sleep(await periodic.end_run(clock() - started_at))
 
 
 def _run_in_thread(
-    name: str, job: Callable[[int], Result], token: int, every: float | None, lock: ThreadLock
+    name: str,
+    job: Callable[[int], Result],
+    token: int,
+    periodic: _Periodic | None,
+    lock: ThreadLock,
+    thread: LoopThread,
 ) -> Result:
     """Do the same as `_run` with an ordinary function."""
+    if periodic is not None:
+        lock.pause(thread.run(periodic.find_delay()))
     while True:
         started_at = time.monotonic()
         try:
@@ -406,6 +450,6 @@ def _run_in_thread(
             if is_from_signal_handler(error):
                 raise
             raise _JobFailed(name, error) from error
-        if every is None:
+        if periodic is None:
             return result
-        lock.pause(started_at + every - time.monotonic())
+        lock.pause(thread.run(periodic.end_run(time.monotonic() - started_at)))

@@ -1,30 +1,38 @@
-"""The commands with which a client holds a lock; see `leases` for the base classes.
+"""How a client holds locks; see `service` and `leases` for the base classes.
 
-`ClientLease` is for nodes of a `Cluster`, and for nodes with the state machine `Lock`, because both
-have the same commands. `KeyValueLease` is for nodes with a `KeyValueStore`.
+`ClientLocks` finds out which locks the cluster has. Before protocol version 3, `ClientLease` is for
+nodes of a `Cluster`, and for nodes with the state machine `Lock`, because both have the same
+commands. `KeyValueLease` is for nodes with a `KeyValueStore`.
 """
 
-from asyncio import get_running_loop, sleep
+from asyncio import get_running_loop, sleep, timeout
+from collections.abc import AsyncIterator
+from contextlib import suppress
+from functools import partial
 from hashlib import sha256
 from typing import TYPE_CHECKING, Any
+from uuid import uuid4
 
 from consensual._locks.leases import PREFIX, RELEASE_TIMEOUT, Lease, LockLease
+from consensual._locks.service import LockService, has_leases
 from consensual.machines.kv.store import parse_record, to_latin
 from consensual.machines.lock import TURN
 from consensual.raft.errors import (
     ClusterError,
     InvalidParameters,
+    NotInUse,
     OutcomeUnknown,
     ProcessorFailed,
     UnknownAction,
     UnknownQuery,
 )
+from consensual.raft.lease_holder import LeaseHolder
 
 if TYPE_CHECKING:
     from consensual.http.client.client import Client
 
 POLL_INTERVAL = 0.2
-"""Seconds between two queries of a client that waits for a lock."""
+"""Seconds between two queries of a client that waits for a lock, and cannot watch it."""
 
 KEY_PREFIX = '@locks/'
 """Precedes the name of a lock in its key."""
@@ -34,6 +42,50 @@ QUEUE_PREFIX = '@waiting/'
 
 QUEUE_KEY_TTL = 3600.0
 """Seconds after which a waiting client's key in the queue expires. The client then queues again."""
+
+
+class ClientLocks(LockService):
+    """The locks and jobs of a client."""
+
+    def __init__(self, client: 'Client', seconds: float) -> None:
+        holder = LeaseHolder(self._execute, lambda: uuid4().hex)
+        super().__init__(client, holder, seconds, partial(ClientLease, client, seconds))
+        self._client = client
+
+    async def _execute(self, action: str, parameters: Any, *, timeout: float) -> Any:
+        return await self._client.execute(action, parameters, timeout=timeout)
+
+    async def _probe(self) -> str | None:
+        # No command or unknown query goes to a state machine of a user.
+        has_grants = partial(self._has_leases_after, parameters={'name': 'any'})
+        if await has_grants(f'{PREFIX}grant'):
+            return PREFIX
+        return '' if await _has_lock(self._client) and await has_grants('grant') else None
+
+    async def _has_leases_after(self, query: str, parameters: Any) -> bool:
+        """Return whether the nodes have a query, and protocol version 3 is active."""
+        try:
+            await self._client.query(query, parameters)  # linearizable, so the status is current
+        except UnknownQuery:
+            return False
+        return has_leases((await self._client.status()).in_use)
+
+    async def _track_elsewhere(self, name: str, every: float, started_at: float | None) -> float:
+        """Keep the schedule in a `KeyValueStore`: as a lease that lasts until the job is due."""
+        client = self._client
+        # 62 bits, as in `KeyValueLease`.
+        lease = {'id': int.from_bytes(sha256(f'job {name}'.encode()).digest()[:8]) >> 2}
+        if not await _has_key_value_store(client) or not await self._has_leases_after(
+            'lease', lease
+        ):
+            return 0.0
+        if started_at is None:  # the command that took the lock has set the time of the store
+            return min(every, float((await client.query('lease', lease))['remaining'] or 0))
+        remaining = started_at + every - get_running_loop().time()
+        if remaining > 0 and 'error' in await client.execute('grant', lease | {'ttl': remaining}):
+            await client.execute('revoke', lease)  # that of the last run has not expired yet
+            await client.execute('grant', lease | {'ttl': remaining})
+        return max(0.0, remaining)
 
 
 class ClientLease(LockLease):
@@ -72,32 +124,14 @@ class ClientLease(LockLease):
     async def alternative(self, error: UnknownAction) -> Lease:
         """Return a lease for the state machine that the cluster has. Probes only with queries."""
         if self.prefix:  # only the first attempt, which assumes a `Cluster`, has a prefix
-            if await self._has_key_value_store():
+            if await _has_key_value_store(self._client):
                 return KeyValueLease(self._client, self.timeout, self.name, self.ttl)
-            if await self._has_lock():
+            if await _has_lock(self._client):
                 return ClientLease(self._client, self.timeout, self.name, self.ttl, prefix='')
         raise UnknownAction(
             f'this cluster has no locks: use nodes of a `Cluster`, or with the state machine '
             f'`KeyValueStore` or `Lock` ({error})'
         ) from error
-
-    async def _has_key_value_store(self) -> bool:
-        """Return whether the cluster responds to an empty transaction like a `KeyValueStore`."""
-        try:
-            result = await self._client.query('read', {}, consistency='local')
-        except (UnknownQuery, ProcessorFailed, InvalidParameters):
-            return False
-        return isinstance(result, dict) and result.keys() == {'revision', 'succeeded', 'responses'}
-
-    async def _has_lock(self) -> bool:
-        """Return whether the cluster rejects an empty query `holder` with the error of `Lock`."""
-        try:
-            await self._client.query('holder', {}, consistency='local')
-        except InvalidParameters as error:
-            return str(error).startswith('holder takes {name}: ')
-        except (UnknownQuery, ProcessorFailed):
-            pass
-        return False
 
 
 class KeyValueLease(Lease):
@@ -119,6 +153,7 @@ class KeyValueLease(Lease):
         # Empty until it is this client's turn. Then it has the keys that the client deletes when
         # it takes the lock: its own, and all earlier ones.
         self._keys_to_delete: list[str] = []
+        self._can_watch = True  # False before protocol version 3: then the client polls
 
     async def acquire(self) -> bool:
         """See `Lease`. The token is the revision in which the key was created."""
@@ -163,14 +198,20 @@ class KeyValueLease(Lease):
             'compare': [_is_absent({'key': self._key})],
             'success': [read_keys | self._queue_range],
         }
+        watch = partial(self._client.watch_query, 'get', {'key': f'{KEY_PREFIX}{self.name}'})
+        holders = watch()
         while True:
-            await sleep(POLL_INTERVAL)
+            # While the lock is held, only another state of its key can make it this client's turn.
+            was_held = await self._wait(holders, None if free_at is None else POLL_INTERVAL)
             try:
                 response = await self._client.query('read', query, consistency='local')
             except (ClusterError, OutcomeUnknown):
+                holders = watch()  # it yields the present state at once, so this is repeated
                 continue
             if not response['succeeded']:  # the lock is held
                 free_at = None
+                if not was_held:  # it may be free again by now, which the watch would not report
+                    holders = watch()
                 continue
             waiting = [*response['responses'][0]['records']]
             if self._queue_key not in waiting:  # expired, or deleted by a later client on its turn
@@ -182,6 +223,18 @@ class KeyValueLease(Lease):
             if clock() >= free_at + TURN * number.bit_length():
                 self._keys_to_delete = waiting[: number + 1]
                 return
+
+    async def _wait(self, holders: AsyncIterator[Any], seconds: float | None) -> bool:
+        """Wait for the next state of the lock's key, for at most that long. Return if it exists."""
+        with suppress(TimeoutError):
+            async with timeout(seconds):
+                if self._can_watch:
+                    try:
+                        return await anext(holders) is not None
+                    except ClusterError as error:
+                        self._can_watch = not isinstance(error, NotInUse)
+                await sleep(POLL_INTERVAL)
+        return False
 
     async def leave(self) -> None:
         """See `Lease`."""
@@ -203,3 +256,23 @@ def _is_absent(keys: dict[str, str]) -> dict[str, Any]:
     """Return the condition of a transaction that no key in this range exists."""
     # A missing key has the version 0.
     return {**keys, 'field': 'version', 'relation': '=', 'operand': 0}
+
+
+async def _has_key_value_store(client: 'Client') -> bool:
+    """Return whether the cluster responds to an empty transaction like a `KeyValueStore`."""
+    try:
+        result = await client.query('read', {}, consistency='local')
+    except (UnknownQuery, ProcessorFailed, InvalidParameters):
+        return False
+    return isinstance(result, dict) and result.keys() == {'revision', 'succeeded', 'responses'}
+
+
+async def _has_lock(client: 'Client') -> bool:
+    """Return whether the cluster rejects an empty query `holder` with the error of `Lock`."""
+    try:
+        await client.query('holder', {}, consistency='local')
+    except InvalidParameters as error:
+        return str(error).startswith('holder takes {name}: ')
+    except (UnknownQuery, ProcessorFailed):
+        pass
+    return False

@@ -2,6 +2,9 @@
 
 `hold` has the timing and the retries. A `Lease` sends the commands, which depend on the state
 machine that keeps the locks. See `api` for the public methods.
+
+These locks have expiry times of their own, and are not the leases of `Node.lease`. They are for a
+`KeyValueStore`, and for clusters before protocol version 3; see `service` for all others.
 """
 
 import logging
@@ -211,16 +214,19 @@ class NodeLease(LockLease):
 
 
 @asynccontextmanager
-async def hold(open_lease: Callable[[], Lease]) -> AsyncIterator[int]:
+async def hold(
+    open_lease: Callable[[], Lease], on_wait: Callable[[], None] = lambda: None
+) -> AsyncIterator[int]:
     """Wait for a lock, and hold it while the body runs; see `Locks.lock`.
 
     open_lease: returns a new lease. It is a function because the result of `hold` can decorate a
         coroutine function, and then each call needs a lease of its own.
+    on_wait: called whenever the lock turns out not to be free.
     """
-    lease, expires_at = await _acquire(open_lease())
+    lease, expires_at = await _acquire(open_lease(), on_wait)
     try:
         if expires_at <= get_running_loop().time():  # the response to the command came too late
-            raise _lock_lost(lease)
+            raise lock_lost(lease.name)
         # The body is cancelled when the time runs out, in the same way as by `asyncio.timeout`.
         async with timeout_at(expires_at) as limit:
             renewal = create_task(_renew(lease, limit))
@@ -232,10 +238,10 @@ async def hold(open_lease: Callable[[], Lease]) -> AsyncIterator[int]:
         # the cancellation.
         held_until = limit.when()
         if held_until is not None and held_until <= get_running_loop().time():
-            raise _lock_lost(lease)
+            raise lock_lost(lease.name)
     except TimeoutError as error:
         if limit.expired():
-            raise _lock_lost(lease) from error
+            raise lock_lost(lease.name) from error
         raise
     finally:
         # If the caller is cancelled now, the release continues in the background.
@@ -247,14 +253,15 @@ def reason_of(error: BaseException) -> str:
     return repr(f'{type(error).__name__}: {describe_error(error, str)}'[:REASON_LIMIT])
 
 
-def _lock_lost(lease: Lease) -> LockLost:
+def lock_lost(name: str) -> LockLost:
+    """Return the error for a lock that was not renewed in time."""
     return LockLost(
-        f'the lock {lease.name!r} was not renewed in time, so another caller may have it now: stop '
+        f'the lock {name!r} was not renewed in time, so another caller may have it now: stop '
         'the work. Acquire the lock again, and check what was done before you repeat anything'
     )
 
 
-async def _acquire(lease: Lease) -> tuple[Lease, float]:
+async def _acquire(lease: Lease, on_wait: Callable[[], None]) -> tuple[Lease, float]:
     """Wait until the lock is free, and acquire it.
 
     Return the lease, and the time of the event loop until which it lasts without a renewal.
@@ -270,6 +277,7 @@ async def _acquire(lease: Lease) -> tuple[Lease, float]:
             sent_at = get_running_loop().time()
             call = create_task(lease.acquire())
             if not await shield(call):
+                on_wait()
                 await lease.wait_until_free()
             elif get_running_loop().time() - sent_at <= max(lease.timeout, lease.ttl / 3):
                 # The cluster started the lease after `sent_at`, so it lasts at least this long.

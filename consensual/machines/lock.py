@@ -17,20 +17,34 @@ for long, even if many of them have vanished together.
 
 Callers that do not join the queue share one slot, `ANYONE`. It is added when one of them is
 rejected. Without it, they would never get a lock for which others always wait.
+
+From protocol version 3 on, a caller can also request a lock with a lease; see `Node.lease`. It
+shares the lock and the queue with all others. But the cluster knows whether it is still there, so
+it gets the lock when its turn comes, without another command, and keeps it until the lease ends.
+Behind callers without leases, which may have vanished, a timer waits for that turn.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from hashlib import blake2b
+from itertools import islice
 from math import inf
-from typing import Any
+from typing import Annotated, Any
 
 import msgspec
-from msgspec import Struct
+from msgspec import Meta, Struct
 
 from consensual.machines.expiry_times import ExpiryTimes
-from consensual.machines.parameters import Index, Seconds, check_key, decode, first_number
+from consensual.machines.parameters import (
+    TTL_LIMIT,
+    Index,
+    Seconds,
+    check_key,
+    decode,
+    first_number,
+)
 from consensual.raft.errors import InvalidParameters
 from consensual.raft.handlers import CommandHandler
-from consensual.raft.interfaces import Context, MachineHooks, Processor
+from consensual.raft.interfaces import Context, Lease, MachineHooks, Processor
 from consensual.raft.records import PROTOCOL_2
 
 TURN = 2.0
@@ -40,36 +54,53 @@ A distant client needs some of this time to notice that the lock is free, and to
 """
 
 WAITING_LIMIT = 10_000
-"""Maximum number of slots in a queue. One more removes the oldest slot."""
+"""Maximum number of slots in a queue. One more removes the oldest slot, unless leases wait."""
+
+HELD_LIMIT = 1000
+"""Maximum number of locks in the result of the query `held`."""
 
 ANYONE = ''
 """The slot of all callers that do not join the queue. No owner of a lock has this name."""
+
+Slot = str | int
+"""A caller in a queue, or the holder of a lock: the name of an owner, or a lease."""
 
 
 class Queues:
     """The queues of all locks by name. A queue without slots does not exist.
 
-    A slot is named after its caller. All three attributes are by the name of the lock:
+    A slot is named after its caller. All attributes are by the name of the lock:
     `_slots`: the slots in order, each with a serial number. A number minus the first number is
     how many slots are ahead, including those that were removed from the middle.
     `_free_at`: when the lock becomes free, or became free.
-    `_ends`: when all slots will have had their turn, so that the queue can be removed.
+    `_ends`: when all slots will have had their turn, so that the queue can be removed. A queue with
+        a lease has no end.
+    `_leases`: the slots that are leases, in order.
     """
 
     def __init__(self) -> None:
-        self._slots: dict[str, dict[str, int]] = {}
+        self._slots: dict[str, dict[Slot, int]] = {}
+        self._leases: dict[str, dict[int, None]] = {}
         self._free_at: dict[str, float] = {}
         self._ends = ExpiryTimes()
 
-    def has_slot(self, name: str, slot: str) -> bool:
+    def has_slot(self, name: str, slot: Slot) -> bool:
         """Return whether that slot is in the queue of a lock."""
         return slot in self._slots.get(name, ())
 
-    def first(self, name: str) -> str:
+    def count(self, name: str) -> int:
+        """Return the number of slots in the queue of a lock."""
+        return len(self._slots.get(name, ()))
+
+    def first_lease(self, name: str) -> int | None:
+        """Return the first lease in the queue of a lock; None if there is none."""
+        return next(iter(self._leases.get(name, ())), None)
+
+    def first(self, name: str) -> Slot:
         """Return the first slot in the queue of a lock, which must exist."""
         return next(iter(self._slots[name]))
 
-    def turn(self, name: str, slot: str) -> float | None:
+    def turn(self, name: str, slot: Slot) -> float | None:
         """Return when a slot can have the lock if nothing else happens; None without a queue.
 
         slot: if it is not in the queue, it counts as coming after all others.
@@ -79,35 +110,44 @@ class Queues:
             return None
         return self._free_at[name] + _delay(slots, slots.get(slot))
 
-    def add(self, name: str, slot: str, free_at: float = 0.0) -> None:
+    def add(self, name: str, slot: Slot, free_at: float = 0.0) -> None:
         """Add a slot at the end of the queue of a lock, unless the queue has it already.
 
         free_at: when the lock becomes free. This counts only if there is no queue yet.
         """
         slots = self._slots.setdefault(name, {})
         self._free_at.setdefault(name, free_at)
-        if slot not in slots:
+        if slot not in slots and not (len(slots) >= WAITING_LIMIT and name in self._leases):
             slots[slot] = next(reversed(slots.values()), 0) + 1
+            if isinstance(slot, int):
+                self._leases.setdefault(name, {})[slot] = None
             if len(slots) > WAITING_LIMIT:
                 del slots[next(iter(slots))]
         self._update(name)
 
-    def remove(self, name: str, slot: str) -> bool:
+    def remove(self, name: str, slot: Slot) -> bool:
         """Remove a slot. Return whether the queue had it."""
         if not self.has_slot(name, slot):
             return False
-        del self._slots[name][slot]
+        self._delete(name, slot)
         self._update(name)
         return True
 
-    def remove_up_to(self, name: str, slot: str) -> None:
+    def remove_up_to(self, name: str, slot: Slot) -> None:
         """Remove a slot, and all that come before it."""
         if (slots := self._slots.get(name)) is None:
             return
         number = slots.get(slot, inf)
         while slots and slots[first := next(iter(slots))] <= number:
-            del slots[first]
+            self._delete(name, first)
         self._update(name)
+
+    def _delete(self, name: str, slot: Slot) -> None:
+        del self._slots[name][slot]
+        if isinstance(slot, int):
+            del self._leases[name][slot]
+            if not self._leases[name]:
+                del self._leases[name]
 
     def set_free_at(self, name: str, free_at: float) -> None:
         """Set the time at which a lock becomes free."""
@@ -123,27 +163,41 @@ class Queues:
 
     def _update(self, name: str) -> None:
         """Set when the queue ends. Remove it if it is empty."""
-        if slots := self._slots.get(name):
+        if name in self._leases:
+            self._ends.discard(name)
+        elif slots := self._slots.get(name):
             self._ends.put(name, self._free_at[name] + _delay(slots, None))
         elif slots is not None:
             del self._slots[name], self._free_at[name]
             self._ends.discard(name)
 
     def snapshot(self) -> dict[str, Any]:
-        """Return a copy as JSON types."""
-        return {name: [self._free_at[name], {**slots}] for name, slots in self._slots.items()}
+        """Return a copy as JSON types. Leases, if there are any, follow the other slots."""
+        return {name: self._stored(name, slots) for name, slots in self._slots.items()}
+
+    def _stored(self, name: str, slots: dict[Slot, int]) -> list[Any]:
+        owners = {slot: number for slot, number in slots.items() if isinstance(slot, str)}
+        leases = [[lease, slots[lease]] for lease in self._leases.get(name, ())]
+        return [self._free_at[name], owners, *leases]
+
+    def leases(self) -> Iterator[tuple[int, str]]:
+        """Yield each lease that waits, with the name of its lock."""
+        return ((lease, name) for name, leases in self._leases.items() for lease in leases)
 
     def restore(self, value: Any) -> None:
         """Add the queues of a snapshot. Raises `InvalidParameters` if it is not valid."""
         try:
-            for name, (free_at, slots) in value.items():
+            for name, (free_at, owners, *leases) in value.items():
+                slots = sorted([*dict(owners).items(), *leases], key=lambda slot: slot[1])
                 self._slots[name], self._free_at[name] = dict(slots), float(free_at)
+                if leases:
+                    self._leases[name] = {lease: None for lease, _ in leases}
                 self._update(name)
-        except (AttributeError, TypeError, ValueError) as error:
+        except (AttributeError, LookupError, TypeError, ValueError) as error:
             raise InvalidParameters(f'invalid queues in the snapshot of a Lock: {error}') from error
 
 
-def _delay(slots: dict[str, int], number: int | None) -> float:
+def _delay(slots: dict[Slot, int], number: int | None) -> float:
     """Return for how many seconds a free lock is kept for earlier slots.
 
     number: the serial number of the slot; None for a slot after all others.
@@ -196,6 +250,10 @@ class Table:
         if record is None or self._expiries.is_expired(key, self.time):
             return None
         return _decoder.decode(record)
+
+    def items(self) -> Iterator[tuple[str, Entry]]:
+        """Yield the keys that have not expired, each with its entry."""
+        return ((key, entry) for key in self._records if (entry := self.find(key)) is not None)
 
     def remaining(self, key: str) -> float:
         """Return the seconds until an existing key expires."""
@@ -288,6 +346,19 @@ class _Release(_Name):
     token: Index
 
 
+class _Request(_Name):
+    lease: Lease
+
+
+class _LeaseEnded(Struct, forbid_unknown_fields=True):
+    lease: Lease
+
+
+class _Job(_Name):
+    every: Seconds
+    elapsed: Annotated[float, Meta(ge=0)] | None = None
+
+
 class Lock:
     """A `StateMachine` of locks by name. See `docs/guides/key-value-and-locks.md` for details.
 
@@ -301,6 +372,12 @@ class Lock:
         leave_queue {name, owner}: {left}. The owner gives up its slot in the queue, or the lock.
         renew {name, token, ttl}: {renewed}.
         release {name, token}: {released}.
+        request {name, lease}: {token}; None if the queue is full. With the token 0, the lease has a
+            slot in the queue: see `grant`. Only the end of the lease gives up the slot or the lock.
+            A lease can request one lock. Others see the owner 'lease N', and `remaining` is 2.
+        job {name, every, elapsed?}: {remaining}, the seconds until a periodic job is due. With
+            `elapsed`, a run that started so many seconds ago is recorded as complete first.
+        lease_ended, wake: the nodes run these by themselves.
 
     Queries:
         holder {name}: {owner, token}, or None.
@@ -308,6 +385,8 @@ class Lock:
             is when the owner can get the lock if nothing else happens. `time` is the time of the
             latest command. Both are in seconds of the cluster's clock. Without `owner`, the result
             is for callers of `acquire`.
+        grant {name}: {lease, token}, or None unless a lease holds the lock.
+        held {}: {locks: [{name, owner, token, waiting}], more}, for at most 1,000 locks.
 
     A lock is held for `ttl` seconds of the cluster's clock (see `Context.time`), unless it is
     renewed or released before. A token is `Context.index` of the command that acquired the lock, so
@@ -319,23 +398,37 @@ class Lock:
     Names and owners are str of 1 to 1024 bytes of UTF-8. Invalid parameters raise
     `InvalidParameters` and change nothing. Queries use the time of the latest command.
 
-    Queues and the offset need protocol version 2 to be active; see `raft.core.versions`.
+    Queues and the offset need protocol version 2 to be active, and the commands from `request` on
+    need protocol version 3; see `raft.core.versions`.
 
+    prefix: what precedes the names of the commands, if they are a part of another state machine.
     processors, queries: the handlers of the commands and the queries by name. The node calls them.
     """
 
     consensual_hooks = MachineHooks()
     shape = consensual_hooks.shape
 
-    def __init__(self) -> None:
+    def __init__(self, *, prefix: str = '') -> None:
+        self._wake_action = f'{prefix}wake'
         self.processors: Mapping[str, Processor] = {
             'acquire': self._acquire,
             'join_queue': CommandHandler(self._join_queue, release=2),
             'leave_queue': CommandHandler(self._leave_queue, release=2),
             'renew': self._renew,
             'release': self._release,
+            'request': CommandHandler(self._request, release=3),
+            'lease_ended': CommandHandler(
+                self._lease_ended, release=3, at_lease_end=True, check=_reject_lease_ended
+            ),
+            'wake': CommandHandler(self._wake, release=3),
+            'job': CommandHandler(self._job, release=3),
         }
-        self.queries: Mapping[str, Processor] = {'holder': self._holder, 'lease': self._lease}
+        self.queries: Mapping[str, Processor] = {
+            'holder': self._holder,
+            'lease': self._lease,
+            'grant': self._grant,
+            'held': self._held,
+        }
         Lock.reset(self)  # not an override: the subclass has not set its attributes yet
 
     def __repr__(self) -> str:
@@ -364,26 +457,33 @@ class Lock:
 
     def snapshot(self) -> Any:
         """Return a copy of the state as JSON types. Later commands do not change it."""
-        queues = self._queues.snapshot()
-        # Protocol version 1 has no queues, and cannot read them.
-        return self._table.snapshot() | ({'queues': queues} if queues else {})
+        jobs = self._jobs.snapshot()
+        added = {'queues': self._queues.snapshot(), 'jobs': jobs if jobs['records'] else None}
+        # Protocol version 1 cannot read queues, and protocol version 2 cannot read jobs.
+        return self._table.snapshot() | {key: part for key, part in added.items() if part}
 
     def restore(self, value: Any) -> None:
         """Replace the state by that of a snapshot.
 
         Raises `InvalidParameters`, and changes nothing, if the value is not a snapshot.
         """
-        queues = Queues()
-        if isinstance(value, dict) and 'queues' in value:
+        queues, jobs = Queues(), Table()
+        if isinstance(value, dict):
             value = dict(value)
-            queues.restore(value.pop('queues'))
+            queues.restore(value.pop('queues', {}))
+            if 'jobs' in value:
+                jobs.restore(value.pop('jobs'))
         self._table.restore(value)
-        self._queues = queues
+        self._queues, self._jobs = queues, jobs
+        self._names: dict[int, str] = dict(queues.leases())
+        self._names |= {it: name for name, (_, it) in self._table.items() if isinstance(it, int)}
 
     def reset(self) -> None:
         """Delete everything."""
         self._table = Table()  # by the name of the lock: its token and its owner
         self._queues = Queues()
+        self._names = {}  # of the lock that each lease holds or waits for
+        self._jobs = Table()  # by the name of a job that is not due: when its last run started
 
     def _start_command(self, context: Context) -> None:
         self._table.advance(context.time)
@@ -408,6 +508,7 @@ class Lock:
         """
         self._start_command(context)
         name, owner = request.name, request.owner
+        self._serve_lease(name, context)  # its timer may be late
         holder = self._table.find(name)
         if holder is None:
             turn = self._queues.turn(name, slot)
@@ -415,7 +516,7 @@ class Lock:
                 self._queues.add(name, slot)
                 return {
                     'acquired': False,
-                    'owner': self._queues.first(name),
+                    'owner': _name_of(self._queues.first(name)),
                     'token': 0,
                     'remaining': turn - context.time,
                 }
@@ -428,11 +529,12 @@ class Lock:
             self._queues.set_free_at(name, self._table.expires_at(name))
         elif PROTOCOL_2 in context.changes:
             self._queues.add(name, slot, self._table.expires_at(name))
+        self._serve_lease(name, context)
         return {
             'acquired': present_owner == owner,
-            'owner': present_owner,
+            'owner': _name_of(present_owner),
             'token': token,
-            'remaining': self._table.remaining(name),
+            'remaining': TURN if isinstance(present_owner, int) else self._table.remaining(name),
         }
 
     def _leave_queue(self, parameters: Any, *, context: Context) -> Any:
@@ -440,24 +542,100 @@ class Lock:
         self._start_command(context)
         token, owner = self._table.find(request.name) or (0, '')
         if token and owner == request.owner:
-            return {'left': self._free(request.name)}
-        return {'left': self._queues.remove(request.name, request.owner)}
+            has_left = self._free(request.name)
+        else:
+            has_left = self._queues.remove(request.name, request.owner)
+        self._serve_lease(request.name, context)
+        return {'left': has_left}
 
     def _renew(self, parameters: Any, *, context: Context) -> Any:
         request = decode('renew', parameters, _Renew)
         self._start_command(context)
         token, owner = self._table.find(request.name) or (0, '')  # no request has the token 0
-        if token != request.token:
+        if token != request.token or isinstance(owner, int):
             return {'renewed': False}
         self._table.write(request.name, owner, token, request.ttl)
         self._queues.set_free_at(request.name, self._table.expires_at(request.name))
+        self._serve_lease(request.name, context)
         return {'renewed': True}
 
     def _release(self, parameters: Any, *, context: Context) -> Any:
         request = decode('release', parameters, _Release)
         self._start_command(context)
-        token, _ = self._table.find(request.name) or (0, '')  # as in `_renew`
-        return {'released': token == request.token and self._free(request.name)}
+        token, owner = self._table.find(request.name) or (0, '')  # as in `_renew`
+        # The holder of a lease would not learn that it has lost the lock.
+        if token != request.token or isinstance(owner, int):
+            return {'released': False}
+        self._free(request.name)
+        self._serve_lease(request.name, context)
+        return {'released': True}
+
+    def _request(self, parameters: Any, *, context: Context) -> Any:
+        """Grant the lock to a lease, or queue it. This can be repeated after a timeout."""
+        request = decode('request', parameters, _Request)
+        name, lease = request.name, request.lease
+        context.check_lease(lease)
+        if self._names.get(lease, name) != name:
+            raise InvalidParameters(f'the lease {lease} has requested another lock: open a new one')
+        self._start_command(context)
+        if lease not in self._names:
+            if self._queues.count(name) >= WAITING_LIMIT:
+                return None
+            is_free = self._table.find(name) is None
+            self._queues.add(name, lease, self.time if is_free else self._table.expires_at(name))
+            self._names[lease] = name
+        self._serve_lease(name, context)
+        token, owner = self._table.find(name) or (0, '')
+        return {'token': token if owner == lease else 0}
+
+    def _lease_ended(self, parameters: Any, *, context: Context) -> None:
+        lease = decode('lease_ended', parameters, _LeaseEnded).lease
+        if (name := self._names.pop(lease, None)) is None:
+            return
+        self._start_command(context)
+        _, owner = self._table.find(name) or (0, '')
+        if owner == lease:
+            self._free(name)
+        self._queues.remove(name, lease)
+        context.cancel(self._timer_key(name))  # the last lease may have left the queue
+        self._serve_lease(name, context)
+
+    def _wake(self, parameters: Any, *, context: Context) -> None:
+        name = decode('wake', parameters, _Name).name
+        self._start_command(context)
+        self._serve_lease(name, context)
+
+    def _serve_lease(self, name: str, context: Context) -> None:
+        """Grant a lock to the first lease in its queue if it is its turn, or set a timer for that.
+
+        Call this after each change of the lock or of its queue.
+        """
+        lease = self._queues.first_lease(name)
+        if lease is None or (turn := self._queues.turn(name, lease)) is None:
+            return
+        holder = self._table.find(name)
+        if holder is None and turn <= context.time:
+            self._table.write(name, lease, context.index + first_number(context), TTL_LIMIT)
+            self._queues.remove_up_to(name, lease)
+            self._queues.set_free_at(name, self._table.expires_at(name))
+            context.cancel(self._timer_key(name))
+        elif holder is None or not isinstance(holder[1], int):
+            key = self._timer_key(name)
+            context.call_later(turn - context.time, self._wake_action, {'name': name}, key=key)
+
+    def _timer_key(self, name: str) -> str:
+        return f'{self._wake_action} {blake2b(name.encode(), digest_size=16).hexdigest()}'
+
+    def _job(self, parameters: Any, *, context: Context) -> Any:
+        request = decode('job', parameters, _Job)
+        self._start_command(context)
+        self._jobs.advance(context.time)
+        _, started_at = self._jobs.find(request.name) or (0, -inf)
+        if request.elapsed is not None and context.time - request.elapsed > started_at:
+            started_at = context.time - request.elapsed
+            ttl = request.every - request.elapsed
+            self._jobs.write(request.name, started_at, context.index, ttl)
+        return {'remaining': max(0.0, started_at + request.every - context.time)}
 
     def _free(self, name: str) -> bool:
         self._queues.set_free_at(name, self.time)
@@ -468,9 +646,29 @@ class Lock:
         if entry is None:
             return None
         token, owner = entry
-        return {'owner': owner, 'token': token}
+        return {'owner': _name_of(owner), 'token': token}
+
+    def _grant(self, parameters: Any) -> Any:
+        token, owner = self._table.find(decode('grant', parameters, _Name).name) or (0, '')
+        return {'lease': owner, 'token': token} if isinstance(owner, int) else None
+
+    def _held(self, _: Any) -> Any:
+        count = self._queues.count
+        locks = [
+            {'name': name, 'owner': _name_of(owner), 'token': token, 'waiting': count(name)}
+            for name, (token, owner) in islice(self._table.items(), HELD_LIMIT + 1)
+        ]
+        return {'locks': locks[:HELD_LIMIT], 'more': len(locks) > HELD_LIMIT}
 
     def _lease(self, parameters: Any) -> Any:
         request = decode('lease', parameters, _Lease)
         end = self.lease_end(request.name, request.owner)
         return None if end is None else {'end': end, 'time': self.time}
+
+
+def _name_of(owner: Slot) -> str:
+    return f'lease {owner}' if isinstance(owner, int) else owner
+
+
+def _reject_lease_ended() -> None:
+    raise InvalidParameters('lease_ended cannot be called: it runs by itself when a lease ends')

@@ -377,7 +377,7 @@ class ObjectMachine(MethodMachine):
         self.has_initial_state = False
         self.commands = sorted(self.processors)
         self.check_command = _reject
-        self.locks = Lock()
+        self.locks = Lock(prefix='@locks.')
         self.programs = Programs()
         self._services: dict[str, Lock | Programs] = {
             'locks': self.locks,
@@ -387,7 +387,8 @@ class ObjectMachine(MethodMachine):
         for name, service in self._services.items():
             for command, handler in service.processors.items():
                 self.processors[f'@{name}.{command}'] = handler
-        self.queries['@locks.lease'] = self.locks.queries['lease']  # for clients that wait
+        for query in 'lease', 'grant', 'held':
+            self.queries[f'@locks.{query}'] = self.locks.queries[query]
 
     @property
     def missing_commands(self) -> list[str]:

@@ -11,7 +11,16 @@ expires after its last block.
 """
 
 import logging
-from asyncio import CancelledError, Task, Timeout, get_running_loop, sleep, timeout, wait
+from asyncio import (
+    AbstractEventLoop,
+    CancelledError,
+    Task,
+    Timeout,
+    get_running_loop,
+    sleep,
+    timeout,
+    wait,
+)
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from dataclasses import dataclass, field
@@ -110,6 +119,7 @@ class LeaseHolder:
         self._names: dict[float, str] = {}  # of the groups that new leases join, by `ttl`
         self._groups: dict[tuple[str, int], _Group] = {}  # those with users, unless they are lost
         self._opening = 0  # the number of attempts to open a lease that are on their way
+        self._loop: AbstractEventLoop | None = None  # that of the groups
         self._timer: Timer | None = None  # for the next renewal or deadline; None without groups
         self._renewals: set[Task[None]] = set()
         self._tasks: set[Task[Any]] = set()  # each ends with its command, at the latest by a stop
@@ -126,6 +136,23 @@ class LeaseHolder:
                 f'invalid ttl {ttl!r}: pass a number of seconds above 0, at most {MAX_SECONDS:g}'
             )
         return self._hold(ttl, on_loss)
+
+    def is_held(self, lease: int) -> bool:
+        """Return whether the block of a lease runs, and its deadline has not passed."""
+        now = get_running_loop().time()
+        return any(
+            lease in group.blocks and now < group.deadline for group in self._groups.values()
+        )
+
+    async def complete(self, work: Coroutine[Any, Any, None]) -> None:
+        """Wait for work that must precede the end of a lease, for a moment even if cancelled."""
+        task = self._start(work)
+        try:
+            await wait([task])
+        except CancelledError:
+            await wait([task], timeout=RELEASE_TIMEOUT)
+            raise
+        task.result()
 
     @asynccontextmanager
     async def _hold(
@@ -152,7 +179,7 @@ class LeaseHolder:
             if group.is_lost or group.deadline <= clock():
                 raise on_loss(lease)
         finally:
-            await self._finish(self._release(lease, group))
+            await wait([self._release(lease, group)], timeout=RELEASE_TIMEOUT)
 
     # Opening.
 
@@ -167,7 +194,7 @@ class LeaseHolder:
                 await wait([attempt])  # unlike `await attempt`, a cancellation does not reach it
                 opened = attempt.result()
             except CancelledError:
-                await self._finish(self._undo(attempt))
+                await wait([self._start(self._undo(attempt))], timeout=RELEASE_TIMEOUT)
                 raise
             except ConsensualError as error:
                 if not self.can_retry(error):
@@ -187,7 +214,7 @@ class LeaseHolder:
             slow_attempts += is_slow
             if slow_attempts > SLOW_ATTEMPTS or not (is_slow or group.is_lost):
                 return opened
-            await self._finish(self._release(lease, group))
+            await wait([self._release(lease, group)], timeout=RELEASE_TIMEOUT)
 
     async def _try_to_open(self, ttl: float) -> tuple[int, _Group] | None:
         """Send one command. The caller must pass the result to `_release`, unless it is None."""
@@ -198,7 +225,7 @@ class LeaseHolder:
         try:
             request = {'group': name, 'ttl': ttl}
             opened = await self._execute(OPEN_LEASE, request, timeout=COMMAND_TIMEOUT)
-        except OutcomeUnknown:
+        except (OutcomeUnknown, CancelledError):
             self._retire(name, ttl)
             raise
         except UnknownAction as error:
@@ -211,6 +238,8 @@ class LeaseHolder:
             self._opening -= 1
         if opened is None:
             return None
+        if self._loop is not get_running_loop():
+            self._change_loop()
         lease, group_id = opened
         if (group := self._groups.get((name, group_id))) is None:
             group = _Group(group_id, name, ttl, sent_at, sent_at)
@@ -226,7 +255,17 @@ class LeaseHolder:
         """End the lease that an attempt opens, because its caller was cancelled."""
         with suppress(ConsensualError):
             if (opened := await attempt) is not None:
-                await self._release(*opened)
+                await wait([self._release(*opened)])
+
+    def _change_loop(self) -> None:
+        """Give up the groups of an earlier event loop, which was closed while it had some."""
+        self._loop, self._timer = get_running_loop(), None
+        for group in self._groups.values():
+            group.is_lost = True
+            self._retire(group.name, group.ttl)
+        self._groups.clear()
+        self._renewals.clear()
+        self._tasks = {task for task in self._tasks if task.get_loop() is self._loop}
 
     def _retire(self, name: str, ttl: float) -> None:
         if self._names.get(ttl) == name:
@@ -281,7 +320,7 @@ class LeaseHolder:
             unreleased, group.unreleased = group.unreleased, set()
             group.users += len(unreleased)
             for lease in sorted(unreleased):
-                self._start(self._release(lease, group))
+                self._release(lease, group)
         return self._plan()
 
     def _lose(self, group: _Group) -> None:
@@ -294,15 +333,20 @@ class LeaseHolder:
 
     # Ending.
 
-    async def _release(self, lease: int, group: _Group) -> None:
-        """End a lease. If that fails, it is tried again after a renewal, or the lease expires."""
-        try:
+    def _release(self, lease: int, group: _Group) -> Task[None]:
+        """Begin to end a lease. If that fails, it is repeated after a renewal, or it expires.
+
+        Callers wait for the task with `wait`, so it goes on after a timeout or a cancellation.
+        """
+
+        async def send() -> None:
             request = {'group': group.name, 'lease': lease}
             await self._execute(END_LEASE, request, timeout=COMMAND_TIMEOUT)
-        except ConsensualError as error:
-            logger.info('the lease %d was not released, and will end later: %s', lease, error)
-            group.unreleased.add(lease)
-        finally:
+
+        def end(task: Task[None]) -> None:
+            if error := 'cancelled' if task.cancelled() else task.exception():
+                logger.info('the lease %d was not released, and will end later: %s', lease, error)
+                group.unreleased.add(lease)
             group.users -= 1
             if not group.users and not group.is_lost:
                 if group.unreleased:
@@ -311,9 +355,9 @@ class LeaseHolder:
                     del self._groups[group.name, group.id]
                 self._plan()
 
-    async def _finish(self, work: Coroutine[Any, Any, None]) -> None:
-        """Wait for work, but not for long. It goes on afterwards, or after a cancellation."""
-        await wait([self._start(work)], timeout=RELEASE_TIMEOUT)
+        task = self._start(send())
+        task.add_done_callback(end)
+        return task
 
     def _start(self, work: Coroutine[Any, Any, Result]) -> Task[Result]:
         task = get_running_loop().create_task(work)

@@ -14,7 +14,6 @@ from functools import partial
 from math import inf
 from random import Random
 from typing import Any, Literal, ParamSpec, Self, TypeVar, cast, overload
-from uuid import uuid4
 
 import msgspec
 from msgspec import Struct, field
@@ -25,7 +24,7 @@ from consensual._calls.proxy import RemoteObject
 from consensual._host.owning_loop import OwningLoop
 from consensual._host.scheduling import OpenCalls
 from consensual._locks.api import Locks
-from consensual._locks.client import ClientLease
+from consensual._locks.client import ClientLocks
 from consensual._net.limits import TIMEOUT_LIMIT, check_token
 from consensual.http.client.connection import ClientConnection
 from consensual.http.client.leader_tracker import LeaderTracker
@@ -64,7 +63,7 @@ from consensual.raft.errors import (
     SessionLost,
     TooManyWaiting,
 )
-from consensual.raft.lease_holder import LeaseHolder, is_temporary
+from consensual.raft.lease_holder import is_temporary
 from consensual.raft.validation import check_timeout, hide_credentials
 from consensual.raft.waiting import CONDITIONAL, Conditions, QueryResults, digest
 
@@ -256,8 +255,7 @@ class Client(Locks):
         self._headers = {} if token is None else {'Authorization': f'Bearer {token}'}
         self._ssl = ssl
         self._timeout = check_timeout(timeout)
-        self._open_lease = partial(ClientLease, self, self._timeout)
-        self._lease_holder = LeaseHolder(self.execute, lambda: uuid4().hex)
+        self._lock_service = ClientLocks(self, self._timeout)
         self._random = Random() if random is None else random  # noqa: S311 - no secret
         self._leader_tracker = LeaderTracker(
             self._seeds, self._connect, self._handle_connection_change, self._random

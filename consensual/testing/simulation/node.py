@@ -18,6 +18,7 @@ from yarl import URL
 from consensual._calls.calls import watch_method
 from consensual._locks.api import Locks
 from consensual._locks.leases import NodeLease
+from consensual._locks.service import NodeLocks
 from consensual.raft import Node, NodeStatus
 from consensual.raft import parameters as codec
 from consensual.raft.sansio import Recorder, Settings, State
@@ -99,7 +100,7 @@ class SimulatedCluster(Locks):
             lease.owner = UUID(int=random.getrandbits(128))  # the same in each run
             return lease
 
-        self._open_lease, self._lease_holder = open_lease, node.lease_holder
+        self._lock_service = NodeLocks(node, world.timeout, open_lease)
 
     def __repr__(self) -> str:
         return f'SimulatedCluster({self.node!r})'
@@ -109,9 +110,11 @@ class SimulatedCluster(Locks):
         watch_query = partial(self.node.watch_query, timeout=self._world.timeout)
         return watch_method(watch_query, query, args, kwargs)
 
-    def lock(self, name: str, *, ttl: float = 10.0) -> AbstractAsyncContextManager[int]:
+    def lock(
+        self, name: str, *, ttl: float = 10.0, timeout: float | None = None
+    ) -> AbstractAsyncContextManager[int]:
         """See `Cluster.lock`. If two holders overlap and the test fails, its error names them."""
-        return self._observed(name, super().lock(name, ttl=ttl))
+        return self._observed(name, super().lock(name, ttl=ttl, timeout=timeout))
 
     @asynccontextmanager
     async def _observed(

@@ -70,9 +70,10 @@ class SimulatedObject(MethodMachine):
     def __init__(self, instance: object, node: 'SimulatedNode', world: 'Environment') -> None:
         super().__init__(instance)
         self.instance = instance
-        self.locks = Lock()
+        self.locks = Lock(prefix=PREFIX)
         for action, function in self.locks.processors.items():
             self.processors[PREFIX + action] = function
+        self.queries |= {PREFIX + name: query for name, query in self.locks.queries.items()}
         self._node = node
         self._timeout = world.timeout
         if world.initial_state is None:
@@ -90,10 +91,10 @@ class SimulatedObject(MethodMachine):
 
     def view(self) -> Any:
         """Return the state for a snapshot: the object's, and that of the locks if they are used."""
-        state = super().view()
-        if not self.locks.time:  # the time of the latest lock command; 0 before the first one
+        state, locks = super().view(), self.locks.snapshot()
+        if not any(locks.values()):  # not only their time: it is 0 at the start of a simulation
             return state
-        return Divided({'object': state, PREFIX: self.locks.snapshot()})
+        return Divided({'object': state, PREFIX: locks})
 
     def restore_in_steps(self, value: Any) -> Generator[None, None, None]:
         """Replace the state by that of a snapshot."""

@@ -14,15 +14,23 @@ import pytest
 from yarl import URL
 
 from consensual import Cluster
-from consensual._locks.client import KeyValueLease
+from consensual._locks.client import POLL_INTERVAL, KeyValueLease
 from consensual.http import BlockingClient, Client
 from consensual.http.client.client import ClientClosed
 from consensual.machines import KeyValueStore, Lock
 from consensual.objects.machine import ObjectMachine
-from consensual.raft.errors import InvalidParameters, LockLost, OutcomeUnknown, UnknownAction
+from consensual.raft.built_in import RENEW_LEASES
+from consensual.raft.errors import (
+    InvalidParameters,
+    LeaseLost,
+    LockLost,
+    OutcomeUnknown,
+    UnknownAction,
+)
 from consensual.testing.free_ports import free_url
 from tests.support.waiting import until
 from tests.unit.http.client_clusters import ServedCluster
+from tests.unit.objects.clusters import use_protocol
 from tests.unit.objects.stock import Stock
 
 pytestmark = pytest.mark.asyncio
@@ -37,10 +45,26 @@ MACHINES: list[Callable[[], Any]] = [KeyValueStore, Lock, cluster_machine]
 with_each_machine = pytest.mark.parametrize('make_machine', MACHINES)
 
 
-class PollingClient(Client):
-    """Counts the queries by which it waits for a lock."""
+@pytest.fixture(params=[2, 3])
+def protocol(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> int:
+    """Let all nodes have this protocol version."""
+    number: int = request.param
+    use_protocol(monkeypatch, number)
+    return number
 
-    polls = 0
+
+with_each_protocol = pytest.mark.usefixtures('protocol')
+only_before_leases = pytest.mark.parametrize('protocol', [2], indirect=True)
+
+
+class PollingClient(Client):
+    """Counts the queries and the watches by which it waits for a lock."""
+
+    polls = watches = 0
+
+    def watch_query(self, name: str, parameters: Any = None, **options: Any) -> Any:
+        self.watches += 1
+        return super().watch_query(name, parameters, **options)
 
     async def query(self, name: str, parameters: Any = None, **options: Any) -> Any:
         self.polls += name.endswith('lease') or 'compare' in (parameters or ())
@@ -63,11 +87,17 @@ async def connected(machine: Any) -> AsyncIterator[tuple[ServedCluster, PollingC
         yield cluster, client
 
 
+def is_watching(client: PollingClient) -> bool:
+    """Return whether a client has begun to watch a lock. Then it has its place in the queue."""
+    return client.watches > 0
+
+
 async def get_token(token: int) -> int:
     """Do nothing, as a job."""
     return token
 
 
+@with_each_protocol
 @with_each_machine
 async def test_one_client_holds_a_lock_and_tokens_grow(make_machine: Callable[[], Any]) -> None:
     tokens: list[int] = []
@@ -89,6 +119,8 @@ async def test_one_client_holds_a_lock_and_tokens_grow(make_machine: Callable[[]
     assert tokens == sorted(set(tokens))
 
 
+@only_before_leases
+@with_each_protocol
 @with_each_machine
 async def test_waiting_client_writes_nothing_and_notices_the_release(
     make_machine: Callable[[], Any],
@@ -105,8 +137,78 @@ async def test_waiting_client_writes_nothing_and_notices_the_release(
 
 
 @with_each_machine
-async def test_clients_get_a_lock_in_the_order_in_which_they_asked(
+async def test_waiting_client_does_not_poll(make_machine: Callable[[], Any]) -> None:
+    async with connected(make_machine()) as (cluster, client):
+        async with client.lock('x', ttl=60):
+            waiting = asyncio.create_task(client.run_exclusively('x', get_token, ttl=60))
+            await until(lambda: cluster.leader.node.client_sessions.watch_count)
+            polls = client.polls
+            await asyncio.wait([waiting], timeout=4 * POLL_INTERVAL)
+            assert (client.polls, waiting.done()) == (polls, False)
+        await waiting
+
+
+@with_each_protocol
+@with_each_machine
+async def test_client_that_times_out_leaves_no_place_in_the_queue(
     make_machine: Callable[[], Any],
+) -> None:
+    async with connected(make_machine()) as (_, client):
+        async with client.lock('x', ttl=60):
+            for timeout in 0, 0.1:
+                with pytest.raises(TimeoutError, match='not acquired within'):
+                    await client.lock('x', timeout=timeout).__aenter__()
+        async with client.lock('x', timeout=0):
+            pass
+
+
+@with_each_machine
+async def test_next_client_knows_when_a_periodic_job_ran(make_machine: Callable[[], Any]) -> None:
+    runs: list[int] = []
+
+    async def job(token: int) -> None:
+        runs.append(token)
+
+    async with connected(make_machine()) as (_, client):
+        for every, count in (3600, 1), (3600, 1), (0.01, 2):
+            running = asyncio.create_task(client.run_exclusively('x', job, every=every))
+            await until(lambda count=count: len(runs) >= count)
+            await asyncio.wait([running], timeout=0.5)
+            running.cancel()
+            await asyncio.wait([running])
+            assert len(runs) == count or every < 1
+
+
+@with_each_machine
+async def test_clients_hold_leases_also_in_their_blocking_form(
+    make_machine: Callable[[], Any],
+) -> None:
+    def work(cluster: ServedCluster) -> None:
+        with BlockingClient(cluster.seeds) as client:
+            with client.lease() as lease, client.lock('x'):
+                assert cluster.leader.node.schedule.has_lease(lease)
+                with pytest.raises(TimeoutError), client.lock('x', timeout=0):
+                    pytest.fail('the body ran')
+            leases.append(lease)
+
+    leases: list[int] = []
+    async with connected(make_machine()) as (cluster, client), client.lease() as kept:
+        await asyncio.to_thread(work, cluster)
+        await until(lambda: not cluster.leader.node.schedule.has_lease(leases[0]))
+        assert cluster.leader.node.schedule.has_lease(kept)
+
+
+async def test_client_gets_lease_lost_from_a_command_that_checks_its_lease() -> None:
+    async with connected(Lock()) as (_, client):
+        async with client.lease() as lease:
+            pass
+        with pytest.raises(LeaseLost, match=f'lease {lease} has ended'):
+            await client.execute('request', {'name': 'x', 'lease': lease})
+
+
+@with_each_machine
+async def test_clients_get_a_lock_in_the_order_in_which_they_asked(
+    make_machine: Callable[[], Any], protocol: int
 ) -> None:
     """The last holder comes last, although it asks again at once."""
     order: list[str] = []
@@ -124,13 +226,14 @@ async def test_clients_get_a_lock_in_the_order_in_which_they_asked(
         await until(lambda: order)
         for client, name in (b, 'second'), (a, 'third'):
             working.append(asyncio.create_task(work(client, name)))
-            await client.until_polled(1)
+            await (client.until_polled(1) if protocol == 2 else until(partial(is_watching, client)))
         all_have_asked.set()
         await asyncio.gather(*working)
     assert order == ['first', 'second', 'third', 'first again']
 
 
 @pytest.mark.more
+@with_each_protocol
 @with_each_machine
 async def test_lock_of_a_client_that_dies_is_free_after_its_ttl(
     make_machine: Callable[[], Any],
@@ -150,7 +253,8 @@ async def test_lock_of_a_client_that_dies_is_free_after_its_ttl(
         waiting = asyncio.create_task(client.run_exclusively('x', get_token))
         await asyncio.sleep(ttl * 1.2)
         assert not waiting.done()  # the lock was renewed
-        assert {call.args[1].get('ttl') for call in sent.await_args_list} - {None} == {ttl}
+        requests = [call.args[1] for call in sent.await_args_list if call.args[0] != RENEW_LEASES]
+        assert {request.get('ttl') for request in requests} - {None} == {ttl}
         await dying.__aexit__()
         await waiting
         with pytest.raises(LockLost):
@@ -159,6 +263,8 @@ async def test_lock_of_a_client_that_dies_is_free_after_its_ttl(
             await dying.run_exclusively('x', get_token)
 
 
+@only_before_leases
+@with_each_protocol
 @pytest.mark.parametrize('make_machine', [Lock, cluster_machine])
 async def test_client_waits_for_a_lock_on_nodes_of_an_earlier_version(
     make_machine: Callable[[], Any],
@@ -178,6 +284,7 @@ async def test_client_waits_for_a_lock_on_nodes_of_an_earlier_version(
         await asyncio.wait_for(waiting, 30)
 
 
+@with_each_protocol
 @with_each_machine
 async def test_client_that_repeats_an_attempt_gets_the_lock_at_once(
     make_machine: Callable[[], Any],

@@ -12,7 +12,7 @@ import pytest
 
 from consensual._locks import api
 from consensual.raft.errors import InvalidParameters, NodeStopped
-from tests.unit.objects.clusters import LIMIT, blocking_node, start_thread
+from tests.unit.objects.clusters import LIMIT, blocking_node, start_thread, use_protocol
 
 
 @pytest.fixture(autouse=True)
@@ -54,9 +54,11 @@ def test_job_that_raises_is_logged_and_runs_again(caplog: pytest.LogCaptureFixtu
 
 @pytest.mark.parametrize('is_lost', [False, True])
 def test_periodic_job_keeps_its_lock_and_stops_between_two_runs_when_it_is_lost(
-    is_lost: bool,
+    is_lost: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise it would run again with an old token, at the same time as in another process."""
+    if is_lost:  # only a lock without a lease can be released by another caller
+        use_protocol(monkeypatch, 2)
     tokens: SimpleQueue[int] = SimpleQueue()
     options = {'every': 10 * LIMIT, 'ttl': 1.0} if is_lost else {'every': 0.05, 'ttl': LIMIT}
     with blocking_node() as cluster:
@@ -68,6 +70,24 @@ def test_periodic_job_keeps_its_lock_and_stops_between_two_runs_when_it_is_lost(
         assert second > first if is_lost else second == first
     with pytest.raises(NodeStopped):
         running.result(LIMIT)
+
+
+def test_next_thread_waits_until_a_periodic_job_is_due() -> None:
+    class Done(BaseException):
+        """Ends the call."""
+
+    starts: list[float] = []
+
+    def job(_: int) -> None:
+        starts.append(time.monotonic())
+        raise Done
+
+    with blocking_node() as cluster:
+        recorded_at = time.monotonic()
+        cluster.run(cluster.node.execute('@locks.job', {'name': 'job', 'every': 0.5, 'elapsed': 0}))
+        with pytest.raises(Done):
+            cluster.run_exclusively('job', job, every=0.5)
+    assert starts[0] >= recorded_at + 0.5
 
 
 @pytest.mark.skipif(not hasattr(signal, 'setitimer'), reason='this system has no such timers')

@@ -36,8 +36,9 @@ def test_lock_is_a_state_machine() -> None:
     assert isinstance(lock, StateMachine)
     assert callable(lock.snapshot)
     assert callable(lock.restore)
-    assert set(lock.processors) == {'acquire', 'join_queue', 'leave_queue', 'renew', 'release'}
-    assert set(lock.queries) == {'holder', 'lease'}
+    earlier = {'acquire', 'join_queue', 'leave_queue', 'renew', 'release'}
+    assert set(lock.processors) == earlier | {'request', 'lease_ended', 'wake', 'job'}
+    assert set(lock.queries) == {'holder', 'lease', 'grant', 'held'}
 
 
 def test_acquire_fails_while_another_owner_has_the_lock(locks: DrivenMachine) -> None:

@@ -13,13 +13,23 @@ from pathlib import Path
 from threading import Thread
 from typing import Any, Optional
 
+from msgspec.structs import replace
+
 from consensual import BlockingCluster, Cluster
+from consensual.raft.handlers import describe
 from tests.unit.objects.stock import Stock
 
 PEERS = ['memory://a', 'memory://b', 'memory://c']
 
 LIMIT = 60.0
 """Seconds to wait for a thread or a process. This only guards against a hang."""
+
+
+def use_protocol(monkeypatch: Any, number: int) -> None:
+    """Let the nodes that are created from now on have no later protocol version than this one."""
+    monkeypatch.setattr(
+        'consensual.raft.node.describe', lambda *args: replace(describe(*args), release=number)
+    )
 
 
 def one_node(state: Any = None, data: Optional[Path] = None) -> Cluster[Any]:

@@ -15,7 +15,7 @@ from consensual.raft import communication
 from consensual.raft.errors import InvalidParameters, NodeStopped, NotMember
 from tests.support.cluster import Network
 from tests.support.marks import in_virtual_time
-from tests.unit.objects.clusters import one_node, three_nodes
+from tests.unit.objects.clusters import one_node, three_nodes, use_protocol
 
 pytestmark = in_virtual_time
 
@@ -173,6 +173,92 @@ async def test_periodic_job_keeps_the_lock_between_its_runs() -> None:
     assert len(set(tokens)) == 1
     gaps = [after - before for before, after in pairwise(times)]
     assert gaps == pytest.approx([10, 10, 25, 10], abs=0.01)
+
+
+@pytest.mark.parametrize('is_clean', [True, False])
+async def test_next_holder_runs_a_periodic_job_when_it_is_due_and_not_before(
+    network: Network, *, is_clean: bool
+) -> None:
+    clock = asyncio.get_running_loop().time
+    starts: list[tuple[float, Cluster[Any]]] = []
+
+    async def job(cluster: Cluster[Any], _: int) -> None:
+        starts.append((clock(), cluster))
+        await asyncio.sleep(2)
+
+    async with three_nodes() as (a, b, _):
+        calls = start([a, b], job, every=40, ttl=3)
+        await asyncio.sleep(10)
+        await end([calls.pop(0)]) if is_clean else network.cut_off('a')
+        await asyncio.sleep(40)
+        await end(calls)
+    assert [cluster for _, cluster in starts] == [a, b]
+    assert 40 <= starts[1][0] - starts[0][0] < 40.5
+
+
+@pytest.mark.parametrize('ending', ['raises', 'is cancelled'])
+async def test_run_that_was_not_completed_is_repeated_at_once(ending: str) -> None:
+    runs: list[Cluster[Any]] = []
+
+    async def job(cluster: Cluster[Any], _: int) -> None:
+        runs.append(cluster)
+        if len(runs) == 1:
+            await asyncio.sleep(1 if ending == 'raises' else 100)
+            raise ValueError
+
+    async with three_nodes() as (a, b, _):
+        first, second = start([a, b], job, every=3600)
+        await asyncio.sleep(1.5)
+        await end([first])
+        await asyncio.sleep(0.5)
+        assert runs == [a, b]
+        await end([second])
+
+
+async def test_run_counts_although_the_call_is_cancelled_as_it_ends() -> None:
+    runs: list[Cluster[Any]] = []
+
+    async def job(cluster: Cluster[Any], _: int) -> None:
+        runs.append(cluster)
+        asyncio.get_running_loop().call_soon(calls[0].cancel)
+
+    async with three_nodes() as (a, b, _):
+        calls = start([a, b], job, every=3600)
+        await asyncio.sleep(5)
+        assert runs == [a]
+        await end(calls[1:])
+
+
+async def test_shorter_period_counts_from_the_last_run_of_an_earlier_deployment() -> None:
+    clock = asyncio.get_running_loop().time
+    starts: list[float] = []
+
+    async def job(*_: Any) -> None:
+        starts.append(clock())
+
+    async with one_node() as cluster:
+        for every in 3600, 30:
+            calls = start([cluster], job, every=every)
+            await asyncio.sleep(20)
+            await end(calls)
+    assert [after - before for before, after in pairwise(starts)] == pytest.approx([30], abs=0.1)
+
+
+async def test_periodic_job_has_no_schedule_before_protocol_version_3(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    use_protocol(monkeypatch, 2)
+    runs: list[int] = []
+
+    async def job(_: Cluster[Any], token: int) -> None:
+        runs.append(token)
+
+    async with one_node() as cluster:
+        for _ in range(2):
+            calls = start([cluster], job, every=3600)
+            await asyncio.sleep(5)
+            await end(calls)
+    assert len(runs) == 2
 
 
 class Odd(Exception):

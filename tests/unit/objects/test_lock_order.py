@@ -11,6 +11,7 @@ import pytest
 from consensual._locks.leases import PREFIX, NodeLease, hold
 from consensual.machines import Lock
 from consensual.objects import Cluster
+from consensual.raft.built_in import END_LEASE, OPEN_LEASE
 from tests.support.marks import in_virtual_time
 from tests.unit.machines.driven import DrivenMachine
 from tests.unit.objects.clusters import three_nodes
@@ -40,19 +41,21 @@ async def test_nodes_that_ask_again_at_once_take_turns() -> None:
 
 
 @pytest.mark.more
-async def test_turn_costs_the_same_number_of_entries_however_many_wait() -> None:
-    """One to join the queue, one to acquire the lock, and one to release it."""
+async def test_turn_costs_the_same_number_of_entries_however_many_wait(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """One to open a lease, one to request the lock, and one that passes it on."""
 
     async def work(cluster: Cluster[Any]) -> None:
         async with cluster.lock('x'):
             await asyncio.sleep(0.1)
 
     async with three_nodes() as clusters:
-        commands = record_commands(*clusters)
+        commands = record_commands(monkeypatch)
         for count in (3, 30):
             commands.clear()
             await asyncio.gather(*(work(clusters[number % 3]) for number in range(count)))
-            assert Counter(commands) == {'join_queue': 2 * count - 1, 'release': count}
+            assert Counter(commands) == dict.fromkeys([OPEN_LEASE, 'request', END_LEASE], count)
 
 
 @pytest.mark.parametrize('turns', [1, 5, 10, 1000])

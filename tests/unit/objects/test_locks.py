@@ -1,7 +1,6 @@
-"""`Cluster.lock`: one holder at a time, on all nodes."""
+"""`Cluster.lock`: one holder at a time, on all nodes; with leases, and before they exist."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from types import SimpleNamespace
@@ -13,11 +12,24 @@ from consensual._locks.api import ACQUIRE
 from consensual._locks.leases import PREFIX, NodeLease, hold
 from consensual.machines import Lock
 from consensual.objects import Cluster
+from consensual.raft.built_in import END_LEASE, OPEN_LEASE, RENEW_LEASES
 from consensual.raft.errors import InvalidParameters, LockLost, NodeStopped, NotMember
+from consensual.raft.handlers import admit
 from tests.support.marks import in_virtual_time
-from tests.unit.objects.clusters import one_node, three_nodes
+from tests.unit.objects.clusters import one_node, three_nodes, use_protocol
 
 pytestmark = in_virtual_time
+
+
+@pytest.fixture(autouse=True, params=[2, 3])
+def protocol(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> int:
+    """Let all nodes have this protocol version."""
+    number: int = request.param
+    use_protocol(monkeypatch, number)
+    return number
+
+
+only_before_leases = pytest.mark.parametrize('protocol', [2], indirect=True)
 
 
 async def seconds_to_acquire(cluster: Cluster[object], *, ttl: float = 10.0) -> float:
@@ -28,18 +40,15 @@ async def seconds_to_acquire(cluster: Cluster[object], *, ttl: float = 10.0) -> 
         return clock() - started_at
 
 
-def record_commands(*clusters: Cluster[object]) -> list[str]:
-    """Return a list, to which the commands that are sent on these nodes will be added."""
+def record_commands(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    """Return a list, to which the commands that callers send on any node will be added."""
     actions: list[str] = []
 
-    def record(
-        execute: Callable[..., Awaitable[Any]], action: str, *args: Any, **options: Any
-    ) -> Any:
+    def record(action: str, *args: Any) -> str:
         actions.append(action.removeprefix(PREFIX))
-        return execute(action, *args, **options)
+        return admit(action, *args)
 
-    for cluster in clusters:
-        cluster.node.execute = partial(record, cluster.node.execute)  # type: ignore[method-assign]
+    monkeypatch.setattr('consensual.raft.node.admit', record)
     return actions
 
 
@@ -82,9 +91,12 @@ async def test_tokens_do_not_go_back_after_solo_on_a_node_that_was_behind() -> N
 
 
 @pytest.mark.more
-async def test_lock_is_renewed_and_waiting_writes_nothing_to_the_log() -> None:
-    async with three_nodes() as (a, b, c):
-        commands = record_commands(a, b, c)
+@only_before_leases
+async def test_lock_is_renewed_and_waiting_writes_nothing_to_the_log(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async with three_nodes() as (a, b, _):
+        commands = record_commands(monkeypatch)
         async with a.lock('x', ttl=15):
             waiting = asyncio.create_task(seconds_to_acquire(b))
             await asyncio.sleep(4)
@@ -123,6 +135,7 @@ async def test_body_is_cancelled_before_another_caller_can_get_the_lock() -> Non
         assert clock() - started_at == pytest.approx(9, abs=1.1)  # at most 1 s to release it
 
 
+@only_before_leases
 async def test_body_does_not_begin_if_the_lock_has_expired_already() -> None:
     """The reply to the command comes so late that another caller may hold the lock by now."""
     has_begun = False
@@ -143,9 +156,11 @@ async def test_body_does_not_begin_if_the_lock_has_expired_already() -> None:
         assert not has_begun
 
 
-async def test_lock_outlives_a_short_failure_of_the_cluster() -> None:
+async def test_lock_outlives_a_short_failure_of_the_cluster(
+    protocol: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async with three_nodes() as (a, b, c):
-        commands = record_commands(a)
+        commands = record_commands(monkeypatch)
         async with a.lock('x', ttl=9):
             await asyncio.gather(b.node.stop(), c.node.stop())
             await asyncio.sleep(7)
@@ -153,7 +168,7 @@ async def test_lock_outlives_a_short_failure_of_the_cluster() -> None:
             await asyncio.sleep(10)
             commands.clear()
             await asyncio.sleep(15)
-            assert {*commands} == {'renew'}
+            assert {*commands} == {'renew' if protocol == 2 else RENEW_LEASES}
             assert len(commands) <= 5  # one every 3 s
 
 
@@ -205,14 +220,16 @@ async def test_lock_is_not_lost_if_its_time_runs_out_during_the_release() -> Non
         await asyncio.sleep(4.5)
 
 
-async def test_released_lock_is_not_renewed() -> None:
+async def test_released_lock_is_not_renewed(protocol: int, monkeypatch: pytest.MonkeyPatch) -> None:
     async with one_node() as a:
-        commands = record_commands(a)
+        commands = record_commands(monkeypatch)
         await seconds_to_acquire(a)
         await asyncio.sleep(20)
-        assert commands == ['join_queue', 'release']
+        with_lease = [OPEN_LEASE, 'request', END_LEASE]
+        assert commands == (['join_queue', 'release'] if protocol == 2 else with_lease)
 
 
+@only_before_leases
 async def test_lock_that_expired_in_the_cluster_is_lost() -> None:
     """The clock of the cluster can be ahead of that of the node."""
     async with three_nodes() as (a, b, _):
@@ -336,12 +353,46 @@ async def test_waiting_caller_fails_at_once_if_its_node_stops() -> None:
                 await waiting
 
 
+@pytest.mark.parametrize('timeout', [0, 0.5, 20])
+async def test_caller_gives_up_at_its_timeout_and_leaves_no_place_in_the_queue(
+    timeout: float,
+) -> None:
+    clock = asyncio.get_running_loop().time
+    async with three_nodes() as (a, b, c):
+        async with a.lock('x'):
+            started_at = clock()
+            with pytest.raises(TimeoutError, match=f"'x' was not acquired within {timeout} s"):
+                async with b.lock('x', timeout=timeout):
+                    pytest.fail('the body ran')
+            assert clock() - started_at == pytest.approx(timeout, abs=0.05)
+            [held] = (await a.node.query('@locks.held'))['locks']
+            assert (held['name'], held['waiting']) == ('x', 0)
+        assert await seconds_to_acquire(c) < 0.2
+
+
+@pytest.mark.parametrize('timeout', [0, 1e-9, 1])
+async def test_timeout_limits_neither_the_first_attempt_nor_the_body(timeout: float) -> None:
+    async with three_nodes() as (_, b, _), b.lock('x', timeout=timeout):
+        await asyncio.sleep(20)
+
+
+async def test_timeout_also_ends_a_wait_for_a_leader() -> None:
+    async with three_nodes() as (a, b, c):
+        await asyncio.gather(b.stop(), c.stop())
+        waiting = asyncio.create_task(a.lock('x', timeout=0).__aenter__())
+        await asyncio.wait([waiting], timeout=6.1)
+        assert isinstance(waiting.exception(), TimeoutError)
+
+
 async def test_invalid_arguments_and_stopped_nodes_are_refused() -> None:
     async with one_node() as a:
         for name, ttl in (('', 1), ('x' * 1025, 1), ('x', 0), ('x', float('inf')), ('x', -1)):
             with pytest.raises(InvalidParameters):
                 async with a.lock(name, ttl=ttl):
                     pass
+        for timeout in -1, float('nan'), float('inf'):
+            with pytest.raises(InvalidParameters):
+                a.lock('x', timeout=timeout)
     with pytest.raises(NodeStopped):
         async with a.lock('x'):
             pass
@@ -379,6 +430,7 @@ def refusing_node(*, awaits_readmission: bool) -> Any:
     return SimpleNamespace(execute=execute, status=status)
 
 
+@only_before_leases
 async def test_only_a_node_that_will_return_to_its_cluster_waits_for_a_lock() -> None:
     """It has lost data, and its cluster adds it again."""
     for awaits_readmission in (True, False):

@@ -1,0 +1,94 @@
+"""Locks and jobs in the simulator, whose processes can be paused, killed and restarted."""
+
+import asyncio
+from contextlib import suppress
+from random import Random
+from typing import Any
+
+import pytest
+
+from consensual.objects import Cluster
+from consensual.raft.errors import LockLost
+from consensual.testing import Simulation
+from tests.support.marks import seeds
+from tests.unit.objects.stock import Stock
+
+
+def test_paused_caller_does_not_begin_with_a_lock_that_it_has_lost_meanwhile() -> None:
+    tokens: list[int] = []
+
+    async def work(cluster: Cluster[Any], seconds: float) -> None:
+        async with cluster.lock('x', ttl=3) as token:
+            tokens.append(token)
+            await asyncio.sleep(seconds)
+
+    with Simulation(Stock, seed=1) as simulation:
+        nodes = simulation.start_cluster(3)
+        for node, seconds in zip(nodes, (2, 1, 20), strict=True):
+            node.call(work(node.cluster, seconds))
+            simulation.run(0.5)
+        nodes[1].pause(10)
+        simulation.run(40)
+    assert len(tokens) == 3
+    assert tokens == sorted(tokens)
+
+
+@pytest.mark.parametrize('has_snapshot', [False, True])
+def test_daily_job_runs_once_although_it_is_started_with_each_restart(
+    *, has_snapshot: bool
+) -> None:
+    runs: list[int] = []
+
+    async def job(token: int) -> None:
+        runs.append(token)
+
+    with Simulation(Stock, seed=1) as simulation:
+        [node] = simulation.start_cluster(1)
+        for _ in range(3):
+            node.call(node.cluster.run_exclusively('daily', job, every=86400, ttl=2))
+            simulation.run(10)
+            if has_snapshot:
+                node.take_snapshot().result()
+            node.restart()
+    assert len(runs) == 1
+
+
+@pytest.mark.parametrize('seed', seeds(quick=2, total=20))
+def test_bodies_never_overlap_and_nothing_is_left_after_faults_and_timeouts(seed: int) -> None:
+    """No process is paused here, so a holder's deadline passes before that of the cluster."""
+    random, inside, tokens = Random(seed), set[int](), list[int]()
+
+    async def work(cluster: Cluster[Any]) -> None:
+        while simulation.now < 30:
+            with suppress(LockLost, TimeoutError):
+                async with (
+                    asyncio.timeout(random.choice([0.003, 0.3, 10])),
+                    cluster.lock('x', ttl=2, timeout=random.choice([None, 0, 1])) as token,
+                ):
+                    tokens.append(-1 if inside else token)
+                    inside.add(token)
+                    try:
+                        await asyncio.sleep(random.choice([0, 0.1, 3]))
+                    finally:
+                        inside.remove(token)
+            await asyncio.sleep(0.2)
+
+    with Simulation(Stock, seed=seed, snapshot_every=50) as simulation:
+        nodes = simulation.start_cluster(3)
+        calls = {node.name: node.call(work(node.cluster)) for node in nodes}
+        while simulation.now < 30:
+            node = random.choice(nodes)
+            if random.random() < 0.5:
+                node.restart()
+                calls[node.name] = node.call(work(node.cluster))
+            else:
+                simulation.isolate(node.name)
+            simulation.run(random.uniform(0.5, 4))
+            simulation.heal()
+            simulation.run(random.uniform(0, 3))
+        assert [call.result() for call in calls.values()] == [None] * 3
+        simulation.run(10)
+        assert [node.node.schedule.is_empty for node in nodes] == [True] * 3
+        assert nodes[0].node.queries['@locks.held'](None)['locks'] == []
+    assert len(tokens) > 3
+    assert tokens == sorted({*tokens} - {-1})
