@@ -6,6 +6,8 @@ from pathlib import Path
 import pytest
 from mypy import api
 
+from tests.support.pages import ROOT
+
 PROGRAM = """
 from dataclasses import dataclass
 from consensual import Cluster, command
@@ -39,3 +41,11 @@ def test_type_checker_finds_wrong_arguments_and_a_forgotten_await(tmp_path: Path
     assert 'has incompatible type "str"; expected "int"' in errors[0]
     assert 'must be used' in errors[1]
     assert 'expression has type "int", variable has type "str"' in errors[2]
+
+
+@pytest.mark.more
+def test_type_checker_accepts_the_examples_with_foreign_types(tmp_path: Path) -> None:
+    names = 'json_store.py', 'foreign_parts.py', 'foreign_state.py'
+    flags = '--strict', '--follow-imports=silent', f'--cache-dir={tmp_path}'
+    output, _, status = api.run([*flags, *(str(ROOT / 'examples' / name) for name in names)])
+    assert status == 0, output

@@ -1,0 +1,44 @@
+"""A replicated dict of any JSON values, and a lock that protects a read and a write together."""
+
+import asyncio
+from dataclasses import dataclass, field
+from typing import Any
+
+from consensual import Cluster, command, query
+
+PEERS = ['memory://a', 'memory://b', 'memory://c']
+
+
+@dataclass
+class Store:
+    values: dict[str, Any] = field(default_factory=dict[str, Any])
+
+    @command
+    def set(self, key: str, value: Any) -> None:
+        self.values[key] = value
+
+    @command
+    def pop(self, key: str) -> Any:
+        return self.values.pop(key, None)
+
+    @query
+    def get(self, key: str, default: Any = None) -> Any:
+        return self.values.get(key, default)
+
+
+async def count_start(cluster: Cluster[Store]) -> None:
+    await cluster.start()
+    await cluster.ready()
+    async with cluster.lock('starts'):
+        starts = await cluster.state.get('starts', {'count': 0})
+        await cluster.state.set('starts', {'count': starts['count'] + 1})
+
+
+async def main() -> None:
+    nodes = [Cluster(url, peers=PEERS, state=Store(), data=None) for url in PEERS]
+    await asyncio.gather(*map(count_start, nodes))
+    print(await nodes[0].state.pop('starts'))
+    await asyncio.gather(*(node.stop() for node in nodes))
+
+
+asyncio.run(main())
