@@ -71,15 +71,17 @@ class StoredModel:
     """
 
     def __init__(self, cls: Any) -> None:
+        if qualified_name(cls) == 'pydantic.main.BaseModel':
+            raise TypeError('BaseModel has no fields: annotate the model, or a union of models')
         if not cls.__pydantic_complete__:  # it names a class that was defined later
             cls.model_rebuild(raise_errors=False, _types_namespace={})
         if not cls.__pydantic_complete__:
             raise TypeError(f'{cls.__name__} is not fully defined: call its `model_rebuild()`')
-        if getattr(cls, '__pydantic_generic_metadata__', {}).get('origin'):
+        if cls.__pydantic_generic_metadata__['origin']:
             _generic_models.append(cls)
         self._cls = cls
-        self._fields = dict(cls.model_fields) if cls.__base__ is not object else {}
-        self._private = [*getattr(cls, '__private_attributes__', ())]
+        self._fields = dict(cls.model_fields)
+        self._private = [*cls.__private_attributes__]
         self._has_extra = cls.model_config.get('extra') == 'allow'
         flags: Any = TypedDict('Flags', dict.fromkeys(self._fields, bool), total=False)  # type: ignore[misc]
         fields = [*self._declared_fields(), ('model__set', flags | None, None)]

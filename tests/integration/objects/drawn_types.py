@@ -12,18 +12,18 @@ import json
 import sys
 from collections import Counter, OrderedDict, defaultdict, deque
 from contextlib import AsyncExitStack
-from dataclasses import dataclass, field, make_dataclass
+from dataclasses import dataclass, make_dataclass
 from datetime import UTC, date, datetime
 from decimal import Decimal
 from enum import Enum
 from fractions import Fraction
 from ipaddress import IPv4Address, IPv6Address, IPv6Network
 from pathlib import Path
-from typing import Any, Generic, NamedTuple, Optional, TypedDict, TypeVar, Union
+from typing import Annotated, Any, Generic, NamedTuple, Optional, TypedDict, TypeVar, Union
 from uuid import UUID
 
 from msgspec import Struct
-from pydantic import BaseModel, RootModel
+from pydantic import BaseModel, GetPydanticSchema
 
 from consensual import Cluster, Conversion, register_type
 from tests.unit.objects.clusters import PEERS
@@ -76,14 +76,9 @@ class Entry(TypedDict, Generic[T]):
     item: T
 
 
-class Model(BaseModel, Generic[T], arbitrary_types_allowed=True):
-    item: T
+class Model(BaseModel, Generic[T]):
+    item: Annotated[T, GetPydanticSchema(lambda _, find: find(Any))]  # Pydantic refuses some types
     count: int = 0
-
-
-def model(cls: Any, item: Any, **more: Any) -> Any:
-    """Return a model with exactly this item, which its validation could convert."""
-    return cls.model_construct(item=item, **more)
 
 
 def evaluate(expression: str) -> Any:

@@ -77,8 +77,8 @@ WRAPPERS = [  # the annotation, a value with one item, the place of that item, a
     ('Checked[{0}]', 'Checked({1})', '.item', False),
     ('Packed[{0}]', 'Packed({1})', '.item', False),
     ('Entry[{0}]', '{{"item": {1}}}', "['item']", False),
-    ('Model[{0}]', 'model(Model[{0}], {1})', '.item', False),
-    ('Model[{0}]', 'model(Model[{0}], {1}, count=0)', '.item', False),
+    ('Model[{0}]', 'Model[{0}](item={1})', '.item', False),
+    ('Model[{0}]', 'Model[{0}](item={1}, count=0)', '.item', False),
 ]
 SEQUENCES = [  # as above, with a list of items
     ('list[{}]', '{}', '[0]', False),

@@ -159,6 +159,11 @@ def test_secret_is_not_written_to_the_log() -> None:
         Copier(Login, 'it')
 
 
+def test_base_class_of_all_models_is_refused() -> None:
+    with pytest.raises(TypeError, match='annotate the model, or a union of models'):
+        Copier(BaseModel, 'it')
+
+
 def test_sender_fills_in_what_a_caller_of_the_rest_api_leaves_out() -> None:
     first, second = Replica(tuple[Person, Ticket]), Replica(tuple[Person, Ticket])
     entry = first.admit('{"value":[{"name":"a","age":3},{}]}')
