@@ -7,7 +7,7 @@ on the protocol version of the log entry:
 2. Python's default.
 3. The one in `Program.environment`: the default if the cluster has used protocol version 2,
    otherwise that of the node which proposed the first version. The hooks of classes (see
-   `restoring`) use it, too.
+   `codec.records`) use it, too.
 """
 
 import decimal
