@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from consensual import __version__
-from consensual.cli import admin, backup, bench, demo, kv, replay, serve, status, storage
+from consensual.cli import admin, backup, bench, demo, describe, kv, replay, serve, status, storage
 from consensual.cli.text_input import reject_tokens
 
 
@@ -38,6 +38,7 @@ def main(arguments: Sequence[str]) -> int:
     serve.add_to(commands)
     status.add_to(commands)
     admin.add_to(commands)
+    describe.add_to(commands)
     backup.add_to(commands)
     kv.add_to(commands)
     bench.add_to(commands)

@@ -9,6 +9,7 @@ import json
 import sys
 from typing import Any
 
+from msgspec import to_builtins
 from yarl import URL
 
 from consensual._net.limits import ATTACH_LIMIT
@@ -22,6 +23,7 @@ from consensual.cli.cluster_status import (
     wait_for_cluster,
     why_not_healthy,
 )
+from consensual.cli.describe import application_lines, fetch_application
 from consensual.cli.rest_client import (
     DONE,
     FORBIDDEN,
@@ -91,7 +93,11 @@ async def show(client: RestClient, options: argparse.Namespace) -> int:
         try:
             cluster = await fetch_cluster(client, options.timeout)
             leader = cluster['leader']
-            text = json.dumps(cluster) if options.json else table(cluster)
+            application = await fetch_application(client, cluster, options.timeout)
+            if options.json:
+                text = json.dumps({**cluster, 'application': to_builtins(application)})
+            else:
+                text = '\n'.join([table(cluster), *application_lines(application)])
         except RequestError as error:
             if not options.watch:
                 raise

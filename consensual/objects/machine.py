@@ -20,7 +20,9 @@ from consensual._parts import MARK
 from consensual.machines import Lock
 from consensual.objects.active_schema import ActiveSchema, Downgrade, find_active_schema
 from consensual.objects.announcements import Programs
-from consensual.objects.attributes import Attributes, divide
+from consensual.objects.attributes import Attributes, NoState, divide
+from consensual.objects.overview import describe_methods, describe_parts
+from consensual.raft.overview import MethodOverview, Overview
 from consensual.objects.codec.codec import Comparison
 from consensual.objects.decimal_context import (
     context_of,
@@ -106,6 +108,7 @@ class MethodMachine:
             view=self.view,
             environment=describe_context,
             encode_call=self._encode_call,
+            overview=self._overview,
         )
 
     @property
@@ -193,6 +196,14 @@ class MethodMachine:
         """Replace the initial state by that of another node."""
         self._initial = msgspec.json.encode(initial)
         self.reset()
+
+    def _overview(self) -> Overview:
+        parts = [part for part in self.parts if part.type is not NoState]
+        return Overview(describe_parts(parts), self._methods)
+
+    @cached_property
+    def _methods(self) -> list[MethodOverview]:
+        return [*describe_methods(self.parts)]
 
     def _add_command(self, part: ReplicatedPart, method: Method, name: str) -> None:
         handler = self._handler(part, method, name)

@@ -36,6 +36,7 @@ class Method:
     """A method with the decorator `command` or `query`.
 
     function: the original function, without the decorator.
+    parameters: those of the function, without `self`.
     when: the condition of a command, if it has one; see `command`.
     at_lease_end: the method has the decorator `on_lease_end`.
     """
@@ -68,7 +69,8 @@ class Method:
             )
         self.when, self.at_lease_end = when, at_lease_end
         self._signature = inspect.signature(function)
-        names = [*self._signature.parameters][1:]
+        self.parameters = [*self._signature.parameters.values()][1:]
+        names = [each.name for each in self.parameters]
         self._when_names = () if when is None else _names_for(when, names, self.name)
         if at_lease_end and names != ['lease']:
             raise TypeError(f'{self.name} must have one parameter beside self: `lease: Lease`')
@@ -100,9 +102,9 @@ class Method:
     @cached_property
     def arguments(self) -> type[msgspec.Struct]:
         """A record type with the parameters as fields. It also binds the arguments of a call."""
-        hints = self._hints
+        hints = self.hints
         fields: dict[bool, list[Any]] = {False: [], True: []}  # key: whether it is keyword-only
-        for parameter in [*self._signature.parameters.values()][1:]:
+        for parameter in self.parameters:
             if parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD):
                 raise TypeError(
                     f'{self.name} cannot have the parameter {parameter}: name each parameter, or '
@@ -134,16 +136,17 @@ class Method:
     @cached_property
     def result(self) -> Copier[Any]:
         """Encodes and decodes the result."""
-        if 'return' not in self._hints:
+        if 'return' not in self.hints:
             raise TypeError(f'{self.name} has no return annotation: add `-> None`, for example')
-        return Copier(self._hints['return'], f'the result of {self.name}')
+        return Copier(self.hints['return'], f'the result of {self.name}')
 
     @cached_property
     def _packs_all_fields(self) -> bool:
         return self.packer.is_plain and not self.packer.has_hooks
 
     @cached_property
-    def _hints(self) -> dict[str, Any]:
+    def hints(self) -> dict[str, Any]:
+        """The types of the parameters, and that of the result as 'return'."""
         hints = type_hints(self.function, self.name)
         return {name: substitute(hint, self._types) for name, hint in hints.items()}
 
@@ -153,7 +156,7 @@ class Method:
         if not self.is_command or self.at_lease_end:
             return ()
         names = [*self._signature.parameters][1:]
-        return tuple(name for name in names if self._hints.get(name) in (Lease, Lease | None))
+        return tuple(name for name in names if self.hints.get(name) in (Lease, Lease | None))
 
     def locate(self, instance: object) -> Target:
         """Return where the calls of this method of an object go.
@@ -252,10 +255,10 @@ class Method:
             at each call, because a command may replace a part.
         """
         function, result_of = self.function, self.result
-        parameters = [*self._signature.parameters.values()][1:]
+        parameters = self.parameters
         keywords = [each.name for each in parameters if each.kind is each.KEYWORD_ONLY]
         count = len(parameters) - len(keywords)
-        returned = self._hints['return'] or type(None)
+        returned = self.hints['return'] or type(None)
         plain = returned if returned in SCALARS else None  # the result type if it needs no copy
 
         find, leases = attrgetter(path) if path else None, self.leases
@@ -278,11 +281,11 @@ class Method:
 
     def unpack_result(self, result: Any) -> Any:
         """Convert a result from JSON types (see `bind`) to the type of its annotation."""
-        if type(result) is (self._hints['return'] or type(None)):
+        if type(result) is (self.hints['return'] or type(None)):
             return result
         if self.result.has_hooks:  # the command is applied, so they must not reject its result
             return self.result.restore(msgspec.json.encode(result))
-        return msgspec.convert(result, self._hints['return'], str_keys=True)
+        return msgspec.convert(result, self.hints['return'], str_keys=True)
 
 
 def _names_for(when: Any, names: list[str], method: str) -> tuple[str, ...]:

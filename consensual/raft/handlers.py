@@ -32,6 +32,7 @@ from consensual.raft.interfaces import (
     is_being_cancelled,
 )
 from consensual.raft.interfaces import current_handler as current_handler  # noqa: PLC0414 - export
+from consensual.raft.overview import MethodOverview
 from consensual.raft.parameters import SIZE_LIMIT, CheckedText
 from consensual.raft.schema.compatibility import describe_names
 from consensual.raft.waiting import CONDITIONAL, apply_if
@@ -191,6 +192,15 @@ def handler_of(processor: Processor) -> CommandHandler:
     names = _OPTIONS if is_plain or type(processor) is partial else ('decode',)
     options = {name: getattr(processor, name) for name in names if hasattr(processor, name)}
     return CommandHandler(processor, **options)
+
+
+def list_methods(
+    processors: Mapping[str, Processor], queries: Collection[str]
+) -> list[MethodOverview]:
+    """Return the commands and queries of a state machine that has no signatures."""
+    names = [name for name, each in processors.items() if not handler_of(each).at_lease_end]
+    commands = [MethodOverview(name, 'command') for name in sorted(names)]
+    return commands + [MethodOverview(name, 'query') for name in sorted(queries)]
 
 
 def missing_handler(index: int, action: str) -> UnknownAction:

@@ -17,6 +17,7 @@ from consensual.raft.core.effects import Stored, Write
 from consensual.raft.core.epochs import first_number
 from consensual.raft.core.messages import PROTOCOL_VERSION, MessageKind
 from consensual.raft.errors import ConsensualError
+from consensual.raft.overview import Overview
 
 if TYPE_CHECKING:
     from consensual.raft.handlers import HandlerCall
@@ -315,6 +316,7 @@ class MachineHooks(Struct, frozen=True, kw_only=True):
     encode_call: takes the `action` of `Context.call_later` if that is not a str, the arguments and
         the keywords. Returns the command name, and the parameters as JSON text. That text becomes
         replicated state, so its arrays must have the same order in all processes.
+    overview: returns the parts, methods and locks of the state machine, as far as it has any.
     """
 
     shape: str = ''
@@ -322,6 +324,7 @@ class MachineHooks(Struct, frozen=True, kw_only=True):
     view: Callable[[], Any] | None = None
     environment: Callable[[], str] = str
     encode_call: EncodeCall | None = None
+    overview: Callable[[], Overview] = Overview
 
 
 def hooks_of(machine: object) -> MachineHooks | None:

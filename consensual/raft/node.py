@@ -14,6 +14,7 @@ from typing import Any, Literal, Self
 
 from msgspec import Raw
 from msgspec.structs import replace
+from msgspec.structs import replace
 from yarl import URL
 
 from consensual._compat import with_old_names
@@ -37,9 +38,12 @@ from consensual.raft.handlers import (
     collect_processors,
     describe,
     forbid_in_handler,
+    list_methods,
 )
 from consensual.raft.interfaces import Lease, Observer, Processor, Sender, StateMachine, Storage
 from consensual.raft.lease_holder import LeaseHolder, is_temporary
+from consensual.raft.core.replication import cluster_time
+from consensual.raft.overview import Overview
 from consensual.raft.parameters import CheckedText
 from consensual.raft.schedule.state import Schedule
 from consensual.raft.validation import (
@@ -281,6 +285,22 @@ class Node:
         state, loop = self._lifecycle.state, self._lifecycle.loop
         now = loop.time() if loop is not None else 0.0
         return measure_node(state, self._settings.election_timeout, now)
+
+    def overview(self) -> Overview:
+        """Return what the application has on this node: parts, locks, leases, timers and so on."""
+        own, schedule, state = self._applier.machine.hooks.overview(), self.schedule, self._lifecycle.state
+        timer, loop, due = schedule.next_timer, self._lifecycle.loop, None
+        if timer is not None and state is not None and loop is not None:
+            due = max(0.0, timer.time - cluster_time(state) - (loop.time() - state.now))
+        return replace(
+            own,
+            methods=own.methods or list_methods(self._processors, self.queries),
+            leases=schedule.lease_count,
+            timers=schedule.timer_count,
+            next_timer=due,
+            watches=self._client_sessions.watch_count,
+            waiters=len(self._conditions),
+        )
 
     def observe(self, observer: Observer) -> Callable[[], None]:
         """Report counts and durations to an observer. Return a function that unregisters it."""

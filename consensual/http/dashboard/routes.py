@@ -175,6 +175,7 @@ class Dashboard:
         """Return what the page shows, apart from the keys of a key-value store."""
         state = self._view.read()
         state['has_keys'] = self._has_keys()
+        state['application'] = self._node.overview().rows()
         state['needs_token'] = self._access.needs_token
         return _respond(state)
 

@@ -114,6 +114,7 @@ class Rest:
         return [
             web.get('/health', self._wrap_public(self.health)),
             web.get('/status', self._wrap(self.status)),
+            web.get('/status/application', self._wrap(self.application)),
             web.get('/ready', self._wrap(self.ready)),
             web.get('/metrics', self._wrap(self.metrics)),
             web.get('/events', self._wrap(self._streams.serve), allow_head=False),
@@ -200,6 +201,10 @@ class Rest:
     async def status(self, _: web.Request) -> web.StreamResponse:
         """Return the `NodeStatus`."""
         return json_response(self._node.status)
+
+    async def application(self, _: web.Request) -> web.StreamResponse:
+        """Return the `Overview`."""
+        return json_response(self._node.overview())
 
     async def ready(self, _: web.Request) -> web.StreamResponse:
         """Return `"ready"`, or a 503 with the reason; see `why_not_ready`."""

@@ -14,6 +14,8 @@ from selenium.webdriver.common.by import By
 from selenium.webdriver.common.keys import Keys
 from yarl import URL
 
+from consensual import Cluster
+from consensual.collections import Queue
 from consensual.cli.cluster_status import fetch_cluster
 from consensual.cli.status import table
 from tests.integration.processes.cluster import (
@@ -205,3 +207,20 @@ async def test_page_shows_how_much_of_a_snapshot_a_new_node_has_received(
             await until(lambda: text(browser, f'{card} h3 .role') == 'follower')
             await until(lambda: 'receives a snapshot' not in text(browser, '#members'))
             await asyncio.to_thread(browser.get, 'about:blank')
+
+
+async def test_page_shows_the_application_with_names_as_text(browser: Chrome) -> None:
+    (url,) = free_urls(1)
+    cluster = Cluster(url, peers=[url], state=Queue[str](), data=None)
+    async with asyncio.timeout(TIMEOUT), cluster, cluster.lock(SCRIPT, ttl=TIMEOUT):
+        await cluster.state.put('later', delay=1000)
+        await open_page(browser, url)
+        await until(lambda: f'lock {SCRIPT} held' in text(browser, '#application'))
+        shown = await asyncio.to_thread(text, browser, '#application')
+        assert 'object Queue[str], jobs 1, ready 0, delayed 1' in shown
+        assert 'timers 1, the next in' in shown
+        for size in (DESKTOP, PHONE):
+            await asyncio.to_thread(set_screen, browser, *size)
+            assert await asyncio.to_thread(browser.execute_script, FIND_LAYOUT_PROBLEMS) == [], size
+        await asyncio.to_thread(browser.get, 'about:blank')
+    browser.get_log('browser')

@@ -19,6 +19,7 @@ const ring = new Ring(
 );
 let timer = null;
 let eventsShown = '';
+let applicationShown = '';
 
 async function refresh() {
   clearTimeout(timer);
@@ -63,6 +64,7 @@ function draw(state) {
   drawPlots(state.points);
   drawProblems(state.problems);
   drawEvents(state.events);
+  drawApplication(state.application);
   keys.draw(state.has_keys);
 }
 
@@ -78,6 +80,19 @@ function drawProblems(problems) {
   list.replaceChildren(
     ...problems.map((text) => Object.assign(document.createElement('li'), { textContent: text })),
   );
+}
+
+function drawApplication(rows) {
+  if (JSON.stringify(rows) === applicationShown) return; // keeps what the user has selected
+  applicationShown = JSON.stringify(rows);
+  byId('application').hidden = rows.length === 0;
+  const body = byId('application-rows');
+  body.replaceChildren();
+  for (const [name, text] of rows) {
+    const row = body.insertRow();
+    row.append(Object.assign(document.createElement('th'), { scope: 'row', textContent: name }));
+    row.insertCell().textContent = text;
+  }
 }
 
 function drawEvents(events) {

@@ -1,0 +1,73 @@
+"""`describe`: list the commands and queries of a cluster. Also the application for `status`."""
+
+import argparse
+import asyncio
+from typing import Any
+
+from msgspec import convert, to_builtins
+from msgspec.structs import replace
+from yarl import URL
+
+from consensual.cli.cluster_status import Status
+from consensual.cli.rest_client import DONE, RequestError, RestClient, add_options, print_json
+from consensual.cli.terminal import printable
+from consensual.raft.overview import Overview
+
+PATH = '/status/application'
+
+
+def add_to(commands: Any) -> None:
+    """Add the command to a parser."""
+    parser = commands.add_parser(
+        'describe',
+        help='list the commands and queries of the state machine',
+        description='List the commands and queries that `consensual call` can run.',
+    )
+    parser.add_argument('--json', action='store_true', help='print one JSON array in one line')
+    add_options(parser, show)
+
+
+async def show(client: RestClient, options: argparse.Namespace) -> int:
+    """Print each command and query, with its signature if that is known."""
+    methods = convert(await client.ask('GET', PATH, timeout=options.timeout), Overview).methods
+    if options.json:
+        print_json(to_builtins(methods))
+        return DONE
+    for method in methods:
+        print(printable(f'{method.kind} {method.name}{method.signature}'))
+        if method.summary:
+            print(printable(f'    {method.summary}'))
+    return DONE
+
+
+async def fetch_application(client: RestClient, cluster: Status, timeout: float) -> Overview | None:
+    """Return the overview of the most advanced member, with the waiting calls of all members.
+
+    Returns None if no member has one. Earlier releases do not.
+    """
+
+    async def fetch(member: Status) -> Overview | None:
+        try:
+            found = await client.ask_one(URL(member['url']), 'GET', PATH, timeout=timeout)
+        except RequestError:
+            return None
+        return convert(found, Overview)
+
+    members = [
+        each
+        for each in cluster['members']
+        if 'error' not in each and each['cluster_id'] == cluster['cluster_id']
+    ]
+    members.sort(key=lambda each: -each['applied_index'])
+    found = [each for each in await asyncio.gather(*map(fetch, members)) if each is not None]
+    if not found:
+        return None
+    watches, waiters = sum(each.watches for each in found), sum(each.waiters for each in found)
+    return replace(found[0], methods=[], watches=watches, waiters=waiters)
+
+
+def application_lines(overview: Overview | None) -> list[str]:
+    """Return the lines of `status` for the application; none if it has nothing to show."""
+    rows = [tuple(map(printable, row)) for row in overview.rows()] if overview else []
+    width = min(max((len(name) for name, _ in rows), default=0), 40)
+    return [''] * bool(rows) + [f'{name.ljust(width)}  {text}' for name, text in rows]

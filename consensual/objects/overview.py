@@ -1,0 +1,53 @@
+"""Describes the parts and methods of a replicated object for people; see `raft.overview`."""
+
+import re
+from collections.abc import Collection, Iterable, Iterator
+from inspect import formatannotation
+
+from consensual.objects.codec.inspection import attributes_of
+from consensual.objects.methods import Method
+from consensual.objects.parts import ReplicatedPart
+from consensual.raft.overview import MethodOverview, PartOverview
+
+
+def describe_parts(parts: Iterable[ReplicatedPart]) -> list[PartOverview]:
+    """Return the parts with the present sizes of their containers."""
+    return [PartOverview(part.path, _name_of(part.type), _sizes_of(part.instance)) for part in parts]
+
+
+def _sizes_of(instance: object) -> dict[str, int]:
+    # Only built-in containers: the `__len__` of another class could be slow, or raise.
+    return {
+        name: len(value)
+        for name, value in attributes_of(instance).items()
+        if type(value).__module__ in ('builtins', 'collections')
+        and isinstance(value, Collection)
+        and not isinstance(value, str | bytes)
+        and not name.startswith('__')
+    }
+
+
+def describe_methods(parts: Iterable[ReplicatedPart]) -> Iterator[MethodOverview]:
+    """Yield the commands and queries that callers can send."""
+    for part in parts:
+        for name, method in part.methods.items():
+            if not method.at_lease_end:
+                kind = 'command' if method.is_command else 'query'
+                summary = (method.function.__doc__ or '').strip().partition('\n')[0]
+                kind = kind if method.when is None else 'conditional command'
+                yield MethodOverview(name, kind, _signature_of(method), summary)
+
+
+def _signature_of(method: Method) -> str:
+    parameters = [
+        f'{each.name}: {_name_of(method.hints[each.name])}'
+        + ('' if each.default is each.empty else f' = {each.default!r:.100}')
+        for each in method.parameters
+    ]
+    return f'({", ".join(parameters)}) -> {_name_of(method.hints["return"])}'
+
+
+def _name_of(annotation: object) -> str:
+    """Return an annotation without the names of modules."""
+    text = re.sub(r'(?:[\w<>]+\.)+(?=\w)', '', formatannotation(annotation))
+    return text.replace('NoneType', 'None')

@@ -1,0 +1,84 @@
+"""`Overview`: what an application has in its cluster, for `status`, `describe` and the dashboard."""
+
+from msgspec import Struct, field
+
+LOCKS_SHOWN = 50
+"""Maximum number of locks in an overview."""
+
+
+class PartOverview(Struct, frozen=True):
+    """A part of a replicated object.
+
+    path: the attributes that lead to it; '' for the object itself.
+    sizes: the number of items in each attribute that is a container.
+    """
+
+    path: str
+    type: str
+    sizes: dict[str, int]
+
+
+class MethodOverview(Struct, frozen=True):
+    """A command or query that callers can send.
+
+    kind: 'command', 'conditional command' or 'query'.
+    signature: its parameters and result, as in Python; '' if they are not known.
+    summary: the first line of its docstring.
+    """
+
+    name: str
+    kind: str
+    signature: str = ''
+    summary: str = ''
+
+
+class LockOverview(Struct, frozen=True):
+    """A lock that is held, and the number of callers that wait for it."""
+
+    name: str
+    token: int
+    waiting: int
+
+
+class Overview(Struct, frozen=True):
+    """The application as one node has it, which may be out of date.
+
+    locks, has_more_locks: at most `LOCKS_SHOWN`, and whether there are others.
+    next_timer: seconds until the next timer is due; None if there is none.
+    watches: the calls on this node that wait for a change, also those of its clients. All callers
+        in one process that wait for the same condition count as one.
+    waiters: the callers in the process of this node that wait for a condition.
+    """
+
+    parts: list[PartOverview] = field(default_factory=list)
+    methods: list[MethodOverview] = field(default_factory=list)
+    locks: list[LockOverview] = field(default_factory=list)
+    has_more_locks: bool = False
+    leases: int = 0
+    timers: int = 0
+    next_timer: float | None = None
+    watches: int = 0
+    waiters: int = 0
+
+    def rows(self) -> list[tuple[str, str]]:
+        """Return what there is, apart from the methods: a name and a description for each line."""
+        rows = [
+            (
+                f'part {part.path}' if part.path else 'object',
+                ', '.join([part.type, *(f'{name} {size}' for name, size in part.sizes.items())]),
+            )
+            for part in self.parts
+        ]
+        rows += [
+            (f'lock {lock.name}', f'held with the token {lock.token}, {lock.waiting} waiting')
+            for lock in self.locks
+        ]
+        due = '' if self.next_timer is None else f', the next in {self.next_timer:.0f} s'
+        optional = [
+            ('locks', 'more are held' * self.has_more_locks),
+            ('leases', f'{self.leases or ""}'),
+            ('timers', f'{self.timers or ""}{due}'),
+            ('waiters', f'{self.waiters or ""}'),
+            ('watches', f'{self.watches or ""}'),
+        ]
+        return rows + [row for row in optional if row[1]]

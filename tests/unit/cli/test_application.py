@@ -1,0 +1,57 @@
+"""`status` and `describe` show the application."""
+
+import asyncio
+import json
+import re
+
+import pytest
+
+from consensual import Cluster
+from consensual.testing.free_ports import free_url
+from tests.support.waiting import until
+from tests.unit.cli.served_cluster import Output, cluster_served, consensual
+from tests.unit.collections.test_parts import Mail, Shared, take_one
+
+pytestmark = pytest.mark.asyncio
+
+
+async def test_status_shows_parts_locks_leases_timers_and_waiters(capsys: Output) -> None:
+    url = free_url()
+    cluster = Cluster(url, peers=[url], state=Shared(), data=None)
+    async with cluster, cluster.lock('a\x1b[2J', ttl=600):
+        await cluster.state.mails.put(Mail('ann'), delay=1000)
+        workers = [asyncio.create_task(take_one(cluster.state.mails, ttl=600)) for _ in range(2)]
+        await until(lambda: cluster.node.overview().waiters == 2)
+        assert await consensual('status', '--node', url) == 0
+        lines = [re.sub(' +', ' ', line) for line in capsys.readouterr().out.splitlines()]
+        assert await consensual('status', '--json', '--node', url) == 0
+        assert json.loads(capsys.readouterr().out)['application']['leases'] == 3
+        for worker in workers:
+            worker.cancel()
+        await asyncio.wait(workers)
+    assert 'part mails Queue[Mail], jobs 1, ready 0, delayed 1, taken 0, failed 0' in lines
+    assert re.fullmatch(
+        r'lock a\\x1b\[2J held with the token \d+, 0 waiting; leases 3; '
+        r'timers 1, the next in \d+ s; waiters 2; watches 1',
+        '; '.join(lines[-5:]),
+    )
+
+
+async def test_describe_lists_the_methods_of_an_object_with_signatures(capsys: Output) -> None:
+    url = free_url()
+    async with Cluster(url, peers=[url], state=Shared(), data=None):
+        assert await consensual('describe', '--node', url) == 0
+    text = capsys.readouterr().out
+    assert (
+        'conditional command mails.put(item: Mail, priority: int = 0, delay: float = 0.0) -> int\n'
+        '    Add a job, and return its id.'
+    ) in text
+    assert 'query sent.get() -> int\n' in text
+    assert ('take_back' in text, '@' in text) == (False, False)
+
+
+async def test_describe_lists_the_names_of_a_state_machine(capsys: Output) -> None:
+    async with cluster_served(1) as (node,):
+        assert await consensual('describe', '--json', '--node', node.url) == 0
+    listed = {(each['kind'], each['name']) for each in json.loads(capsys.readouterr().out)}
+    assert {('command', 'put'), ('query', 'get')} <= listed
