@@ -2,6 +2,7 @@
 
 import argparse
 import asyncio
+import json
 from typing import Any
 
 from msgspec import convert, to_builtins
@@ -9,7 +10,7 @@ from msgspec.structs import replace
 from yarl import URL
 
 from consensual.cli.cluster_status import Status
-from consensual.cli.rest_client import DONE, RequestError, RestClient, add_options, print_json
+from consensual.cli.rest_client import DONE, RequestError, RestClient, add_options
 from consensual.cli.terminal import printable
 from consensual.raft.overview import Overview
 
@@ -31,7 +32,7 @@ async def show(client: RestClient, options: argparse.Namespace) -> int:
     """Print each command and query, with its signature if that is known."""
     methods = convert(await client.ask('GET', PATH, timeout=options.timeout), Overview).methods
     if options.json:
-        print_json(to_builtins(methods))
+        print(json.dumps(to_builtins(methods)))
         return DONE
     for method in methods:
         print(printable(f'{method.kind} {method.name}{method.signature}'))

@@ -45,6 +45,7 @@ from consensual.machines.parameters import (
 from consensual.raft.errors import InvalidParameters
 from consensual.raft.handlers import CommandHandler
 from consensual.raft.interfaces import Context, Lease, MachineHooks, Processor
+from consensual.raft.overview import LOCKS_SHOWN, LockOverview, Overview
 from consensual.raft.records import PROTOCOL_2
 
 TURN = 2.0
@@ -55,9 +56,6 @@ A distant client needs some of this time to notice that the lock is free, and to
 
 WAITING_LIMIT = 10_000
 """Maximum number of slots in a queue. One more removes the oldest slot, unless leases wait."""
-
-HELD_LIMIT = 1000
-"""Maximum number of locks in the result of the query `held`."""
 
 ANYONE = ''
 """The slot of all callers that do not join the queue. No owner of a lock has this name."""
@@ -386,7 +384,6 @@ class Lock:
             latest command. Both are in seconds of the cluster's clock. Without `owner`, the result
             is for callers of `acquire`.
         grant {name}: {lease, token}, or None unless a lease holds the lock.
-        held {}: {locks: [{name, owner, token, waiting}], more}, for at most 1,000 locks.
 
     A lock is held for `ttl` seconds of the cluster's clock (see `Context.time`), unless it is
     renewed or released before. A token is `Context.index` of the command that acquired the lock, so
@@ -410,6 +407,7 @@ class Lock:
 
     def __init__(self, *, prefix: str = '') -> None:
         self._wake_action = f'{prefix}wake'
+        self.consensual_hooks = MachineHooks(overview=self.__overview)
         self.processors: Mapping[str, Processor] = {
             'acquire': self._acquire,
             'join_queue': CommandHandler(self._join_queue, release=2),
@@ -427,7 +425,6 @@ class Lock:
             'holder': self._holder,
             'lease': self._lease,
             'grant': self._grant,
-            'held': self._held,
         }
         Lock.reset(self)  # not an override: the subclass has not set its attributes yet
 
@@ -652,13 +649,12 @@ class Lock:
         token, owner = self._table.find(decode('grant', parameters, _Name).name) or (0, '')
         return {'lease': owner, 'token': token} if isinstance(owner, int) else None
 
-    def _held(self, _: Any) -> Any:
-        count = self._queues.count
+    def __overview(self) -> Overview:
         locks = [
-            {'name': name, 'owner': _name_of(owner), 'token': token, 'waiting': count(name)}
-            for name, (token, owner) in islice(self._table.items(), HELD_LIMIT + 1)
+            LockOverview(name, token, self._queues.count(name))
+            for name, (token, _) in islice(self._table.items(), LOCKS_SHOWN + 1)
         ]
-        return {'locks': locks[:HELD_LIMIT], 'more': len(locks) > HELD_LIMIT}
+        return Overview(locks=locks[:LOCKS_SHOWN], has_more_locks=len(locks) > LOCKS_SHOWN)
 
     def _lease(self, parameters: Any) -> Any:
         request = decode('lease', parameters, _Lease)

@@ -21,8 +21,6 @@ from consensual.machines import Lock
 from consensual.objects.active_schema import ActiveSchema, Downgrade, find_active_schema
 from consensual.objects.announcements import Programs
 from consensual.objects.attributes import Attributes, NoState, divide
-from consensual.objects.overview import describe_methods, describe_parts
-from consensual.raft.overview import MethodOverview, Overview
 from consensual.objects.codec.codec import Comparison
 from consensual.objects.decimal_context import (
     context_of,
@@ -32,6 +30,7 @@ from consensual.objects.decimal_context import (
     warn_if_different,
 )
 from consensual.objects.methods import Method
+from consensual.objects.overview import describe_methods, describe_parts
 from consensual.objects.parts import ReplicatedPart
 from consensual.objects.schema import describe
 from consensual.raft import CommandHandler, Processor
@@ -39,6 +38,7 @@ from consensual.raft.chunks import Divided, join
 from consensual.raft.errors import ClusterForming, InvalidParameters, InvariantViolated
 from consensual.raft.handlers import conditional_form
 from consensual.raft.interfaces import MachineHooks
+from consensual.raft.overview import MethodOverview, Overview
 from consensual.raft.parameters import SIZE_LIMIT
 from consensual.raft.records import Program
 from consensual.raft.waiting import CONDITIONAL
@@ -398,13 +398,17 @@ class ObjectMachine(MethodMachine):
         for name, service in self._services.items():
             for command, handler in service.processors.items():
                 self.processors[f'@{name}.{command}'] = handler
-        for query in 'lease', 'grant', 'held':
+        for query in 'lease', 'grant':
             self.queries[f'@locks.{query}'] = self.locks.queries[query]
 
     @property
     def missing_commands(self) -> list[str]:
         """The active commands that the object lacks, sorted."""
         return [] if self._active is None else self._active.missing_commands
+
+    def _overview(self) -> Overview:
+        own, locks = super()._overview(), self.locks.consensual_hooks.overview()
+        return Overview(own.parts, own.methods, locks.locks, locks.has_more_locks)
 
     def _check(self, command: str) -> None:
         self.check_command(command)  # looked up at each call, because `Preparation` replaces it

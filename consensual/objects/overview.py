@@ -12,7 +12,9 @@ from consensual.raft.overview import MethodOverview, PartOverview
 
 def describe_parts(parts: Iterable[ReplicatedPart]) -> list[PartOverview]:
     """Return the parts with the present sizes of their containers."""
-    return [PartOverview(part.path, _name_of(part.type), _sizes_of(part.instance)) for part in parts]
+    return [
+        PartOverview(part.path, _name_of(part.type), _sizes_of(part.instance)) for part in parts
+    ]
 
 
 def _sizes_of(instance: object) -> dict[str, int]:

@@ -14,13 +14,13 @@ from typing import Any, Literal, Self
 
 from msgspec import Raw
 from msgspec.structs import replace
-from msgspec.structs import replace
 from yarl import URL
 
 from consensual._compat import with_old_names
 from consensual.raft import parameters as codec
 from consensual.raft.core.events import ConnectionLost
 from consensual.raft.core.messages import MessageKind
+from consensual.raft.core.replication import cluster_time
 from consensual.raft.core.state import Settings
 from consensual.raft.driver.apply.applier import Applier
 from consensual.raft.driver.lifecycle import Lifecycle, Run
@@ -42,7 +42,6 @@ from consensual.raft.handlers import (
 )
 from consensual.raft.interfaces import Lease, Observer, Processor, Sender, StateMachine, Storage
 from consensual.raft.lease_holder import LeaseHolder, is_temporary
-from consensual.raft.core.replication import cluster_time
 from consensual.raft.overview import Overview
 from consensual.raft.parameters import CheckedText
 from consensual.raft.schedule.state import Schedule
@@ -288,7 +287,11 @@ class Node:
 
     def overview(self) -> Overview:
         """Return what the application has on this node: parts, locks, leases, timers and so on."""
-        own, schedule, state = self._applier.machine.hooks.overview(), self.schedule, self._lifecycle.state
+        own, schedule, state = (
+            self._applier.machine.hooks.overview(),
+            self.schedule,
+            self._lifecycle.state,
+        )
         timer, loop, due = schedule.next_timer, self._lifecycle.loop, None
         if timer is not None and state is not None and loop is not None:
             due = max(0.0, timer.time - cluster_time(state) - (loop.time() - state.now))

@@ -1,4 +1,4 @@
-"""`Overview`: what an application has in its cluster, for `status`, `describe` and the dashboard."""
+"""`Overview`: what an application has in its cluster, for the commands and the dashboard."""
 
 from msgspec import Struct, field
 

@@ -15,9 +15,9 @@ from selenium.webdriver.common.keys import Keys
 from yarl import URL
 
 from consensual import Cluster
-from consensual.collections import Queue
 from consensual.cli.cluster_status import fetch_cluster
 from consensual.cli.status import table
+from consensual.collections import Queue
 from tests.integration.processes.cluster import (
     Process,
     free_urls,

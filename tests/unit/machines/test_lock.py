@@ -38,7 +38,7 @@ def test_lock_is_a_state_machine() -> None:
     assert callable(lock.restore)
     earlier = {'acquire', 'join_queue', 'leave_queue', 'renew', 'release'}
     assert set(lock.processors) == earlier | {'request', 'lease_ended', 'wake', 'job'}
-    assert set(lock.queries) == {'holder', 'lease', 'grant', 'held'}
+    assert set(lock.queries) == {'holder', 'lease', 'grant'}
 
 
 def test_acquire_fails_while_another_owner_has_the_lock(locks: DrivenMachine) -> None:

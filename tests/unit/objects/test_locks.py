@@ -365,8 +365,9 @@ async def test_caller_gives_up_at_its_timeout_and_leaves_no_place_in_the_queue(
                 async with b.lock('x', timeout=timeout):
                     pytest.fail('the body ran')
             assert clock() - started_at == pytest.approx(timeout, abs=0.05)
-            [held] = (await a.node.query('@locks.held'))['locks']
-            assert (held['name'], held['waiting']) == ('x', 0)
+            await a.node.ensure_linearizable()
+            [held] = a.node.overview().locks
+            assert (held.name, held.waiting) == ('x', 0)
         assert await seconds_to_acquire(c) < 0.2
 
 

@@ -89,6 +89,6 @@ def test_bodies_never_overlap_and_nothing_is_left_after_faults_and_timeouts(seed
         assert [call.result() for call in calls.values()] == [None] * 3
         simulation.run(10)
         assert [node.node.schedule.is_empty for node in nodes] == [True] * 3
-        assert nodes[0].node.queries['@locks.held'](None)['locks'] == []
+        assert nodes[0].life.machine.machine.locks.consensual_hooks.overview().locks == []
     assert len(tokens) > 3
     assert tokens == sorted({*tokens} - {-1})
