@@ -8,7 +8,8 @@ has such methods, or has parts itself. Nodes and clients both need this, so it i
 
 from collections.abc import Mapping
 from inspect import get_annotations, getattr_static
-from typing import Any, TypeVar, get_args, get_origin, get_type_hints
+from types import UnionType
+from typing import Any, TypeVar, Union, get_args, get_origin, get_type_hints
 
 MARK = '_consensual_method'
 """The name of the attribute in which a decorated function keeps its description."""
@@ -51,7 +52,7 @@ def is_part(type_: Any) -> bool:
     waiting, seen = [type_], set[type]()
     while waiting:
         cls = class_of(each := waiting.pop())
-        if isinstance(cls, type) and cls not in seen and cls.__module__ not in ('types', 'typing'):
+        if isinstance(cls, type) and cls not in seen and cls not in (Union, UnionType):
             if has_methods(cls):
                 return True
             seen.add(cls)

@@ -1,6 +1,6 @@
 """Parts compose: they are generic, they nest, and one command can change several of them."""
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, make_dataclass
 from typing import Generic, Optional, TypeVar
 
 import pytest
@@ -374,3 +374,9 @@ def test_record_with_a_part_stays_in_the_component_of_its_holder() -> None:
     machine = started(Bank())
     apply(machine, 'branch.main.deposit', {'amount': 2})
     assert machine.snapshot()['parts'] == {'': {'balance': 0, 'branch': {'main': {'balance': 2}}}}
+
+
+def test_part_can_be_a_class_that_is_made_at_run_time() -> None:
+    made = make_dataclass('Made', [], bases=(Account,))
+    holder = make_dataclass('Holder', [('part', made)])
+    assert ObjectMachine(holder(made())).commands == ['part.deposit']
