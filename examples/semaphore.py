@@ -1,0 +1,20 @@
+"""At most two processes work at a time, also after a crash: see examples/README.md."""
+
+import asyncio
+import os
+
+from consensual import Cluster
+from consensual.collections import Semaphore
+
+
+async def main(url: str, peers: list[str]) -> None:
+    async with Cluster(url, peers=peers, state=Semaphore(2), data='permits') as cluster:
+        while True:
+            # The permit comes back at the end of the block, or `ttl` seconds after a crash.
+            async with cluster.state.acquire(ttl=5):
+                print(f'{url} begins', flush=True)
+                await asyncio.sleep(1)
+                print(f'{url} ends', flush=True)
+
+
+asyncio.run(main(os.environ['NODE'], os.environ['PEERS'].split()))

@@ -1,0 +1,24 @@
+"""Twelve shards are spread over the processes that are alive: see examples/README.md.
+
+While a shard moves, two processes may work on it for a moment. If that does harm, also take a lock.
+"""
+
+import asyncio
+import os
+
+from consensual import Cluster
+from consensual.collections import Group
+
+SHARDS = [f'shard-{number}' for number in range(12)]
+
+
+async def main(url: str, peers: list[str]) -> None:
+    async with (
+        Cluster(url, peers=peers, state=Group[None](), data='shards') as cluster,
+        cluster.state.join(url, None, ttl=5),  # a member is removed `ttl` seconds after a crash
+    ):
+        async for shards in cluster.watch(cluster.state.owned, url, SHARDS):
+            print(f'my shards: {" ".join(shards)}', flush=True)
+
+
+asyncio.run(main(os.environ['NODE'], os.environ['PEERS'].split()))

@@ -1,0 +1,31 @@
+"""Workers wait for mails. If one dies, another one gets its mail: see examples/README.md."""
+
+import asyncio
+import os
+from dataclasses import dataclass
+
+from consensual import Cluster
+from consensual.collections import Queue
+
+
+@dataclass
+class Mail:
+    to: str
+
+
+async def send(mail: Mail) -> None:
+    """A mail can be sent twice: its worker may die after this, and before the cluster knows."""
+    print(f'sending to {mail.to}', flush=True)
+    await asyncio.sleep(1)
+    print(f'sent to {mail.to}', flush=True)
+
+
+async def main(url: str, peers: list[str]) -> None:
+    async with Cluster(url, peers=peers, state=Queue[Mail](), data='mails') as cluster:
+        while True:
+            # The mail goes back to the queue if the body fails, or `ttl` seconds after a crash.
+            async with cluster.state.take(ttl=5) as mail:
+                await send(mail)
+
+
+asyncio.run(main(os.environ['NODE'], os.environ['PEERS'].split()))
