@@ -137,6 +137,14 @@ async def test_exceptions_of_processors_and_queries_are_422() -> None:
         assert (await ask(client, 'POST', '/put', {'kex': 1})).status == 422
 
 
+async def test_command_with_a_lease_that_has_ended_is_410() -> None:
+    processors = {'take': lambda lease, *, context: context.check_lease(lease)}
+    async with Cluster('a', processors=processors) as cluster, served(cluster['a']) as client:
+        answer = await ask(client, 'POST', '/take', 7)
+        assert answer.status == 410
+        assert 'the lease 7 has ended' in str(answer.error)
+
+
 async def test_result_that_is_not_json_is_500() -> None:
     """The error says that the call succeeded, so that the client does not repeat it."""
     processors = {'odd': lambda _: object(), 'complex': lambda _: 1j}

@@ -7,11 +7,15 @@ from typing import Any
 import pytest
 
 from consensual.raft import Node
+from consensual.raft.built_in import OPEN_LEASE, RENEW_LEASES
 from consensual.raft.errors import LeaseLost
 from consensual.raft.interfaces import MachineHooks
+from consensual.raft.lease_holder import LeaseHolder
 from consensual.raft.schedule.manual import ManualScheduler
 from consensual.raft.schedule.state import LINE_SIZE, Schedule
 from consensual.testing import Simulation
+from consensual.testing.simulation.process import Process
+from consensual.testing.simulation.virtual_clock import VirtualClock
 from tests.unit.raft.schedule.agenda import Agenda
 
 
@@ -102,3 +106,50 @@ def test_simulator_finds_a_handler_that_differs_between_nodes_at_the_end_of_a_le
     simulation.run(1)
     simulation.close()
     assert {each.invariant for each in simulation.broken} == {'applied_is_the_same_everywhere'}
+
+
+def test_holder_with_a_slow_clock_learns_from_its_renewal_that_the_lease_has_ended() -> None:
+    """A later lease of the same node must not make the renewal of the earlier one succeed."""
+
+    async def hold(node: Node) -> None:
+        async with node.lease(ttl=3):
+            await asyncio.Event().wait()
+
+    with Simulation(Agenda, seed=1) as simulation:
+        *_, node = simulation.start_cluster(3)
+        node.set_clock_rate(0.2)  # it renews after 5 s, and its own deadline is after 15 s
+        first = node.spawn('first', hold(node.node))
+        simulation.run(4)
+        second = node.spawn('second', hold(node.node))
+        simulation.run(2)
+        assert not second.is_done
+        with pytest.raises(LeaseLost):
+            first.result(limit=0.1)
+
+
+def test_leases_are_renewed_on_a_new_event_loop_after_one_was_closed_during_a_block() -> None:
+    renewed: list[asyncio.Event] = []
+
+    async def execute(action: str, _: Any, **__: Any) -> Any:
+        if action == RENEW_LEASES:
+            renewed[-1].set()
+        return {OPEN_LEASE: [len(renewed), len(renewed)], RENEW_LEASES: [len(renewed)]}.get(action)
+
+    async def enter(block: Any) -> None:
+        renewed.append(asyncio.Event())
+        await block.__aenter__()
+
+    async def hold_until_renewed() -> None:
+        renewed.append(asyncio.Event())
+        async with holder.hold(3), asyncio.timeout(10):
+            await renewed[-1].wait()
+
+    holder, clock = LeaseHolder(execute, lambda: str(len(renewed))), VirtualClock()
+    first, second = Process(clock), Process(clock)  # type: ignore[abstract]
+    abandoned = holder.hold(3)
+    first.create_task(enter(abandoned))
+    clock.run(0.5)
+    first.kill()
+    holding = second.create_task(hold_until_renewed())
+    clock.run(2)
+    assert holding.result() is None
