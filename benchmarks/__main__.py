@@ -2,7 +2,7 @@
 
 import sys
 
-from benchmarks import crowds, durable, machines, memory, network, pause, simulator, size
+from benchmarks import crowds, durable, machines, memory, network, pause, simulator, size, waiting
 
 BENCHMARKS = {
     'crowds': crowds,
@@ -13,6 +13,7 @@ BENCHMARKS = {
     'pause': pause,
     'simulator': simulator,
     'size': size,
+    'waiting': waiting,
 }
 
 if len(sys.argv) < 2 or sys.argv[1] not in BENCHMARKS:

@@ -11,6 +11,7 @@ from benchmarks import workers
 from benchmarks.network import SYSTEMS, TARGETS, Target
 from benchmarks.size import find_missed
 from benchmarks.systems import EtcdByPython
+from benchmarks.waiting_systems import ZooKeeper
 
 ROOT = Path(__file__).parents[3]
 LIMIT = 120
@@ -147,3 +148,41 @@ def test_durable_benchmark_counts_each_command_of_a_batch(tmp_path: Path) -> Non
     """The log may also get a few commands of the nodes themselves."""
     figures = workers.run('worker_durable.py', 'closed64', 640, tmp_path)
     assert min(figures['commands']) >= 640 > max(figures['syncs'])
+
+
+def run_waiting_benchmark(directory: Path, *options: str) -> dict[str, list[str]]:
+    """Return the cells of its tables, by the first one of each row."""
+    result = subprocess.run(
+        [
+            *(sys.executable, '-m', 'benchmarks', 'waiting', '--directory', directory),
+            *('--runs', '1', '--seconds', '0.1', *options),
+        ],
+        cwd=ROOT,
+        capture_output=True,
+        text=True,
+        timeout=2 * LIMIT,
+        check=False,
+    )
+    assert result.returncode == 0, result.stderr
+    lines = [line for line in result.stdout.splitlines() if line.startswith('|')]
+    rows = [[cell.strip() for cell in line.split('|')[1:-1]] for line in lines]
+    return {name: cells for name, *cells in rows}
+
+
+@pytest.mark.more
+def test_waiting_benchmark_measures_all_targets_but_those_with_kazoo(tmp_path: Path) -> None:
+    """The times are not checked, because the machine may be busy."""
+    rows = run_waiting_benchmark(tmp_path, '--alone', '--samples', '3', '--idle', '0.5')
+    missing = [name for name, cells in rows.items() if cells[0] == 'not measured']
+    assert missing == [f'jobs/s with {n} / kazoo' for n in ('1 worker', '4 workers', '40 workers')]
+    assert float(rows['jobs/s with 40 workers'][0].replace(',', '')) > 0
+    # A job is added, taken and finished, and its lease is opened and ended.
+    assert min(float(cell.replace(',', '')) for cell in rows['commands per job']) >= 5
+
+
+@pytest.mark.long
+def test_waiting_benchmark_compares_with_kazoo(tmp_path: Path) -> None:
+    if command := ZooKeeper.install_command():
+        pytest.skip(f'needs: {command}')
+    rows = run_waiting_benchmark(tmp_path, '--only', 'jobs', '--warm-up', '0.1')
+    assert float(rows['jobs/s with 4 workers / kazoo'][0]) > 0
