@@ -34,6 +34,7 @@ from consensual.objects.overview import describe_methods, describe_parts
 from consensual.objects.parts import ReplicatedPart
 from consensual.objects.schema import describe
 from consensual.raft import CommandHandler, Processor
+from consensual.raft.built_in import AT_LEASE_END
 from consensual.raft.chunks import Divided, join
 from consensual.raft.errors import ClusterForming, InvalidParameters, InvariantViolated
 from consensual.raft.handlers import conditional_form
@@ -41,6 +42,7 @@ from consensual.raft.interfaces import MachineHooks
 from consensual.raft.overview import MethodOverview, Overview
 from consensual.raft.parameters import SIZE_LIMIT
 from consensual.raft.records import Program
+from consensual.raft.schema.compatibility import describe_names
 from consensual.raft.waiting import CONDITIONAL
 
 logger = logging.getLogger('consensual')
@@ -94,10 +96,12 @@ class MethodMachine:
     @cached_property
     def shape(self) -> str:
         """The schema of the commands and the state; see `raft.schema.compatibility`."""
-        return describe(
+        schema = describe(
             self._commands,
             {prefix: attributes.described for prefix, attributes in self._attributes.items()},
         )
+        marks = [AT_LEASE_END + name for name, each in self._commands.items() if each.at_lease_end]
+        return describe_names(marks, schema) if marks else schema
 
     @property
     def consensual_hooks(self) -> MachineHooks:

@@ -11,6 +11,12 @@ OPEN_LEASE = f'{PREFIX}open_lease'
 RENEW_LEASES = f'{PREFIX}renew_leases'
 END_LEASE = f'{PREFIX}end_lease'
 
+AT_LEASE_END = f'{PREFIX}at_lease_end '
+"""With the name of a command, this is a name in a schema: that command runs when a lease ends.
+
+No entry has such a name. So the log says which handlers run, and not the version of each node.
+"""
+
 MAX_SECONDS = 1e9
 """The longest delay of a timer, and the longest `ttl` of a lease: about 32 years."""
 

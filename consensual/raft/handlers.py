@@ -13,6 +13,7 @@ from msgspec import Raw, Struct
 from consensual._host.logs import describe_error, escape
 from consensual._host.signals import is_from_signal_handler
 from consensual.raft import parameters
+from consensual.raft.built_in import AT_LEASE_END
 from consensual.raft.built_in import PREFIX as BUILT_IN
 from consensual.raft.core.log import Entry
 from consensual.raft.core.versions import Program
@@ -87,6 +88,16 @@ def with_conditional_forms(handlers: Mapping[str, Processor]) -> dict[str, Proce
     return {**forms, **handlers}
 
 
+def names_for_schema(handlers: Mapping[str, Processor]) -> set[str]:
+    """Return the commands that a schema has for these handlers."""
+    ending = (
+        name
+        for name, each in handlers.items()
+        if isinstance(each, CommandHandler) and each.at_lease_end
+    )
+    return {*with_conditional_forms(handlers), *(AT_LEASE_END + name for name in ending)}
+
+
 def conditional_form(handler: 'CommandHandler') -> 'CommandHandler':
     """Return the handler that applies this one only if its condition holds."""
     when: Any = handler.when
@@ -111,10 +122,10 @@ def describe(
             f"invalid changes {changes!r}: pass a list of names, such as ['no overselling']. Those "
             "that begin with 'consensual ' are reserved"
         )
-    names = {*with_conditional_forms(processors or {})}
+    names = names_for_schema(processors or {})
     hooks = hooks_of(state_machine)
     if hooks is None:  # a state machine that does not describe itself
-        names |= with_conditional_forms(getattr(state_machine, 'processors', {})).keys()
+        names |= names_for_schema(getattr(state_machine, 'processors', {}))
     shape = '' if hooks is None else hooks.shape
     return Program(
         shape=describe_names(names, shape) if names else shape, changes=tuple(sorted({*changes}))
@@ -140,8 +151,8 @@ class CommandHandler:
         log. It must reject all that `decode` rejects, which is the default.
     at_lease_end: the handler also runs once for each lease that is released or expires, with the
         parameters `{"lease": id}`. Such handlers run in the order of their names, with the same
-        `Context`. Set this from the first version on that has the command, and never remove the
-        command: a node cannot know that it should have run a handler that it lacks.
+        `Context`. That begins when all members have this option, and is for good: a node that
+        lacks the command stops at the end of a lease.
     when: takes the decoded parameters, and returns whether the command can be applied now; see
         `Node.execute_when`. It must be deterministic, and change nothing.
 

@@ -10,7 +10,7 @@ from consensual.raft.built_in import END_LEASE, MAX_LEASES, MAX_SECONDS, OPEN_LE
 from consensual.raft.core.log import Entry, NoOp
 from consensual.raft.core.versions import Program, changes_of
 from consensual.raft.errors import ConsensualError, Overloaded
-from consensual.raft.handlers import HandlerCall, Outcome, handler_of
+from consensual.raft.handlers import HandlerCall, Outcome, handler_of, names_for_schema
 from consensual.raft.interfaces import Context, Lease, MachineHooks, Processor, current_handler
 from consensual.raft.schedule.scheduler import Scheduler
 from consensual.raft.schedule.state import Schedule
@@ -40,7 +40,7 @@ class ManualScheduler(Scheduler):
         self, processors: Mapping[str, Processor], hooks: MachineHooks | None = None
     ) -> None:
         handlers = {name: handler_of(each) for name, each in processors.items()}
-        schema = describe_names(handlers) if hooks is None else hooks.shape
+        schema = describe_names(names_for_schema(handlers)) if hooks is None else hooks.shape
         active = Program(shape=schema)
         encode_call = None if hooks is None else hooks.encode_call
         super().__init__(handlers, schema, lambda: active, encode_call, self._add_outcome)

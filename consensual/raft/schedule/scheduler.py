@@ -13,7 +13,14 @@ from typing import Annotated, Any
 from msgspec import Meta, Struct, json
 
 from consensual.raft import parameters
-from consensual.raft.built_in import END_LEASE, MAX_SECONDS, OPEN_LEASE, RENEW_LEASES, RUN_DUE
+from consensual.raft.built_in import (
+    AT_LEASE_END,
+    END_LEASE,
+    MAX_SECONDS,
+    OPEN_LEASE,
+    RENEW_LEASES,
+    RUN_DUE,
+)
 from consensual.raft.core.versions import Program
 from consensual.raft.errors import (
     InvalidParameters,
@@ -85,7 +92,7 @@ class Scheduler:
         self._find_active = find_active
         self._encode_call = encode_call
         self._on_outcome = on_outcome
-        self._at_lease_end = sorted(name for name, each in handlers.items() if each.at_lease_end)
+        self._at_lease_end: tuple[Program | None, list[str]] = None, []  # for that active version
         self._schema, self._schema_commands = '', frozenset[str]()  # the last active ones
         commands = {
             RUN_DUE: _built_in(self._run_due, None),
@@ -223,8 +230,21 @@ class Scheduler:
 
     def _announce_end(self, lease: int, context: Context) -> Awaitable[None] | None:
         active = self._check_active('a lease')
-        actions = (name for name in self._at_lease_end if self._is_active(name, active))
-        return self._run_all(actions, f'{{"lease":{lease}}}', context)
+        if self._at_lease_end[0] is not active:
+            self._at_lease_end = active, self._find_lease_handlers(active)
+        return self._run_all(iter(self._at_lease_end[1]), f'{{"lease":{lease}}}', context)
+
+    def _find_lease_handlers(self, active: Program) -> list[str]:
+        """Return the commands that run at the end of a lease, also those that this node lacks."""
+        marks = (name for name in self._active_commands(active) if name.startswith(AT_LEASE_END))
+        built_in = (
+            name
+            for name, each in self._handlers.items()
+            if each.at_lease_end
+            and name not in self._own_commands
+            and self._is_active(name, active)
+        )
+        return sorted({*built_in, *(name.removeprefix(AT_LEASE_END) for name in marks)})
 
     def _run_all(
         self, actions: Iterator[str], text: str, context: Context

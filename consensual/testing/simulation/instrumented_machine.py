@@ -18,7 +18,7 @@ from typing import Any
 from consensual.raft import Context, Processor, StateMachine, SupportsSnapshot
 from consensual.raft import parameters as codec
 from consensual.raft.errors import InvalidParameters
-from consensual.raft.handlers import handler_of, with_conditional_forms
+from consensual.raft.handlers import handler_of, names_for_schema, with_conditional_forms
 from consensual.raft.interfaces import MachineHooks, hooks_of, is_being_cancelled
 from consensual.raft.schema.compatibility import describe_names
 from consensual.testing.invariants.checker import NodeChecker
@@ -94,7 +94,7 @@ class InstrumentedMachine:
         self.queries: Mapping[str, Processor] = getattr(machine, 'queries', {})
         # Only timers get their hook: the node knows the commands by their names, without types.
         self.consensual_hooks = MachineHooks(
-            shape=describe_names(processors) if processors else '',
+            shape=describe_names(names_for_schema(processors)) if processors else '',
             encode_call=(hooks_of(machine) or MachineHooks()).encode_call,
         )
         self._take_snapshot: Callable[[], Any] = getattr(machine, 'snapshot', lambda: None)

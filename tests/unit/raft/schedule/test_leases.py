@@ -254,3 +254,25 @@ async def test_stopped_node_opens_no_lease() -> None:
         await cluster['a'].stop()
         with pytest.raises(NodeStopped):
             await hold_for_ever(cluster['a'])
+
+
+async def test_node_that_lacks_an_active_handler_stops_at_the_end_of_a_lease() -> None:
+    """If it went on without the handler, its state would differ."""
+    async with agendas() as cluster:
+        earlier = Agenda()
+        del earlier.processors['end_b']
+        await cluster.recover('c', state_machine=earlier).start()
+        async with cluster['a'].lease() as lease:
+            pass
+        await asyncio.sleep(5)
+        assert cluster.machines['b'].ended == [['a', lease], ['b', lease]]
+        assert "no handler for the command 'end_b'" in cluster['c'].status.failure
+
+
+async def test_command_runs_at_the_end_of_a_lease_only_when_all_members_have_that_option() -> None:
+    async with agendas() as cluster:
+        later = Agenda()
+        later.processors['note'] = CommandHandler(later.processors['note'], at_lease_end=True)
+        async with cluster.recover('c', state_machine=later).lease():
+            pass
+        assert (len(later.ended), later.values) == (2, [])
