@@ -7,7 +7,7 @@ has such methods, or has parts itself. Nodes and clients both need this, so it i
 """
 
 from collections.abc import Mapping
-from inspect import get_annotations, getattr_static
+from inspect import get_annotations, getattr_static, isfunction
 from types import UnionType
 from typing import Any, TypeVar, Union, get_args, get_origin, get_type_hints
 
@@ -115,6 +115,7 @@ def arguments_for(owner: type, type_: Any) -> TypeArguments:
     """Return the types that `type_` gives to the variables of its class, or of a base class."""
     cls = class_of(type_)
     arguments = dict(zip(getattr(cls, '__parameters__', ()), get_args(type_), strict=False))
+    arguments |= {each: str for each in _key_variables(cls) if arguments.get(each, Any) is Any}
     model = getattr(cls, '__pydantic_generic_metadata__', {})  # there, `Box[int]` is a subclass
     if model.get('origin') is owner:
         return dict(zip(vars(owner)['__parameters__'], model['args'], strict=False))
@@ -125,6 +126,46 @@ def arguments_for(owner: type, type_: Any) -> TypeArguments:
             found = arguments_for(owner, base)
             return {variable: substitute(each, arguments) for variable, each in found.items()}
     return {}
+
+
+def _key_variables(cls: Any) -> set[Any]:
+    """Return the type variables of a class that its attributes use as keys of dicts.
+
+    Without an argument they stand for str, and not for any JSON value: other keys cannot be stored.
+    """
+    if not getattr(cls, '__parameters__', ()) or is_model(cls):
+        return set()
+    try:
+        hints = get_type_hints(cls).values()
+    except Exception:  # noqa: BLE001 - `annotations_of` reports it
+        return set()
+    keys = {get_args(hint)[0] for hint in hints if get_origin(hint) is dict and get_args(hint)}
+    return {each for each in keys & {*cls.__parameters__} if each.__bound__ is None}
+
+
+def is_generic(annotation: Any) -> bool:
+    """Return whether an annotation is or has a type variable, as `list[T]` has."""
+    has_variables = get_origin(annotation) and getattr(annotation, '__parameters__', ())
+    return isinstance(annotation, TypeVar) or bool(has_variables)
+
+
+def find_lease_handler(annotation: Any) -> str:
+    """Return the name of a method with `on_lease_end` in any class in a type, or ''."""
+    waiting, seen = [annotation], set[type]()
+    while waiting:
+        waiting += get_args(each := waiting.pop())
+        if isinstance(cls := class_of(each), type) and cls not in {*seen, Union, UnionType}:
+            seen.add(cls)
+            for base in cls.__mro__:
+                for name, value in vars(base).items():
+                    if (
+                        isfunction(value)
+                        and hasattr(value, MARK)
+                        and getattr(value, MARK).at_lease_end
+                    ):
+                        return f'{cls.__name__}.{name}'
+            waiting += annotations_of(cls, is_strict=False).values()
+    return ''
 
 
 def substitute(annotation: Any, arguments: TypeArguments) -> Any:

@@ -81,7 +81,7 @@ class Dict(Generic[K, V]):
 
 @dataclass
 class Set(Generic[T]):
-    """A replicated set. Its items keep the order in which they were added.
+    """A replicated set. Its items keep their order. Without a type argument, they are str.
 
     data: the items on this node, as keys: a set would have another order on each node.
     """
@@ -199,14 +199,17 @@ class List(Generic[T]):
         return self.data[start:stop]
 
 
-@dataclass
+@dataclass(init=False)
 class Counter:
     """A replicated integer.
 
     value: the value on this node, which may be out of date. Do not change it.
     """
 
-    value: int = 0
+    value: int  # without a default here, so that an upgrade can add `Counter(1000)`
+
+    def __init__(self, value: int = 0) -> None:
+        self.value = value
 
     @command
     def add(self, amount: int = 1) -> int:

@@ -5,6 +5,7 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from heapq import heappop, heappush
 from itertools import islice
+from math import inf
 from typing import Generic, TypeVar
 
 from consensual import (
@@ -74,10 +75,14 @@ class Queue(Generic[T]):
     # Each job is in `failed`, or in `jobs` and in exactly one of `ready`, `delayed` and `taken`.
     jobs: dict[int, Job[T]] = field(default_factory=dict)
     ready: list[tuple[int, int]] = field(default_factory=list)  # a heap of (priority, id)
-    delayed: dict[int, None] = field(default_factory=dict)
+    delayed: dict[int, float] = field(default_factory=dict)  # until when
     taken: dict[Lease, dict[int, None]] = field(default_factory=dict)
     failed: dict[int, Job[T]] = field(default_factory=dict)
     last_id: int = 0
+
+    def __post_init__(self) -> None:
+        if any(each is not None and each < 1 for each in (self.max_size, self.max_attempts)):
+            raise ValueError('max_size and max_attempts must be at least 1, or None for no limit')
 
     def _has_room(self) -> bool:
         return self.max_size is None or len(self.jobs) < self.max_size
@@ -99,7 +104,7 @@ class Queue(Generic[T]):
     def _offer(self, number: int, job: Job[T], delay: float) -> None:
         if delay > 0:
             context().call_later(delay, self.end_delay, number)  # first, because it can raise
-            self.delayed[number] = None
+            self.delayed[number] = context().time + delay
         else:
             heappush(self.ready, (job.priority, number))
         self.jobs[number] = job
@@ -107,7 +112,8 @@ class Queue(Generic[T]):
     @command
     def end_delay(self, id: int) -> None:  # noqa: A002
         """Make a delayed job ready. Its timer calls this."""
-        if self.delayed.pop(id, False) is None:
+        if self.delayed.get(id, inf) <= context().time:  # the timer may be from a replaced queue
+            del self.delayed[id]
             self._offer(id, self.jobs[id], 0)
 
     @at_caller

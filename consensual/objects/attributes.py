@@ -18,7 +18,15 @@ from typing import Any, ClassVar, get_origin
 import msgspec
 
 from consensual._host.scheduling import finish
-from consensual._parts import annotations_of, class_of, has_methods, is_model, is_part
+from consensual._parts import (
+    annotations_of,
+    class_of,
+    find_lease_handler,
+    find_parts,
+    has_methods,
+    is_model,
+    is_part,
+)
 from consensual.objects.active_schema import Downgrade
 from consensual.objects.codec.canonical import SCALARS
 from consensual.objects.codec.codec import Comparison, Copier, attributes_of
@@ -77,8 +85,12 @@ def divide(state: object, context: FindContext) -> dict[str, 'Attributes']:
     found = _find_parts(root, [state], is_annotated=is_active)
     parts = {key: part for key, part in found.items() if part.methods}  # the others are nested
     if not (found or is_active or isinstance(state, NoState)):
+        missing = min(find_parts(root.type), default='')
         raise TypeError(
-            f'{name} has no commands: decorate the methods that change it with @command'
+            f'{name}.{missing} is annotated as a part: set it to an object of that class in '
+            '`__init__`, or by `field(default_factory=…)`'
+            if missing
+            else f'{name} has no commands: decorate the methods that change it with @command'
         )
     if parts and is_active and isinstance(state, SupportsSnapshot):
         raise TypeError(
@@ -108,6 +120,8 @@ def _find_parts(
     hints, parts = annotations_of(holder.type, is_strict=False), {}
     for name, value in _own_attributes(holder.instance).items():
         hint, cls = hints.get(name), type(value)
+        if hint is None and vars(cls).get('__parameters__') and is_part(cls):
+            annotations_of(holder.type)  # raises if the type arguments are not defined
         is_exact = class_of(hint) is cls or (hint is None and not holder.path)
         is_new = all(value is not each for each in known)
         if (is_exact or not is_annotated) and is_new and is_part(cls):
@@ -180,6 +194,12 @@ class Attributes:
             self._check_settable(name, value)
 
     def _copier(self, name: str, hint: Any) -> Copier[Any]:
+        if handler := find_lease_handler(hint):
+            raise TypeError(
+                f'{self._class}.{name} is plain data, so {handler} would never run when a lease '
+                'ends. Make that object a part: an attribute of exactly its annotated class, and '
+                'not in a dict, list or union'
+            )
         return Copier(hint, f'{self._class}.{name}', context=self._context, is_state=True)
 
     def _nest(

@@ -16,7 +16,12 @@ if TYPE_CHECKING:
     from consensual.raft import Node
     from consensual.tls import TLS
 
-S = TypeVar('S')
+if TYPE_CHECKING:  # without a `state`, there is nothing to infer it from
+    from typing_extensions import TypeVar as TypeVarWithDefault
+
+    S = TypeVarWithDefault('S', default=Any)
+else:
+    S = TypeVar('S')
 T = TypeVar('T')
 P = ParamSpec('P')
 

@@ -40,7 +40,12 @@ if TYPE_CHECKING:
 # The code of a node is imported only when a `Cluster` is created. This halves the time of
 # `from consensual import Cluster`, which matters to an application that only prints its help.
 
-S = TypeVar('S')
+if TYPE_CHECKING:  # without a `state`, there is nothing to infer it from
+    from typing_extensions import TypeVar as TypeVarWithDefault
+
+    S = TypeVarWithDefault('S', default=Any)
+else:
+    S = TypeVar('S')
 P = ParamSpec('P')
 R = TypeVar('R')
 

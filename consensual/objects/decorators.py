@@ -6,15 +6,13 @@ JSON.
 """
 
 from collections.abc import Callable, Coroutine
-from copy import deepcopy
 from functools import partial, wraps
 from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, cast, overload
 
 from consensual._calls.calls import ClusterHandle, target_of
 from consensual._calls.proxy import RemoteObject, caller_of
-from consensual._parts import AT_CALLER, MARK
-from consensual.objects.codec.canonical import CONSTANTS
-from consensual.objects.methods import Method
+from consensual._parts import AT_CALLER, MARK, find_method
+from consensual.objects.methods import Method, in_scope
 from consensual.objects.parts import ReplicatedPart
 from consensual.objects.timer_log import TimerLog
 from consensual.raft import Context
@@ -97,11 +95,16 @@ def at_caller(method: F) -> F:
     """Decorate a method that runs in the process of its caller, and uses commands and queries.
 
     It can be an async function, generator or context manager. The proxies of clients have it, too,
-    and blocking proxies have it without `async`. There, `self` is the proxy, so the method must not
+    and blocking proxies have it without `async`. `self` is always a proxy, so the method cannot
     read attributes. `cluster_of(self)` gives it leases and watches. Put this decorator first.
     """
-    setattr(method, AT_CALLER, True)
-    return method
+
+    @wraps(method)
+    def call(self: object, /, *args: Any, **kwargs: Any) -> Any:
+        return method(_proxy_of(self), *args, **kwargs)
+
+    setattr(call, AT_CALLER, True)
+    return cast(F, call)
 
 
 def cluster_of(instance: object) -> ClusterHandle:
@@ -109,19 +112,24 @@ def cluster_of(instance: object) -> ClusterHandle:
 
     Raises `RuntimeError` if the object is in no cluster, and `NodeStopped` if that does not run.
     """
+    return caller_of(_proxy_of(instance)).handle
+
+
+def _proxy_of(instance: object) -> RemoteObject:
+    """Return a proxy for the place of an object, which stays valid if a command replaces it."""
     if isinstance(instance, RemoteObject):
-        return caller_of(instance).handle
-    forbid_in_handler('cluster_of')
+        return instance
+    name = type(instance).__name__
+    forbid_in_handler(f'a method of {name} that runs at the caller')
     if (part := ReplicatedPart.find(instance)) is None:
-        raise RuntimeError(
-            f'this {type(instance).__name__} is in no cluster: pass it to Cluster(state=…)'
-        )
+        raise RuntimeError(f'this {name} is not a part of a cluster: pass it to Cluster(state=…)')
     if part.caller is None:
         raise NodeStopped(
-            f'the cluster of this {type(instance).__name__} does not run: use it inside '
-            '`async with cluster`'
+            f'the cluster of this {name} does not run: use it inside `async with cluster`'
         )
-    return part.caller.handle
+    if part.proxy is None:
+        part.proxy = RemoteObject(part.type, part.caller, part.prefix)
+    return cast(RemoteObject, part.proxy)
 
 
 def with_timeout(method: Callable[P, R], seconds: float | None) -> Callable[P, R]:
@@ -158,9 +166,9 @@ def direct(
     of a part, in the same step. A query can run other queries in this way. In a unit test,
     `direct(Counter().add)(1)` needs neither a cluster nor an event loop.
 
-    Arguments and result are copies, as in any other call. Exceptions are raised as they are. If the
-    command has a condition that does not hold, the function raises `TimeoutError`. In a unit test,
-    timers do not run, and every lease counts as held.
+    Arguments are checked and copied, as in any other call. Exceptions are raised as they are. If
+    the command has a condition that does not hold, the function raises `TimeoutError`. In a unit
+    test, timers do not run, and every lease counts as held.
 
     method: a method with `@command` or `@query`, bound to its object.
     context: in a unit test, what `context()` returns. Default: index 1, term 1, time 0.
@@ -176,27 +184,29 @@ def direct(
         )
 
     def run(*args: P.args, **kwargs: P.kwargs) -> R:
-        if not described.is_command or is_in_handler():
-            return apply(args, kwargs)
-        if (part := ReplicatedPart.find(instance)) is not None and part.caller is not None:
+        part, is_nested = ReplicatedPart.find(instance), is_in_handler()
+        if part is not None and (action := part.actions.get(described.function)) is not None:
+            typed = part.methods[action]
+        else:  # a command must not depend on `__orig_class__`, which a restore does not keep
+            type_ = (
+                type(instance) if is_nested else getattr(instance, '__orig_class__', type(instance))
+            )
+            found = find_method(type_, described.function.__name__)
+            typed = found if found and found.function is described.function else described
+        call: Callable[[], R] = partial(typed.call_directly, instance, args, kwargs)
+        if is_nested and part is not None:
+            return cast(R, in_scope(part.path, call))
+        if is_nested or not described.is_command:
+            return call()
+        if part is not None and part.caller is not None:
             raise RuntimeError(
                 f'direct() would run {described.name} on this node only, because its caller is not '
                 'a command: await the method instead'
             )
         with TimerLog().command_at(context or Context(1, 1, 0.0)):
-            return apply(args, kwargs)
-
-    def apply(arguments: tuple[Any, ...], keywords: dict[str, Any]) -> R:
-        described.check_direct_call(instance, arguments, keywords)
-        copies = {name: _copy(each) for name, each in keywords.items()}
-        result: R = described.function(instance, *map(_copy, arguments), **copies)
-        return _copy(result)
+            return call()
 
     return run
-
-
-def _copy(value: R) -> R:
-    return value if type(value) in CONSTANTS else deepcopy(value)
 
 
 def _decorate(described: Method) -> Callable[..., Coroutine[Any, Any, Any]]:

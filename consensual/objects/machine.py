@@ -236,7 +236,10 @@ class MethodMachine:
                 'in call_later(60, self.remind, user)'
             )
         if method.when is not None or method.at_lease_end:
-            raise TypeError(f'{name} cannot be a timer, because it waits for something else')
+            raise TypeError(
+                f'{name} cannot be a timer, because it waits for something else: pass a plain '
+                'command that calls it by direct(). For a queue, use put(…, delay=…)'
+            )
         packed = method.packer.type(*arguments, **keywords)
         return name, method.packer.encode(packed, is_complete=True).decode()
 

@@ -11,7 +11,7 @@ import msgspec
 from msgspec.structs import astuple
 
 from consensual._calls.calls import Target
-from consensual._parts import MARK, TypeArguments, substitute, type_hints
+from consensual._parts import MARK, TypeArguments, is_generic, substitute, type_hints
 from consensual.objects.codec.canonical import SCALARS
 from consensual.objects.codec.codec import Copier
 from consensual.objects.codec.inspection import seal
@@ -173,8 +173,9 @@ class Method:
         """Return why this method of an object cannot be called."""
         if part is None:
             return RuntimeError(
-                f'{self.name}() needs a cluster: pass the object to Cluster(state=…). In a unit '
-                f'test, call direct(….{self.function.__name__})(…)'
+                f'{self.name}() needs a cluster: pass the object to Cluster(state=…). If it is '
+                'in a dict, list or union there, call it from a command of its holder. There, and '
+                f'in a unit test, write direct(….{self.function.__name__})(…)'
             )
         if part.caller is None:
             return NodeStopped(
@@ -199,21 +200,38 @@ class Method:
         names, find = self._when_names, attrgetter(path) if path else lambda _: root
         return lambda packed: when(find(root), **{name: getattr(packed, name) for name in names})
 
-    def check_direct_call(
+    def call_directly(
         self, instance: object, arguments: tuple[Any, ...], keywords: Mapping[str, Any]
-    ) -> None:
-        """Raise `LeaseLost`, or `TimeoutError` unless the condition holds; see `direct`."""
-        if self.when is None and not self.leases:
-            return
+    ) -> Any:
+        """Call the function with copies of the arguments and of their defaults; see `direct`."""
         bound = self._signature.bind(instance, *arguments, **keywords)
         bound.apply_defaults()
-        _check_leases(map(bound.arguments.get, self.leases))
-        named = {name: bound.arguments[name] for name in self._when_names}
+        values = self._copy_arguments({it.name: bound.arguments[it.name] for it in self.parameters})
+        _check_leases(map(values.get, self.leases))
+        named = {name: values[name] for name in self._when_names}
         if self.when is not None and not self.when(instance, **named):
             raise TimeoutError(
                 f'{self.name} was not applied: its condition does not hold, and direct() cannot '
-                'wait. Give the calling command that condition, too'
+                'wait. Check that first, or give the calling command that condition, too'
             )
+        bound.arguments.update(values)
+        result = self.function(*bound.args, **bound.kwargs)
+        return result if type(result) in SCALARS else deepcopy(result)
+
+    def _copy_arguments(self, values: dict[str, Any]) -> dict[str, Any]:
+        """Return copies, as a node would get them. Raises `InvalidParameters`."""
+        if self._has_type_variables:  # outside of a cluster, the holder's annotation is not known
+            return {name: deepcopy(value) for name, value in values.items()}
+        packer = self.packer
+        try:
+            copies = packer.restore(packer.encode(packer.type(**values), is_complete=True))
+        except ValueError as error:
+            raise InvalidParameters(f'invalid {error}') from error
+        return {name: getattr(copies, name) for name in values}
+
+    @cached_property
+    def _has_type_variables(self) -> bool:
+        return any(map(is_generic, self.hints.values()))
 
     def pack(
         self, arguments: tuple[Any, ...], keywords: Mapping[str, Any]
@@ -277,7 +295,10 @@ class Method:
                 return result
             return msgspec.json.decode(result_of.encode(result, is_complete=True))
 
-        return run
+        def run_in_scope(packed: Any) -> Any:
+            return in_scope(path, run, packed)
+
+        return run_in_scope if path and self.is_command else run
 
     def unpack_result(self, result: Any) -> Any:
         """Convert a result from JSON types (see `bind`) to the type of its annotation."""
@@ -302,6 +323,17 @@ def _names_for(when: Any, names: list[str], method: str) -> tuple[str, ...]:
             f'object, and may take these by name: ({", ".join(names)})'
         )
     return tuple(own[1:])
+
+
+def in_scope(path: str, function: Callable[..., Any], *arguments: Any) -> Any:
+    """Call a function of the part at that path. The keys of its timers are its own."""
+    if (call := current_handler.get()) is None:
+        return function(*arguments)
+    outer, call.scope = call.scope, path
+    try:
+        return function(*arguments)
+    finally:
+        call.scope = outer
 
 
 def _check_leases(leases: Iterable[Any]) -> None:

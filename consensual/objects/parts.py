@@ -35,6 +35,7 @@ class ReplicatedPart:
         self.path: str = '' if holder is None else holder.prefix + name
         self.prefix: str = self.path and f'{self.path}.'
         self.caller: Caller | None = None  # while it is connected
+        self.proxy: object = None  # for methods with `at_caller`; made at the first call
         self._holder, self._name = holder, name
         self._first = self.registered = instance
         self._was_connected = False
@@ -71,12 +72,12 @@ class ReplicatedPart:
                 f'{self.registered!r} is used by another Cluster, or was used by one since this '
                 'one stopped: create an object for each'
             )
-        self.caller, self._was_connected = caller, True
+        self.caller, self.proxy, self._was_connected = caller, None, True
         _parts[id(self.registered)] = self
 
     def disconnect(self) -> None:
         """From now on, the decorated methods raise `NodeStopped`, as before `connect`."""
-        self.caller = None
+        self.caller = self.proxy = None
 
     @classmethod
     def find(cls, instance: object) -> 'ReplicatedPart | None':

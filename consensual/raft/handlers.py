@@ -293,13 +293,15 @@ class HandlerCall:
         `current_handler`, but may call the node once the handler has returned.
     entry: the log entry of the command.
     index, changes: see `Context`.
+    scope: the part of a replicated object whose command runs. Each has its own keys of timers.
     scheduler: carries out the methods of `Context`. Without a node, use a `ManualScheduler`.
     """
 
-    __slots__ = 'changes', 'entry', 'index', 'is_active', 'scheduler'
+    __slots__ = 'changes', 'entry', 'index', 'is_active', 'scheduler', 'scope'
 
     def __init__(self, scheduler: 'Scheduler | None' = None) -> None:
         self.scheduler = scheduler
+        self.scope = ''
         self.is_active = False
         self.index = 0
         self.entry: Entry | None = None

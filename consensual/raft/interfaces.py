@@ -90,16 +90,17 @@ class Context(Struct, frozen=True):
         seconds: the delay after `time`, at most 1e9. With 0 or less, the timer is due at once.
         action, arguments, keywords: the name of a command, and its parameters as one positional
             argument. For a replicated object: a method with `@command`, and its arguments.
-        key: 1 to 1,024 bytes of UTF-8. The timer replaces one with the same key.
+        key: 1 to 1,024 bytes of UTF-8. The timer replaces one with the same key. Each part of a
+            replicated object has keys of its own, and its path counts towards their length.
 
         Raises `UnknownAction` and `InvalidParameters`. Raises `Overloaded` beyond 1,048,576 timers,
         or 134,217,728 characters in the keys, names and parameters of all timers.
         """
-        self._scheduler().call_later(self.time, seconds, action, arguments, keywords, key)
+        self._scheduler().call_later(self.time, seconds, action, arguments, keywords, _scoped(key))
 
     def cancel(self, key: str) -> None:
         """Remove the timer with that key. Does nothing if there is none, or if it has run."""
-        self._scheduler().cancel(key)
+        self._scheduler().cancel(_scoped(key))
 
     def check_lease(self, lease: Lease) -> None:
         """Raise `LeaseLost` if a lease has ended, or never existed. The caller gets that error.
@@ -117,6 +118,12 @@ class Context(Struct, frozen=True):
                 'context, while a node applies the command'
             )
         return call.scheduler
+
+
+def _scoped(key: Any) -> Any:
+    """Return the key of a timer as it is stored. An invalid one stays invalid."""
+    call = current_handler.get()
+    return f'{call.scope}\0{key}' if call and call.scope and key and type(key) is str else key
 
 
 class Sender(ABC):

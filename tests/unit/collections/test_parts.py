@@ -4,10 +4,20 @@ import asyncio
 from collections import Counter as Tally
 from contextlib import suppress
 from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
 
 import pytest
 
-from consensual import BlockingCluster, Lease, LeaseLost, ProcessorFailed, command, direct
+from consensual import (
+    BlockingCluster,
+    InvalidParameters,
+    Lease,
+    LeaseLost,
+    ProcessorFailed,
+    command,
+    direct,
+)
 from consensual.collections import (
     Barrier,
     Counter,
@@ -19,8 +29,12 @@ from consensual.collections import (
     Semaphore,
     Set,
 )
+from consensual.objects.machine import ObjectMachine
+from consensual.raft.schema.compatibility import activate_schema, find_missing
 from consensual.testing import Simulation, check_commands
 from tests.unit.objects.clusters import one_node, three_nodes
+from tests.unit.objects.test_machine import started
+from tests.unit.objects.test_parts import upgrade
 from tests.unit.objects.test_waiting import in_virtual_time
 
 
@@ -274,3 +288,101 @@ async def test_containers_do_what_those_of_python_do() -> None:
 
 def test_all_parts_are_deterministic() -> None:
     check_commands(Shared, [use_all, lambda state: state.mails.put(Mail('cid'), delay=5)])
+
+
+# Mistakes and rare uses.
+
+
+@in_virtual_time
+@pytest.mark.parametrize('make', [Dict, Dict[Any, int]])
+async def test_key_without_a_type_must_be_a_string(make) -> None:
+    async with one_node(make()) as cluster:
+        with pytest.raises(InvalidParameters, match='key'):
+            await cluster.state.set(1, 2)
+        await cluster.state.set('1', 2)
+        await cluster.node.take_snapshot()
+
+
+@dataclass
+class Office:
+    mails: Queue[Mail] = field(default_factory=Queue)
+
+    @command
+    def put_wrongly(self) -> None:
+        direct(self.mails.put)({'to': 'ann'})
+
+    @command
+    def replace(self) -> None:
+        self.mails = Queue()
+
+
+@in_virtual_time
+async def test_direct_call_checks_the_types_of_a_generic_part() -> None:
+    async with one_node(Office()) as cluster:
+        with pytest.raises(ProcessorFailed, match='InvalidParameters'):
+            await cluster.state.put_wrongly()
+        assert cluster.state == Office()
+    with pytest.raises(InvalidParameters):
+        direct(Queue[Mail]().put)(3)
+
+
+@in_virtual_time
+async def test_worker_goes_on_with_a_replaced_queue_and_old_timers_release_nothing() -> None:
+    async with one_node(Office()) as cluster:
+        await cluster.state.mails.put(Mail('old'), delay=10)
+        worker = asyncio.create_task(take_one(cluster.state.mails))
+        await asyncio.sleep(1)
+        await cluster.state.replace()
+        await cluster.state.mails.put(Mail('new'), delay=100)
+        await asyncio.sleep(99)
+        assert not worker.done()
+        assert await worker == Mail('new')
+        assert await cluster.state.mails.sizes() == QueueSizes(0, 0, 0, 0)
+
+
+def test_queue_as_plain_data_is_refused_because_its_jobs_would_not_come_back() -> None:
+    @dataclass
+    class Tenants(Office):
+        queues: dict[str, Queue[int]] = field(default_factory=dict)
+
+    with pytest.raises(TypeError, match=r'Tenants\.queues is plain data, so Queue\.take_back'):
+        one_node(Tenants())
+
+
+def test_type_argument_that_is_not_defined_is_refused() -> None:
+    @dataclass
+    class Holder:
+        mails: 'Queue[Unknown]' = field(default_factory=Queue)  # noqa: F821
+
+    with pytest.raises(TypeError, match="'Unknown' is not defined"):
+        one_node(Holder())
+
+
+def test_part_with_a_value_of_another_class_is_refused_with_the_reason() -> None:
+    @dataclass
+    class Holder:
+        prices: Dict[str, int] = field(default_factory=dict)
+
+    with pytest.raises(TypeError, match=r'Holder\.prices is annotated as a part'):
+        one_node(Holder())
+    with pytest.raises(ValueError, match='at least 1, or None'):
+        Queue(max_size=0)
+
+
+@pytest.mark.asyncio
+async def test_upgrade_adds_each_part_as_its_factory_makes_it() -> None:
+    @dataclass
+    class Later(Office):
+        sent: Counter = field(default_factory=lambda: Counter(1000))
+        permits: Semaphore = field(default_factory=lambda: Semaphore(5))
+        jobs: Queue[int] = field(default_factory=lambda: Queue(max_size=7))
+
+    later = Later(sent=Counter(1), permits=Semaphore(1), jobs=Queue())
+    await upgrade(started(Office()), later)
+    assert later == Later()
+
+
+def test_parts_read_what_the_first_release_with_them_has_stored() -> None:
+    """The file has their schema. It must never change: the parts may only add to it."""
+    stored = Path(__file__).with_name('schema_3.json').read_text(encoding='utf-8').strip()
+    assert find_missing(ObjectMachine(Shared()).shape, activate_schema(stored, '')) == ''

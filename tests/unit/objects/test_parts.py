@@ -1,5 +1,6 @@
 """Parts compose: they are generic, they nest, and one command can change several of them."""
 
+import asyncio
 from dataclasses import dataclass, field, make_dataclass
 from typing import Generic, Optional, TypeVar
 
@@ -380,3 +381,50 @@ def test_part_can_be_a_class_that_is_made_at_run_time() -> None:
     made = make_dataclass('Made', [], bases=(Account,))
     holder = make_dataclass('Holder', [('part', made)])
     assert ObjectMachine(holder(made())).commands == ['part.deposit']
+
+
+@dataclass
+class Alarm:
+    rung: list[list[str]] = field(default_factory=list)
+
+    @command
+    def set(self) -> None:
+        context().call_later(10, self.ring, key='alarm')
+
+    @command
+    def cancel(self) -> None:
+        context().cancel('alarm')
+
+    @command
+    def ring(self, tags: list[str] = []) -> None:  # noqa: B006 - each call must get a copy
+        tags.append('rung')
+        self.rung.append(tags)
+
+
+@dataclass
+class House(Alarm):
+    first: Alarm = field(default_factory=Alarm)
+    second: Alarm = field(default_factory=Alarm)
+
+    @command
+    def set_all(self) -> None:
+        for alarm in self.first, self, self.second:
+            direct(alarm.set)()
+
+
+@pytest.mark.asyncio
+@pytest.mark.looptime
+async def test_each_part_has_keys_of_its_own_for_timers() -> None:
+    async with one_node(house := House()):
+        await house.set_all()
+        await house.first.set()
+        await house.second.cancel()
+        await asyncio.sleep(20)
+        assert [len(each.rung) for each in (house, house.first, house.second)] == [1, 1, 0]
+
+
+def test_direct_call_copies_a_default() -> None:
+    alarm = Alarm()
+    for _ in range(2):
+        direct(alarm.ring)()
+    assert alarm.rung == [['rung'], ['rung']]
