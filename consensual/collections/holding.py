@@ -2,10 +2,18 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager
 from typing import TypeVar
 
-from consensual import ClusterError, Lease, LeaseLost, OutcomeUnknown, cluster_of
+from consensual import (
+    ClusterError,
+    Lease,
+    LeaseLost,
+    NotInUse,
+    OutcomeUnknown,
+    TooManyWaiting,
+    cluster_of,
+)
 
 T = TypeVar('T')
 
@@ -58,6 +66,9 @@ async def insist(call: Callable[[], Awaitable[T]]) -> T:
     call: must do no harm if it is applied twice.
     """
     while True:
-        with suppress(ClusterError, OutcomeUnknown):
+        try:
             return await call()
-        await asyncio.sleep(RETRY_DELAY)
+        except (NotInUse, TooManyWaiting):  # the lease would be renewed for ever meanwhile
+            raise
+        except (ClusterError, OutcomeUnknown):
+            await asyncio.sleep(RETRY_DELAY)

@@ -106,6 +106,7 @@ class _Line:
     turn: held by the first caller.
     credit: the number of commands that may still be sent in this round.
     window: the size of this round; 0 if one of its commands was not applied.
+    is_blocked: the latest check has found the condition false, or has failed.
     """
 
     def __init__(self) -> None:
@@ -113,6 +114,7 @@ class _Line:
         self.callers = self.credit = self.window = self.in_flight = 0
         self.is_idle = Event()
         self.is_idle.set()
+        self.is_blocked = False
 
 
 class Conditions:
@@ -180,16 +182,21 @@ class Conditions:
     ) -> Any:
         """Return the outcome of the first attempt that was applied; None after the timeout."""
         deadline = None if timeout is None else get_running_loop().time() + timeout
+        has_tried = False
         while True:
             try:
                 async with timeout_at(deadline) as limit:
                     await self._wait_for_turn(line, action, text)
             except TimeoutError:
-                if limit.expired():
+                if not limit.expired():
+                    raise
+                if has_tried or line.is_blocked:
                     return None
-                raise
+                # The condition may have held all the time. A short timeout must not do less than 0.
+            line.in_flight += 1
+            line.is_idle.clear()
             # The timeout does not interrupt an attempt: its outcome would be unknown.
-            outcome = None
+            outcome, has_tried = None, True
             try:
                 outcome = await send()
             except ClusterError as error:  # nothing was applied
@@ -207,14 +214,12 @@ class Conditions:
         async with line.turn:
             if not line.credit:
                 await line.is_idle.wait()
-                has_waited = await self._wait_until_true(action, text)
+                has_waited = await self._wait_until_true(line, action, text)
                 line.window = 1 if has_waited else min(2 * line.window or 1, MAX_WINDOW)
                 line.credit = min(line.window, line.callers)
             line.credit -= 1
-            line.in_flight += 1
-            line.is_idle.clear()
 
-    async def _wait_until_true(self, action: str, text: str) -> bool:
+    async def _wait_until_true(self, line: _Line, action: str, text: str) -> bool:
         """Return when the condition holds on a node; return whether it did not hold before."""
         seen = ''
         while True:
@@ -223,9 +228,11 @@ class Conditions:
                     action, text, seen, self._timeout, is_condition=True
                 )
             except ClusterError as error:
+                line.is_blocked = True
                 await self._pause_after(error)
                 continue
-            if result == 'true':
+            line.is_blocked = result != 'true'
+            if not line.is_blocked:
                 return bool(seen)
             seen = result
 

@@ -15,6 +15,7 @@ from consensual import (
     Lease,
     LeaseLost,
     ProcessorFailed,
+    TooManyWaiting,
     command,
     direct,
 )
@@ -201,6 +202,15 @@ async def test_barrier_opens_for_enough_callers_and_forgets_a_cancelled_one() ->
         assert (await nodes[0].state.waiting(), [task.done() for task in tasks]) == (2, [False] * 2)
         assert await asyncio.gather(nodes[0].state.wait(), *tasks) == [0] * 3
         assert await asyncio.gather(*(each.state.wait() for each in nodes)) == [1] * 3
+
+
+@in_virtual_time
+async def test_barrier_refuses_a_caller_beyond_the_limit_at_once(monkeypatch) -> None:
+    monkeypatch.setattr('consensual.raft.waiting.LIMIT', 0)
+    async with one_node(Barrier(2)) as cluster:
+        with pytest.raises(TooManyWaiting):
+            await cluster.state.wait(timeout=1)
+        assert await cluster.state.waiting() == 0
 
 
 @in_virtual_time

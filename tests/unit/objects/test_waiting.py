@@ -13,6 +13,7 @@ from consensual import (
     LeaseLost,
     NodeStopped,
     NoLeader,
+    NotMember,
     ProcessorFailed,
     TooManyWaiting,
     command,
@@ -24,7 +25,7 @@ from consensual import (
 )
 from consensual.objects.machine import ObjectMachine
 from consensual.raft.schema.compatibility import find_missing
-from consensual.testing import CopiesDiffer, Simulation, check_commands
+from consensual.testing import CopiesDiffer, Simulation, check_commands, faults
 from tests.unit.objects.clusters import one_node, three_nodes
 from tests.unit.objects.test_machine import apply, started
 
@@ -211,6 +212,40 @@ def test_watcher_that_is_cut_off_learns_of_it_and_a_waiter_goes_on(role: int) ->
         assert waiting.result() == 0
 
 
+def test_watcher_learns_that_the_leader_does_not_hear_its_node() -> None:
+    """The heartbeats still arrive, but the leader sends no entries to a silent follower."""
+    with Simulation(Shelf, seed=1) as simulation:
+        leader, node, _ = start(simulation)
+        watching = node.call(collect(node.cluster.watch(node.machine.count), values := []))
+        simulation.run(15)
+        assert not watching.is_done
+        faults.Isolate(node.name, 20, ways='out').inject(simulation)
+        simulation.run(2)
+        leader.call(leader.machine.add(1)).result()
+        with pytest.raises(NoLeader, match='may be out of date'):
+            watching.result(limit=15)
+        assert values == [0]
+        simulation.heal()
+        watching = node.call(collect(node.cluster.watch(node.machine.count), values))
+        simulation.run(10)
+        assert (values, watching.is_done) == ([0, 1], False)
+
+
+@pytest.mark.parametrize('role', [0, 1])
+def test_watcher_and_waiter_learn_that_their_node_was_removed(role: int) -> None:
+    with Simulation(Shelf, seed=1) as simulation:
+        nodes = start(simulation)
+        node = nodes[role]
+        watching = node.call(collect(node.cluster.watch(node.machine.count), []))
+        waiting = node.call(node.machine.take())
+        simulation.run(1)
+        nodes[2].detach_nodes(node.name).result()
+        simulation.run(2)
+        for call in watching, waiting, node.call(node.machine.take()):
+            with pytest.raises(NotMember):
+                call.result(limit=1)
+
+
 def test_watcher_wakes_when_a_snapshot_is_installed() -> None:
     with Simulation(Shelf, seed=1, snapshot_every=5) as simulation:
         leader, node, _ = start(simulation)
@@ -274,6 +309,16 @@ async def test_call_that_times_out_or_is_cancelled_while_it_waits_is_not_applied
         assert await with_timeout(shelf.take, seconds)() == 1
         with pytest.raises(InvalidParameters, match='invalid timeout -1'):
             await with_timeout(shelf.take, -1)()
+
+
+def test_timeout_that_ends_before_the_condition_is_checked_leaves_one_attempt() -> None:
+    with Simulation(Shelf, seed=1) as simulation:
+        (node,) = simulation.start_cluster(1)
+        node.call(node.machine.add(1)).result()
+        node.slow_down(0.05)
+        assert node.call(with_timeout(node.machine.take, 0.01)()).result() == 0
+        with pytest.raises(TimeoutError, match='its condition did not hold'):
+            node.call(with_timeout(node.machine.take, 0.01)()).result()
 
 
 def test_adding_a_condition_changes_no_old_entry() -> None:

@@ -1,6 +1,7 @@
 """Watches and conditional commands of a plain state machine."""
 
 import asyncio
+from time import perf_counter
 
 import pytest
 
@@ -63,3 +64,63 @@ def test_what_cannot_be_waited_for_is_refused(call, error) -> None:
         (node,) = simulation.start_cluster(1)
         with pytest.raises(error):
             node.call(call(node.node)).result()
+
+
+@pytest.mark.parametrize('error', [asyncio.CancelledError, GeneratorExit])
+def test_query_that_raises_a_base_exception_fails_only_its_own_watch(error) -> None:
+    def fail(_):
+        raise error
+
+    def make() -> Accounts:
+        accounts = Accounts()
+        accounts.queries['fail'] = fail
+        return accounts
+
+    with Simulation(make, seed=1) as simulation:
+        (node,) = simulation.start_cluster(1)
+        moving = node.spawn('move', node.node.execute_when('move', 1))
+        failing = node.call(anext(node.node.watch_query('fail')))
+        simulation.run(1)
+        node.execute('add', 1).result()
+        simulation.run(1)
+        assert (type(failing.error), moving.is_done) == (error, True)
+
+
+def test_simulation_with_watches_does_not_depend_on_the_speed_of_the_machine() -> None:
+    def count_steps(seconds: float) -> int:
+        def compute(_) -> None:
+            end = perf_counter() + seconds
+            while perf_counter() < end:
+                pass
+
+        def make() -> Accounts:
+            accounts = Accounts()
+            accounts.queries['compute'] = compute
+            return accounts
+
+        with Simulation(make, seed=1) as simulation:
+            (node,) = simulation.start_cluster(1)
+            for number in range(6):
+                node.call(anext(node.node.watch_query('compute', number)))
+            simulation.run(1)
+            return simulation.timeline.steps
+
+    assert count_steps(0.006) == count_steps(0)
+
+
+def test_condition_without_a_leader_is_not_checked_again_and_again() -> None:
+    checks = []
+
+    def make() -> Accounts:
+        accounts = Accounts()
+        accounts.processors['never'] = CommandHandler(accounts.add, when=checks.append)
+        return accounts
+
+    with Simulation(make, seed=1) as simulation:
+        node, *_ = simulation.start_cluster(3)
+        waiting = node.spawn('never', node.node.execute_when('never', 1))
+        simulation.isolate(node.name)
+        simulation.run(10)
+        checks.clear()
+        simulation.run(10)
+        assert (len(checks) <= 2, waiting.is_done) == (True, False)
