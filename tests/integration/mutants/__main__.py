@@ -50,7 +50,7 @@ def show(mutants: Sequence[Mutant], seeds: int | None = None, jobs: int = 1) -> 
     print('| mutant | what is broken | killed within | at seed | by | seconds |')
     print('|---|---|---:|---:|---|---:|')
     survivors, is_broken = [], False
-    killing: dict[bool, set[int]] = {}  # by `Mutant.has_stress`
+    killing: dict[str, set[int]] = {}  # by `Mutant.scenario`
     with ThreadPoolExecutor(jobs) as pool:
         results = pool.map(lambda mutant: simulate(mutant, range(seeds or mutant.seeds)), mutants)
         for mutant, result in zip(mutants, results, strict=True):
@@ -58,9 +58,9 @@ def show(mutants: Sequence[Mutant], seeds: int | None = None, jobs: int = 1) -> 
             if result.seed is None:
                 survivors.append(mutant.name)
             else:
-                killing.setdefault(mutant.has_stress, set()).add(result.seed)
-    for has_stress, found in killing.items():  # the library itself must pass with these seeds
-        control = simulate(None, sorted(found), has_stress=has_stress)
+                killing.setdefault(mutant.scenario, set()).add(result.seed)
+    for scenario, found in killing.items():  # the library itself must pass with these seeds
+        control = simulate(None, sorted(found), scenario=scenario)
         _print('(none)', '', control)
         if control.seed is not None:
             is_broken = True

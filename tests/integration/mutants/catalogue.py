@@ -24,8 +24,9 @@ from tests.integration.mutants.retention import RETAINED
 from tests.integration.mutants.services import SERVICES
 from tests.integration.mutants.slow_links import SLOW_LINKS
 from tests.integration.mutants.snapshots import COMPACTED
+from tests.integration.mutants.waiting import WAITING
 
-MUTANTS = (*ELECTIONS, *DURABLE, *LOGS, *MEMBERS, *SERVICES, *COMPACTED, *NOTICED)
+MUTANTS = (*ELECTIONS, *DURABLE, *LOGS, *MEMBERS, *SERVICES, *COMPACTED, *NOTICED, *WAITING)
 TESTED = (
     *TAKING,
     *SENDING,

@@ -50,6 +50,8 @@ class Mutant(Struct, frozen=True):
     killed_by: the file and the name of a test that kills it.
     has_stress: the simulations have the tiny limits and late messages of `testing.stress`. Most
         mutants do not need them, and their seeds in `found_at.toml` are for runs without them.
+    breaks: an invariant of `tests.unit.simulation.workshop`. That scenario then runs in place of
+        the soak test, and only a violation of this invariant kills the mutant.
     """
 
     name: str
@@ -59,6 +61,12 @@ class Mutant(Struct, frozen=True):
     also: Edit | None = None
     killed_by: tuple[str, str] = ('', '')
     has_stress: bool = False
+    breaks: str = ''
+
+    @property
+    def scenario(self) -> str:
+        """What the simulator runs: 'plain', 'stress' or 'workshop'."""
+        return 'workshop' if self.breaks else 'stress' if self.has_stress else 'plain'
 
     @property
     def edits(self) -> list[Edit]:

@@ -59,11 +59,11 @@ class SimulationResult(Struct, frozen=True):
 
 
 def simulate(
-    mutant: Mutant | None, seeds: Sequence[int], *, has_stress: bool = False
+    mutant: Mutant | None, seeds: Sequence[int], *, scenario: str = 'plain'
 ) -> SimulationResult:
     """Run the simulator with a mutant, or without one, until an invariant is broken.
 
-    has_stress: see `Mutant`; for runs without one.
+    scenario: see `Mutant`; for runs without one.
 
     Raises `OutdatedMutant`, and `RuntimeError` if the simulator cannot be started.
     """
@@ -74,17 +74,18 @@ def simulate(
         if mutant is not None:
             mutant.break_package(package)
             seeds = sorted(seeds, key=lambda seed: seed != FOUND_AT.get(mutant.name))
-            has_stress = mutant.has_stress
-        found = _simulate(folder, seeds, 'stress' if has_stress else 'plain')
+            scenario = mutant.scenario
+        found = _simulate(folder, seeds, scenario, '' if mutant is None else mutant.breaks)
     return SimulationResult(len(seeds), time.monotonic() - begun, **found)
 
 
-def _simulate(folder: Path, seeds: Sequence[int], kind: str) -> dict[str, Any]:
+def _simulate(folder: Path, seeds: Sequence[int], scenario: str, invariant: str) -> dict[str, Any]:
     script = Path(__file__).with_name('simulate.py')
+    path = os.pathsep.join([str(folder), str(script.parents[3])])  # the copy, and then `tests`
     ended = subprocess.run(
-        [sys.executable, '-P', str(script), kind, str(SECONDS), *map(str, seeds)],
+        [sys.executable, '-P', str(script), scenario, invariant, str(SECONDS), *map(str, seeds)],
         cwd=folder,
-        env=os.environ | {'PYTHONPATH': str(folder), 'PYTHONDONTWRITEBYTECODE': '1'},
+        env=os.environ | {'PYTHONPATH': path, 'PYTHONDONTWRITEBYTECODE': '1'},
         capture_output=True,
         text=True,
         timeout=60.0 + SIMULATION_TIMEOUT * len(seeds),

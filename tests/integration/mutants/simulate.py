@@ -1,4 +1,4 @@
-"""Script that runs the soak test, seed by seed, until an invariant is broken.
+"""Script that runs the soak test or the workshop, seed by seed, until an invariant is broken.
 
 `runner` starts it in a folder with a changed copy of the library. It imports that copy.
 """
@@ -8,6 +8,7 @@ import sys
 
 from consensual.testing import Simulation
 from consensual.testing.soak import draw_plan, run_plan
+from tests.unit.simulation import workshop
 
 MOST_STEPS = 500_000
 """Steps of the simulator while faults go on. The library itself needs 10,000 to 150,000."""
@@ -36,12 +37,24 @@ def find_broken(seeds: list[int], seconds: float, *, has_stress: bool) -> dict[s
     return {}
 
 
+def find_in_workshop(seeds: list[int], invariant: str) -> dict[str, object]:
+    """Like `find_broken`. invariant: the only one that counts; '' for all."""
+    for seed in seeds:
+        for broken in workshop.play(seed)[1]:
+            if invariant in ('', broken.invariant):
+                return {'seed': seed, 'invariant': broken.invariant, 'text': broken.text}
+    return {}
+
+
 def check_steps(simulation: Simulation) -> None:
     if (steps := simulation.timeline.steps) > MOST_STEPS:
         raise Storm(f'{steps} steps in {simulation.now:.0f} s')
 
 
 if __name__ == '__main__':
-    kind, seconds, *seeds = sys.argv[1:]
-    found = find_broken([*map(int, seeds)], float(seconds), has_stress=kind == 'stress')
+    scenario, invariant, seconds, *seeds = sys.argv[1:]
+    if scenario == 'workshop':
+        found = find_in_workshop([*map(int, seeds)], invariant)
+    else:
+        found = find_broken([*map(int, seeds)], float(seconds), has_stress=scenario == 'stress')
     sys.stdout.write(json.dumps(found))

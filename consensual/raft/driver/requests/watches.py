@@ -6,8 +6,8 @@ commands. Nothing is written meanwhile. Calls for the same function share one ru
 A follower usually learns of a commit from the next heartbeat. While it has watches, it asks the
 leader to send commits at once; see `WatchChanged`.
 
-A follower whose messages are lost still gets heartbeats, but no entries, so it cannot tell that from
-an idle cluster. So while it has watches and applies nothing, it checks that the leader hears it.
+A follower whose messages are lost still gets heartbeats, but no entries, as in an idle cluster.
+So while it has watches and applies nothing, it checks that the leader hears it.
 """
 
 from asyncio import Future

@@ -1,0 +1,128 @@
+"""Mutants of queues, semaphores, timers, watches and conditions, which the workshop kills."""
+
+from tests.integration.mutants.mutant import Edit, Mutant
+
+QUEUE, SEMAPHORE, WATCHES = (
+    '../collections/queue.py',
+    '../collections/semaphore.py',
+    'driver/requests/watches.py',
+)
+
+WAITING = (
+    Mutant(
+        'last_attempt_drops_the_job',
+        Edit(QUEUE, 'self.failed[number] = self.jobs.pop(number)', 'self.jobs.pop(number)'),
+        'a job that was delivered too often is kept among the failed ones',
+        100,
+        breaks='no_job_is_lost',
+    ),
+    Mutant(
+        'end_of_a_lease_frees_the_jobs_of_another',
+        Edit(
+            QUEUE,
+            'for number in self.taken.pop(lease, ()):',
+            'for number in self.taken.pop(min([lease, *self.taken]), ()):',
+        ),
+        'a job comes back only when its own lease ends',
+        100,
+        breaks='no_job_is_held_twice',
+    ),
+    Mutant(
+        'holder_outlasts_its_lease',
+        Edit(
+            'lease_holder.py',
+            'return self.renewed_at + self.ttl\n',
+            'return self.renewed_at + 2 * self.ttl\n',
+        ),
+        "the holder's deadline passes before the cluster's",
+        100,
+        breaks='no_permit_is_exceeded',
+    ),
+    Mutant(
+        'several_permits_count_as_one',
+        Edit(SEMAPHORE, 'self.used += count', 'self.used += 1'),
+        'a semaphore gives out at most its limit',
+        100,
+        breaks='no_permit_is_exceeded',
+    ),
+    Mutant(
+        'end_of_a_lease_frees_one_permit',
+        Edit(
+            SEMAPHORE,
+            'self.used -= self.held.pop(lease, 0)',
+            'self.used -= min(1, self.held.pop(lease, 0))',
+        ),
+        'all permits of a lease come back',
+        100,
+        breaks='no_permit_is_leaked',
+    ),
+    Mutant(
+        'timer_runs_with_an_earlier_one',
+        Edit(
+            'schedule/state.py',
+            'timer.time <= min(time, deadline):',
+            'timer.time <= deadline:',
+        ),
+        'a repeated command of the leader runs no timer that is not due',
+        100,
+        breaks='no_timer_is_early',
+    ),
+    Mutant(
+        'replaced_timer_stays',
+        Edit(
+            'schedule/state.py',
+            'self.remove_timer(replaced)',
+            'self.remove_timer(replaced) or self._add_timer(replaced._replace(key=None))',
+        ),
+        'a key has one timer, which runs once',
+        100,
+        breaks='no_timer_runs_twice',
+    ),
+    Mutant(
+        'timer_stays_after_it_ran',
+        Edit('schedule/scheduler.py', 'self.schedule.remove_timer(due)', 'pass'),
+        'a timer runs once',
+        100,
+        breaks='no_timer_runs_twice',
+    ),
+    Mutant(
+        'timers_with_a_key_are_not_restored',
+        Edit(
+            'schedule/state.py',
+            'case StoredTimer(time, serial, key, action, parameters):',
+            'case StoredTimer(time, serial, None as key, action, parameters):',
+        ),
+        'a snapshot restores all timers',
+        100,
+        breaks='no_timer_is_missing',
+    ),
+    Mutant(
+        'last_watch_is_not_run_again',
+        Edit(
+            WATCHES,
+            'self._due.extend(self._watches.values())',
+            'self._due.extend([*self._watches.values()][:-1])',
+        ),
+        'each watch runs again after a change',
+        100,
+        breaks='no_watcher_stays_behind',
+    ),
+    Mutant(
+        'failed_attempt_blocks_its_line',
+        Edit(
+            'waiting.py',
+            'if not line.in_flight:',
+            'if not line.in_flight and outcome is not None:',
+        ),
+        'callers go on after an attempt that came too late or was cancelled',
+        100,
+        breaks='no_waiter_sleeps',
+    ),
+    Mutant(
+        'condition_is_checked_only_by_the_caller',
+        Edit('waiting.py', 'if not when(parameters):', 'if False:'),
+        'a condition is checked again at its place in the log',
+        100,
+        breaks='condition_holds_when_applied',
+    ),
+)
