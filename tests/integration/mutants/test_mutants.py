@@ -17,6 +17,8 @@ QUICK = ('unfinished_write_counts_as_done',)
 SLOWER = (
     'acknowledges_before_durable',
     'applies_every_copy',
+    'end_of_a_lease_drops_its_job',
+    'failed_attempt_blocks_its_line',
     'learners_decide',
     'no_consistency_check',
     'no_joint_consensus',
