@@ -1,6 +1,7 @@
 """Checks that a call runs on the event loop that owns an object, such as a node or client."""
 
 from asyncio import get_running_loop
+from os import getpid
 from threading import get_ident
 
 from consensual._host.fork import at_fork
@@ -25,11 +26,12 @@ class OwningLoop:
     Python 3.11 and takes 0.5 µs. With 256 concurrent writers, that gives 8 % more commands.
     """
 
-    __slots__ = '_process', '_thread', 'loop'
+    __slots__ = '_process', '_process_id', '_thread', 'loop'
 
     def __init__(self) -> None:
         self.loop = get_running_loop()
         self._process = _process
+        self._process_id = getpid()
         self._thread = get_ident()
 
     @property
@@ -43,7 +45,7 @@ class OwningLoop:
     @property
     def is_forked(self) -> bool:
         """Whether this process is a fork of the one in which the loop runs."""
-        return self._process is not _process
+        return self._process_id != getpid()  # also after a fork that ran no hooks
 
 
 def wrong_loop_error(name: str, owner: OwningLoop | None) -> WrongLoop:

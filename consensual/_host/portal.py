@@ -25,6 +25,7 @@ from asyncio import (
 from collections.abc import Callable, Coroutine
 from concurrent.futures import CancelledError, Future
 from contextlib import suppress
+from os import getpid
 from queue import SimpleQueue
 from sys import is_finalizing
 from threading import RLock, Thread, current_thread
@@ -58,7 +59,10 @@ class LoopThread:
         error: type[Exception],
         *,
         can_reopen: bool = False,
-        fork_advice: str = 'create a new one in this process',
+        fork_advice: str = (
+            'create a new one in this process. A web server must load the application in each '
+            'worker: use uWSGI with --lazy-apps, and gunicorn without --preload'
+        ),
     ) -> None:
         self._owner = owner
         self._error = error
@@ -183,10 +187,8 @@ class LoopThread:
         return closing.result() if is_added else None
 
     def abandon(self) -> None:
-        """Reject all further calls. Called in a forked process, where the thread does not exist."""
-        self._opening = RLock()  # another thread may have held it
-        if self._running is not None and not self._running.has_ended:
-            self._running.is_forked = True
+        """Replace the lock in a forked process: another thread may have held it."""
+        self._opening = RLock()
 
 
 class _RunningLoop:
@@ -194,12 +196,12 @@ class _RunningLoop:
 
     is_closing: whether it rejects calls.
     has_ended: whether all calls have ended, and the loop is closed.
-    is_forked: whether the thread runs in the parent of this process.
     waiting: the calls for which threads wait, by id. The end of the loop wakes them all.
     """
 
     def __init__(self, owner: str) -> None:
-        self.is_closing = self.has_ended = self.is_forked = False
+        self.is_closing = self.has_ended = False
+        self._process_id = getpid()
         self.waiting: dict[int, _Call[Any]] = {}
         self._owner = owner
         self._loop = new_event_loop()
@@ -213,6 +215,14 @@ class _RunningLoop:
         self._tasks: set[Task[Any]] = set()  # the event loop has only weak references to them
         self._is_finishing = self._is_interrupted = False
         self.thread = Thread(target=self._run, name=f'consensual {owner}', daemon=True)
+
+    @property
+    def is_forked(self) -> bool:
+        """Whether the thread runs in the parent of this process.
+
+        This compares process ids, because a fork in C, such as that of uWSGI, runs no fork hooks.
+        """
+        return self._process_id != getpid() and not self.has_ended
 
     def start(self) -> None:
         """Start the thread, and wait until the loop runs. Raises `RuntimeError` if it cannot."""

@@ -29,6 +29,8 @@ pytestmark = [pytest.mark.asyncio, pytest.mark.more]
 TIMEOUT = 120
 """Seconds that a test may take on a busy machine. Usually it is less than 10."""
 
+UWSGI = Path(sys.executable).with_name('uwsgi')
+
 GUNICORN = '-m gunicorn --workers 2 --bind 127.0.0.1:{port}'
 SERVERS = {
     'gunicorn, Flask': (f'{GUNICORN} --threads 4 flask_orders:app', 'Worker exiting'),
@@ -182,6 +184,29 @@ async def test_service_starts_before_the_node_and_answers_during_a_reload(
             customers.numbers.append(await client.execute('add', {}))
     customers.check()
     assert {*customers.refused} <= {500, 503, *([0] if 'uvicorn' in server else [])}
+
+
+@pytest.mark.skipif(not UWSGI.exists(), reason='uWSGI is not installed')
+@pytest.mark.parametrize(('flags', 'status'), [([], 500), (['--lazy-apps'], 200)])
+async def test_uwsgi_needs_lazy_apps_and_the_error_says_so(
+    flags: list[str], status: int, folder: Path
+) -> None:
+    """By default, uWSGI loads the application, and then forks without Python's fork hooks."""
+    url, node_url = free_urls(2)
+    command = [UWSGI, '--master', '--enable-threads', '--http-socket', url.authority, *flags]
+    service = Program(
+        [*command, '--home', sys.prefix, '--module', 'flask_orders:app'],
+        folder=folder,
+        environment=environment() | {'NODES': str(node_url)},
+    )
+    process = node(node_url, folder)
+    async with killed_at_the_end(service, timeout=TIMEOUT), started_cluster([process]):
+        await service.start()
+        await wait_until(lambda: listens(url))
+        async with new_session() as session:
+            assert await Customers(url).order(session) == status
+        if status == 500:
+            assert await service.has_printed('use uWSGI with --lazy-apps')
 
 
 async def test_service_answers_after_the_leader_was_killed(folder: Path) -> None:
