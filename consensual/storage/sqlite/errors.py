@@ -4,6 +4,7 @@ Does not open, read or write a storage.
 """
 
 import errno
+import os
 import shlex
 import sqlite3
 import tempfile
@@ -87,6 +88,11 @@ def to_storage_error(error: Exception, path: Path, doing: str) -> StorageError:
     """
     if isinstance(error, StorageError):
         return error
+    if _is_refused_write(error) and _is_read_only(path.parent):
+        return StorageFailed(
+            f'{doing} {path} failed, because its file system is read-only: mount the volume for '
+            'writing. If the kernel has remounted it after an error, check the disk first'
+        )
     if not isinstance(error, sqlite3.Error):
         return _other_error(error, path, doing)
     match _primary_code(error):
@@ -107,6 +113,21 @@ def to_storage_error(error: Exception, path: Path, doing: str) -> StorageError:
             return _full(path, doing, error)
     name = getattr(error, 'sqlite_errorname', type(error).__name__)
     return StorageFailed(f'{doing} {path} failed: {error} ({name})')
+
+
+def _is_refused_write(error: Exception) -> bool:
+    """Return whether a read-only file system can cause the error. SQLite does not name it."""
+    if isinstance(error, sqlite3.Error):
+        codes = sqlite3.SQLITE_IOERR, sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_READONLY
+        return _primary_code(error) in codes
+    return isinstance(error, OSError) and error.errno == errno.EROFS
+
+
+def _is_read_only(directory: Path) -> bool:
+    try:
+        return hasattr(os, 'statvfs') and bool(os.statvfs(directory).f_flag & os.ST_RDONLY)
+    except OSError:
+        return False
 
 
 def _other_error(error: Exception, path: Path, doing: str) -> StorageError:

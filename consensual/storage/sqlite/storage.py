@@ -18,7 +18,7 @@ from typing import Any
 from weakref import WeakKeyDictionary, WeakSet, finalize
 
 from consensual._host.threads import own_threads
-from consensual.raft.errors import InvalidParameters, StorageFailed, StorageLocked
+from consensual.raft.errors import InvalidParameters, StorageError, StorageFailed, StorageLocked
 from consensual.raft.interfaces import Stored, Write
 from consensual.raft.records import payload_size
 from consensual.storage.sqlite.files import target_of, wal_of
@@ -36,6 +36,11 @@ SMALL_ENTRY = 512
 """Maximum bytes of an entry on whose write the event loop blocks; see `WAIT_LIMIT`.
 
 A larger entry is probably a batch of commands, and then the event loop has other work to do."""
+
+CHECK_INTERVAL = 1.0
+"""Seconds without a write after which the thread checks that the files still exist.
+
+Systems have no portable event for that."""
 
 
 class Job:
@@ -95,6 +100,9 @@ class SQLiteStorage:
         While a node uses the file, and after the node was killed, there is also a write-ahead
         log, `<path>-wal`. The two belong together: copy, move and keep both. If the path is a
         symbolic link, the log is beside its target, as `<target>-wal` (except on Windows).
+
+    If the files are removed while they are open, their data is written to the path again, and all
+    further writes fail.
 
     Each write is one transaction and one sync. A thread carries them out; it ends with `close`.
     The interpreter does not wait for this thread when it exits: writes that are complete by then
@@ -189,6 +197,10 @@ class SQLiteStorage:
         except OSError:
             return None
 
+    def find_failure(self) -> StorageError | None:
+        """Return why the next write will fail, such as removed files; None if nothing is known."""
+        return None if self._writer is None else self._writer.database.failure
+
     def close(self) -> Awaitable[None] | None:
         """Let the thread finish all queued writes, then close and unlock the file.
 
@@ -205,7 +217,7 @@ class SQLiteStorage:
         if not writer.thread.is_alive():
             return None  # in a forked process, which has no such thread: see `Database.abandon`
         self._previous_writer = writer
-        closed = writer.submit(writer.database.close)
+        closed = writer.submit(_check_and_close, writer.database)
         writer.shut_down()
         return _wait_until_closed(closed, writer.thread)
 
@@ -271,6 +283,11 @@ class _Writer:
         self._is_quick = monotonic() - started < WAIT_LIMIT
 
 
+def _check_and_close(database: Database) -> None:
+    database.check_files()  # the last chance to save the data of files without a name
+    database.close()
+
+
 async def _wait_until_closed(closed: 'Future[None]', thread: Thread) -> None:
     """Wait until the file is closed and the thread has ended.
 
@@ -284,6 +301,14 @@ async def _wait_until_closed(closed: 'Future[None]', thread: Thread) -> None:
             thread.join()  # returns at once, because the last job is done
 
 
+def _next_job(database: Database, jobs: Jobs) -> Job | None:
+    while True:
+        try:
+            return jobs.get(timeout=CHECK_INTERVAL)
+        except Empty:
+            database.check_files()
+
+
 def _run_jobs(database: Database, jobs: Jobs, previous_thread: Thread | None) -> None:
     """Run jobs until the queue yields None, then close the file.
 
@@ -292,7 +317,7 @@ def _run_jobs(database: Database, jobs: Jobs, previous_thread: Thread | None) ->
     if previous_thread is not None:
         previous_thread.join()
     try:
-        while (job := jobs.get()) is not None:
+        while (job := _next_job(database, jobs)) is not None:
             try:
                 result = job.call()
             except BaseException as error:  # noqa: BLE001 - passed on to the caller

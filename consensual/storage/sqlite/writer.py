@@ -3,6 +3,7 @@
 All calls must come from one thread. See `storage` for that thread.
 """
 
+import logging
 import os
 import sqlite3
 from collections.abc import Callable
@@ -30,6 +31,7 @@ from consensual.storage.sqlite.reader import (
     open_exclusive,
     preallocate_wal,
 )
+from consensual.storage.sqlite.rescue import OpenFiles
 from consensual.storage.sqlite.schema import FORMAT, Row
 from consensual.storage.sqlite.wal import clear_torn_end
 
@@ -70,6 +72,8 @@ class Database:
 
     After a failed write every later write fails, too: a node must not acknowledge anything that
     follows a write that was lost.
+
+    failure: why writes fail; None while they do not. Other threads may read it.
     """
 
     def __init__(self, path: Path) -> None:
@@ -84,7 +88,8 @@ class Database:
         self._staged: StagedSnapshot | None = None
         self._frames = 0  # estimated number of frames in the write-ahead log since a checkpoint
         self._is_preallocated = False
-        self._failure: StorageError | None = None
+        self._files: OpenFiles | None = None  # None until the file is loaded
+        self.failure: StorageError | None = None
 
     def load(self, *, accept_missing_wal: bool = False) -> Stored | None:
         """Open and lock the file, check every record, make all of them durable, and return them.
@@ -116,6 +121,7 @@ class Database:
             if not lacks_wal:  # a checkpoint would mark the file as complete
                 self._prepare(self._connection, stored, reader.format)
             self._format = reader.format
+            self._files = OpenFiles(self._path)
         except BaseException as error:
             # The traceback refers to cursors. Delete them now: another thread must not do it.
             clear_frames(error.__traceback__)
@@ -169,8 +175,10 @@ class Database:
     def _run(self, change: Callable[[], Result]) -> Result:
         """Call a function that changes the file. If it fails, reject all later changes."""
         self.check_process()
-        if self._failure is not None:
-            raise type(self._failure)(f'an earlier write failed: {self._failure}')
+        if self.failure is not None:
+            raise type(self.failure)(f'an earlier write failed: {self.failure}')
+        if (lost := self.check_files()) is not None:
+            raise lost
         try:
             return change()
         except Exception as error:
@@ -178,8 +186,18 @@ class Database:
             if self._connection is not None and self._connection.in_transaction:
                 with suppress(sqlite3.Error):
                     self._connection.execute('ROLLBACK')
-            self._failure = to_storage_error(error, self._path, 'writing to')
-            raise self._failure from error
+            self.failure = to_storage_error(error, self._path, 'writing to')
+            raise self.failure from error
+
+    def check_files(self) -> StorageError | None:
+        """If the files have just lost their names, save the data, and return the new `failure`."""
+        files, connection = self._files, self._connection
+        if files is None or connection is None or not files.are_lost:
+            return None
+        self._files, self.failure = None, files.rescue(connection)
+        # No write may follow, which would report it.
+        logging.getLogger('consensual').error('%s', self.failure)
+        return self.failure
 
     def checkpoint_if_due(self) -> None:
         """Preallocate the write-ahead log, or copy it into the main file, once it has many frames.
@@ -187,7 +205,7 @@ class Database:
         Call this after the result of a write was reported, so that no caller has to wait. Writes
         are durable without this call.
         """
-        if self._cursor is None or self._failure is not None:
+        if self._cursor is None or self.failure is not None:
             return
         if self._frames >= PREALLOCATION_FRAMES and not self._is_preallocated:
             self._is_preallocated = True
@@ -202,7 +220,7 @@ class Database:
                 failure = to_storage_error(error, self._path, 'writing to')
                 # On a full disk, writes may still succeed: the log reuses the space that it has.
                 if not isinstance(failure, StorageFull):
-                    self._failure = failure
+                    self.failure = failure
 
     def close(self) -> None:
         """Copy the write-ahead log into the main file, then close and unlock the file."""

@@ -1,0 +1,82 @@
+"""Notices that the files of an open database were removed or replaced, and saves their data.
+
+A process can go on writing to a file that has no name any more, but the data is gone when the file
+is closed. A clean-up job may well remove the files of all nodes. So the data is copied to a new
+file first.
+"""
+
+import os
+import sqlite3
+from contextlib import closing, suppress
+from pathlib import Path
+from secrets import token_hex
+
+from consensual.raft.errors import StorageFailed
+from consensual.storage.sqlite.files import create_private, wal_of
+from consensual.storage.sqlite.reader import checkpoint, sync_directory
+
+
+class OpenFiles:
+    """The main file and the write-ahead log of a database that was just opened at `path`."""
+
+    def __init__(self, path: Path) -> None:
+        self._path, self._wal = path, wal_of(path)
+        self._inodes = {file: _inode_of(file) for file in (self._path, self._wal)}
+
+    def _is_lost(self, file: Path) -> bool:
+        try:
+            return _inode_of(file) != self._inodes[file]
+        except OSError:  # such as a directory without access: the file may well be there
+            return False
+
+    @property
+    def are_lost(self) -> bool:
+        """Whether a path leads to no file any more, or to another one."""
+        return self._is_lost(self._path) or self._is_lost(self._wal)
+
+    def rescue(self, connection: sqlite3.Connection) -> StorageFailed:
+        """Save the data of lost files. Return the error that says where it is now."""
+        text = f'the files of {self._path} were removed, moved or replaced while they were in use'
+        try:
+            checkpoint(connection)
+            # Once more, so that the main file is complete without a log; see `checkpoint`.
+            connection.execute('PRAGMA wal_checkpoint(PASSIVE)').fetchone()
+            saved = self._copy(connection) if self._is_lost(self._path) else self._path
+        except (OSError, sqlite3.Error) as error:
+            return StorageFailed(
+                f'{text}, and their data could not be saved ({error}). If a majority of the '
+                'members still has its files, start the node again. If not, see "Disaster '
+                'recovery" in the manual'
+            )
+        advice = (
+            'Find out what has removed them, then start the node again'
+            if saved == self._path
+            else 'Keep that file, and see "Disaster recovery" in the manual'
+        )
+        return StorageFailed(f'{text}. All acknowledged writes were saved in {saved}. {advice}')
+
+    def _copy(self, connection: sqlite3.Connection) -> Path:
+        """Copy the database to its path, or beside it if other files are there; return where."""
+        self._path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        copy = self._path.with_name(f'{self._path.name}.{token_hex(4)}.saved')
+        create_private(copy)
+        with closing(sqlite3.connect(copy)) as target:
+            connection.backup(target)  # one transaction, which SQLite syncs
+        if not self._is_lost(self._wal):
+            self._wal.unlink()  # SQLite would apply it to the copy
+        if not os.path.lexists(self._wal):
+            with suppress(OSError):  # there is another file, or the file system has no hard links
+                os.link(copy, self._path)  # unlike a rename, it replaces nothing
+                copy.unlink()
+                copy = self._path
+        sync_directory(self._path.parent)
+        return copy
+
+
+def _inode_of(file: Path) -> tuple[int, int] | None:
+    """Return what identifies a file; None if it does not exist."""
+    try:
+        status = file.stat()
+    except (FileNotFoundError, NotADirectoryError):
+        return None
+    return status.st_dev, status.st_ino

@@ -1,0 +1,82 @@
+"""Files that are removed while a storage uses them: it accepts no more writes, and loses none."""
+
+import shutil
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from consensual.raft.errors import StorageFailed
+from consensual.raft.interfaces import result_of
+from consensual.storage import SQLiteStorage
+from consensual.storage.sqlite import storage as storage_module
+from consensual.storage.sqlite.files import wal_of
+from tests.support.waiting import until
+from tests.unit.storage.sqlite_files import append, command
+
+pytestmark = pytest.mark.asyncio
+
+REMOVALS: dict[str, Callable[[Path], object]] = {
+    'directory': lambda path: shutil.rmtree(path.parent),
+    'moved directory': lambda path: path.parent.rename(path.parent.with_name('other')),
+    'main file': Path.unlink,
+    'log': lambda path: wal_of(path).unlink(),
+}
+
+
+async def storage_with_three_entries(folder: Path) -> SQLiteStorage:
+    (folder / 'data').mkdir()
+    storage = SQLiteStorage(folder / 'data' / 'node.db')
+    await storage.load()
+    for number in 1, 2, 3:
+        await storage.write(append(number))
+    return storage
+
+
+async def check_has_three_entries(path: Path) -> None:
+    storage = SQLiteStorage(path)
+    stored = await storage.load()
+    await result_of(storage.close())
+    assert stored is not None
+    assert [*stored.entries] == [command(1), command(2), command(3)]
+
+
+@pytest.mark.parametrize('removed', REMOVALS)
+async def test_next_write_fails_and_earlier_ones_are_kept(removed: str, tmp_path: Path) -> None:
+    storage = await storage_with_three_entries(tmp_path)
+    REMOVALS[removed](storage.path)
+    with pytest.raises(StorageFailed, match='were removed'):
+        await storage.write(append(4))
+    await result_of(storage.close())
+    await check_has_three_entries(storage.path)
+    assert [*storage.path.parent.iterdir()] == [storage.path]
+
+
+async def test_closing_keeps_the_data_of_removed_files(tmp_path: Path) -> None:
+    storage = await storage_with_three_entries(tmp_path)
+    shutil.rmtree(storage.path.parent)
+    await result_of(storage.close())
+    await check_has_three_entries(storage.path)
+
+
+async def test_idle_storage_saves_its_data_without_being_closed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(storage_module, 'CHECK_INTERVAL', 0.01)
+    storage = await storage_with_three_entries(tmp_path)
+    storage.path.parent.rename(tmp_path / 'other')
+    await until(storage.find_failure)
+    await check_has_three_entries(storage.path)
+    await result_of(storage.close())
+
+
+async def test_file_that_has_taken_the_name_is_not_replaced(tmp_path: Path) -> None:
+    storage = await storage_with_three_entries(tmp_path)
+    (tmp_path / 'new').write_text('another file')
+    (tmp_path / 'new').replace(storage.path)
+    with pytest.raises(StorageFailed, match=r'saved in .*\.saved'):
+        await storage.write(append(4))
+    await result_of(storage.close())
+    assert storage.path.read_text() == 'another file'
+    (saved,) = storage.path.parent.glob('*.saved')
+    await check_has_three_entries(saved)
