@@ -50,7 +50,11 @@ def check_upgrade(request: web.BaseRequest) -> None:
     """Raise `HTTPException` if a request does not request a connection of this version."""
     other = request.headers.get('Upgrade', '')
     if PROTOCOL not in map(str.strip, other.split(',')):
-        text = 'this path is for nodes and clients of consensual'
+        text = (
+            f'the request lacks the header "Upgrade: {PROTOCOL}", which nodes and clients of '
+            'consensual send. If a proxy is in between, let it pass on the headers Upgrade and '
+            'Connection with HTTP/1.1, as for WebSockets'
+        )
         if other.startswith('consensual/'):
             text = (
                 f'this node uses {PROTOCOL}, and the other process {other}: install the same '

@@ -294,8 +294,9 @@ class LeaderTracker:
             leader = self._leader_of(connection)
             if connection.leader is None:
                 # There may be an election. If no leader is known soon, try another node.
-                has_other_seed = any(seed != connection.url for seed in self._seeds)
-                if not await self._wait_for_update(NO_LEADER_TIMEOUT) and has_other_seed:
+                if self._seeds == [connection.url]:
+                    await self._look_behind(connection.url)
+                elif not await self._wait_for_update(NO_LEADER_TIMEOUT):
                     break
                 continue
             self._nodes[connection.url].failures = 0
@@ -310,6 +311,20 @@ class LeaderTracker:
                 await self._wait_for_update(delay)  # the leader was unreachable: retry later
             else:
                 self._start_attempt(leader)
+
+    async def _look_behind(self, seed: URL) -> None:
+        """Connect to the only seed once more, and switch if that node knows a leader.
+
+        The seed may be a load balancer, which passes a new connection to another node. The present
+        connection is kept meanwhile: if the seed is a node, it explains best why calls fail.
+        """
+        if (found := self._take_connection()) is None:
+            if not await self._wait_for_update(NO_LEADER_TIMEOUT) and seed not in self._attempts:
+                self._start_attempt(seed)
+        elif found.leader is None:
+            await found.close()
+        else:
+            await self._switch_to(found)
 
     async def _leave_node(self) -> None:
         """Disconnect, and remember which node to try first, and which to skip once.

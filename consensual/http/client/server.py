@@ -402,8 +402,18 @@ class _Client:
                         OutcomeUnknown('the client disconnected before the command was finished'),
                     )
                 else:
-                    self._fail(number, NoLeader('the call was not done: the client disconnected'))
+                    self._fail(number, NoLeader(f'the call was not done: {self._why_not_sent}'))
         self.close('the client has disconnected')
+
+    @property
+    def _why_not_sent(self) -> str:
+        """Why a command is still waiting. The caller sees this if no other node does better."""
+        if self._leader:
+            return f'{self._node.url} had not sent it to the leader yet; retry'
+        obstacles = '; '.join(self._node.status.obstacles)
+        return f'{self._node.url} knows no leader: ' + (
+            obstacles or 'check that a majority of the voters runs, and that they reach each other'
+        )
 
     def drain(self) -> None:
         """Reject new calls, and close the connection when no call is in progress."""
