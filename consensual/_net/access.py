@@ -20,7 +20,7 @@ from typing import Any
 from aiohttp import web
 
 from consensual._compat import with_old_names
-from consensual._net.limits import check_token
+from consensual._net.limits import Tokens, list_tokens
 from consensual._net.messages import Handler, access_denied
 from consensual.raft.errors import InvalidParameters
 
@@ -52,6 +52,8 @@ class Access:
         checked only if no token is set. Loopback names, and the address at which the request
         arrives, are always allowed.
 
+    Each token can be a pair, while one replaces the other. Both are accepted then.
+
     The host is checked because of DNS rebinding: the owner of a web page can make the host name of
     the page resolve to the address of a node. The browser then lets the page send requests to that
     node.
@@ -63,15 +65,15 @@ class Access:
     def __init__(
         self,
         *,
-        client_token: str | None = None,
-        operator_token: str | None = None,
+        client_token: Tokens = None,
+        operator_token: Tokens = None,
         hosts: Collection[str] | None = (),
     ) -> None:
-        client = encode_token(client_token, 'client')
-        operator = encode_token(operator_token, 'operator')
+        client = encode_tokens(client_token, 'client')
+        operator = encode_tokens(operator_token, 'operator')
         # The tokens that are accepted for each kind of request. An empty list: no token is needed.
-        self._client_tokens = [token for token in (client, operator) if token is not None]
-        self._operator_tokens = self._client_tokens if operator is None else [operator]
+        self._client_tokens = client + operator
+        self._operator_tokens = operator or client
         self._hosts = None if hosts is None else frozenset(map(_checked_host, hosts))
 
     def __repr__(self) -> str:
@@ -184,17 +186,9 @@ class OwnAccess(Access):
         return bool(getattr(self._access, 'needs_token', False))
 
 
-def encode_token(token: str | None, kind: str) -> bytes | None:
-    """Return a token as bytes, or None. Raises `InvalidParameters` if a header cannot contain it.
-
-    kind: 'client', 'operator' or 'peer', for the error message.
-    """
-    if token is None:
-        return None
-    check_token(token, kind)
-    if token != token.strip():
-        raise InvalidParameters(f'invalid {kind} token: it begins or ends with a space')
-    return token.encode()
+def encode_tokens(tokens: Tokens, kind: str) -> list[bytes]:
+    """Return the tokens as bytes. See `list_tokens` for the parameters and the errors."""
+    return [token.encode() for token in list_tokens(tokens, kind)]
 
 
 def _session_of(token: bytes) -> str:

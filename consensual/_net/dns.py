@@ -5,16 +5,20 @@ cannot be stopped. So each lookup has a thread of its own, which is not joined w
 exits. Attempts to connect to the same host share one lookup, so that threads do not pile up.
 """
 
+import re
 import socket
 from asyncio import wrap_future
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import Future
+from ipaddress import ip_address
 from os import getpid
 from typing import Any
 
 from aiohttp.abc import AbstractResolver, ResolveResult
+from yarl import URL
 
 from consensual._host.threads import own_threads
+from consensual.raft.errors import InvalidParameters
 
 AddressInfo = tuple[socket.AddressFamily, socket.SocketKind, int, str, tuple[Any, ...]]
 """What `socket.getaddrinfo` returns for each address."""
@@ -46,6 +50,32 @@ async def find_addresses(host: str | None, port: int, *, flags: int = 0) -> Sequ
 
 def _look_up(host: str | None, port: int, flags: int) -> Sequence[AddressInfo]:
     return socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=flags)
+
+
+def peers_in_dns(name: str, own: URL) -> Callable[[], Awaitable[list[URL]]]:
+    """Return a function that looks up the peers of a node: one for each address of a host name.
+
+    own: the URL of the node. Its peers have the same scheme, port and version of IP.
+
+    Raises `InvalidParameters`.
+    """
+    try:
+        family = socket.AF_INET if ip_address(own.host or '').version == 4 else socket.AF_INET6
+    except ValueError:
+        raise InvalidParameters(
+            f'{own} cannot find itself among the addresses of {name!r}: use its IP address in its '
+            'URL'
+        ) from None
+    if not isinstance(name, str) or not re.fullmatch(r'[\w-]+(\.[\w-]+)*\.?', name):
+        raise InvalidParameters(
+            f'invalid DNS name {name!r}: pass a host name without scheme and port, such as tasks.db'
+        )
+
+    async def find() -> list[URL]:
+        addresses = await find_addresses(name, own.port or 0)
+        return [own.with_host(address[0]) for found, *_, address in addresses if found == family]
+
+    return find
 
 
 class Resolver(AbstractResolver):

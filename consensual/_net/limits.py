@@ -1,4 +1,8 @@
-"""Limits, and the check of tokens, that a node's routes share with clients and the command line."""
+"""Limits and checks of settings, which a node's routes share with clients and the command line."""
+
+import re
+from collections.abc import Sequence
+from typing import Any
 
 from consensual.raft.errors import InvalidParameters
 
@@ -23,6 +27,41 @@ TIMEOUT_LIMIT = 60.0
 
 SEND_TIMEOUT = 30.0
 """Seconds after which a client that does not read a long response is disconnected."""
+
+
+def host_and_port(name: str, text: str, example: str = '0.0.0.0:8000') -> tuple[str, int]:
+    """Return the host and port in `text`, the value of the setting `name`.
+
+    Raises `InvalidParameters`.
+    """
+    # The host may be empty, for all addresses; an IPv6 address must be in brackets.
+    match = re.fullmatch(r'(\[[^\]]+\]|[^\[\]:]*):(\d{1,5})', str(text))
+    if match is None or int(match[2]) > 65535:
+        raise InvalidParameters(f'{name} must be HOST:PORT, such as {example}, not {text!r}')
+    return match[1].strip('[]'), int(match[2])
+
+
+Tokens = str | Sequence[str] | None
+"""A token, or two while one replaces the other: a node uses the first, and accepts both."""
+
+
+def list_tokens(tokens: Tokens, kind: str) -> list[str]:
+    """Return the tokens as a list. Raises `InvalidParameters` if a header cannot contain one.
+
+    kind: 'client', 'operator' or 'peer', for the error message.
+    """
+    if tokens is None:
+        return []
+    listed: list[Any] = [*tokens] if isinstance(tokens, list | tuple) else [tokens]
+    if not 1 <= len(listed) <= 2:
+        raise InvalidParameters(
+            f'invalid {kind} tokens: pass one, or two while you replace it, not {len(listed)}'
+        )
+    for token in listed:
+        check_token(token, kind)
+        if token != token.strip():
+            raise InvalidParameters(f'invalid {kind} token: it begins or ends with a space')
+    return listed
 
 
 def check_token(token: str, kind: str) -> None:

@@ -21,6 +21,7 @@ from typing import Any, Generic, TypeVar
 from yarl import URL
 
 from consensual._host.logs import escape
+from consensual._net.limits import Tokens, host_and_port, list_tokens
 from consensual.cli.text_input import (
     BACKSLASH_ADVICE,
     advice_on,
@@ -31,6 +32,7 @@ from consensual.cli.text_input import (
     read_text,
     typed,
 )
+from consensual.raft.errors import InvalidParameters
 from consensual.raft.validation import hide_credentials
 from consensual.tls import TLS
 
@@ -40,6 +42,9 @@ TOKEN_VARIABLE, PEER_TOKEN_VARIABLE = 'CONSENSUAL_TOKEN', 'CONSENSUAL_PEER_TOKEN
 OPERATOR_TOKEN_VARIABLE = 'CONSENSUAL_OPERATOR_TOKEN'  # noqa: S105 - the name of a variable
 UNITS = {'': 1, 's': 1, 'm': 60, 'h': 3600, 'd': 86_400}
 """Seconds in each unit of a duration, such as the 'm' of '15m'."""
+
+DATABASE_NAME = 'node.db'
+"""Name of the database file in the data directory."""
 
 TOKEN_LIMIT = 4096
 """Maximum length of a token, in characters."""
@@ -53,9 +58,9 @@ class ConfigError(Exception):
 class Secrets:
     """The tokens of clients, operators and peers; None where none is set. `repr` hides them."""
 
-    client: str | None = field(default=None, repr=False)
-    operator: str | None = field(default=None, repr=False)
-    peer: str | None = field(default=None, repr=False)
+    client: Tokens = field(default=None, repr=False)
+    operator: Tokens = field(default=None, repr=False)
+    peer: Tokens = field(default=None, repr=False)
 
 
 def node_url(text: str) -> URL:
@@ -116,6 +121,18 @@ def duration(value: float | str) -> float:
     return seconds
 
 
+def data_directory(text: str, base: Path = Path()) -> Path:
+    """Return the path of a data directory, like `path_of`. Raises `ValueError` for an empty text.
+
+    Earlier releases took that for `base`, so it is accepted if data is there.
+    """
+    if not text and not (base / DATABASE_NAME).exists():
+        raise ValueError(
+            'the directory is an empty text; is a variable not set? For the current one, pass "."'
+        )
+    return path_of(text, base)
+
+
 @dataclass(frozen=True)
 class Kind(Generic[T]):
     """How the values of a setting are checked and converted, from a flag and from a TOML file.
@@ -152,8 +169,10 @@ DURATION = Kind(
     {'type': as_argument(duration)}, "a number or a text like '1h'", (int, float, str), duration
 )
 NUMBER = Kind({'type': float}, 'a number', (int, float), float)
+COUNT = Kind({'type': int}, 'a whole number', (int,), int)
 TEXT = Kind({'type': as_argument(typed)}, 'a string', (str,), typed)
 PATH = Kind({'type': path_argument}, 'a string', (str,), Path)
+DIRECTORY = Kind({'type': as_argument(data_directory)}, 'a string', (str,), Path)
 NODE_URL = Kind({'type': url_argument}, 'a string', (str,), node_url)
 TEXTS = _list_of(TEXT, 'a list of strings')
 NODE_URLS = _list_of(NODE_URL, 'a list of URLs')
@@ -191,7 +210,7 @@ class Config:
         'where peers and clients reach this node: http://HOST:PORT or https://HOST:PORT. Also the '
         'name of the node, so it must stay the same',
     )
-    data_dir: Path = setting(PATH, "directory for the node's data; created if missing", 'DIR')
+    data_dir: Path = setting(DIRECTORY, "directory for the node's data; created if missing", 'DIR')
     bind: str | None = setting(
         TEXT, 'address to listen on (default: host and port of --url)', 'HOST:PORT', default=None
     )
@@ -205,9 +224,30 @@ class Config:
     peers: tuple[URL, ...] = setting(
         NODE_URLS,
         'form a cluster of these nodes, with this one among them: the same list on every node. A '
-        'node that has data ignores it',
+        'later node needs only itself and one member. A member reports if the voters differ',
         'URL',
         default=(),
+    )
+    peers_dns: str | None = setting(
+        TEXT,
+        'instead of --peers: a host name with the IP addresses of all nodes, which use the same '
+        'port. Needs --expect, and the IP address of this node in --url',
+        'NAME',
+        default=None,
+    )
+    expect: int | None = setting(
+        COUNT,
+        'number of voters that the cluster should have. A new cluster forms only from exactly so '
+        'many peers',
+        'N',
+        default=None,
+    )
+    remove_after: float | None = setting(
+        DURATION,
+        'as the leader, remove a voter that has not replied for this time, such as 5m, if --expect '
+        'voters remain (default: never)',
+        'DURATION',
+        default=None,
     )
     solo: bool = setting(
         SWITCH,
@@ -316,6 +356,8 @@ class Config:
     def __post_init__(self) -> None:
         if self.peers and (self.solo or self.join):
             raise ConfigError('peers replaces solo and join: remove these')
+        if self.peers_dns is not None and (self.peers or self.solo or self.join or self.restore):
+            raise ConfigError('peers-dns replaces peers, solo, join and restore: remove these')
         if (self.tls_cert is None) is not (self.tls_key is None):
             raise ConfigError('tls-cert and tls-key belong together: set both, or neither')
         if self.tls_ca is not None and self.tls_cert is None:
@@ -373,23 +415,29 @@ class Config:
     def secrets(self) -> Secrets:
         """Read the tokens. Raises `ConfigError`."""
         return Secrets(
-            read_token(self.token_file, TOKEN_VARIABLE),
-            read_token(self.operator_token_file, OPERATOR_TOKEN_VARIABLE),
-            read_token(self.peer_token_file, PEER_TOKEN_VARIABLE),
+            read_tokens(self.token_file, TOKEN_VARIABLE),
+            read_tokens(self.operator_token_file, OPERATOR_TOKEN_VARIABLE),
+            read_tokens(self.peer_token_file, PEER_TOKEN_VARIABLE),
         )
 
 
 def _host_and_port(name: str, text: str, example: str) -> tuple[str, int]:
     """Return the host and port in `text`, the value of the setting `name`. Raises `ConfigError`."""
-    # The host may be empty, for all addresses; an IPv6 address must be in brackets.
-    match = re.fullmatch(r'(\[[^\]]+\]|[^\[\]:]*):(\d{1,5})', text)
-    if match is None or int(match[2]) > 65535:
-        raise ConfigError(f'{name} must be HOST:PORT, such as {example}, not {text!r}')
-    return match[1].strip('[]'), int(match[2])
+    try:
+        return host_and_port(name, text, example)
+    except InvalidParameters as error:
+        raise ConfigError(str(error)) from None
 
 
 def read_token(path: Path | None, variable: str) -> str | None:
+    """Return the token to send: the first one of `read_tokens`, or None."""
+    return next(iter(list_tokens(read_tokens(path, variable), 'client')), None)
+
+
+def read_tokens(path: Path | None, variable: str) -> Tokens:
     """Return the token in the file, or else in the environment variable; None without either.
+
+    While a token is replaced, there are two, each in a line.
 
     Raises `ConfigError`. Its message never contains the token.
     """
@@ -411,13 +459,13 @@ def read_token(path: Path | None, variable: str) -> str | None:
     if character is not None:
         line = text.count('\n', 0, text.index(character)) + 1
         raise ConfigError(f'{source}, line {line}: the token contains {advice_on(character)}')
-    text = text.strip()
-    if not text or len(text) > TOKEN_LIMIT or not re.fullmatch(r'[!-~]+', text):
+    tokens = tuple(line.strip() for line in text.strip().split('\n'))
+    if len(tokens) > 2 or not all(re.fullmatch(rf'[!-~]{{1,{TOKEN_LIMIT}}}', it) for it in tokens):
         raise ConfigError(
             f'{source}: a token must be 1 to {TOKEN_LIMIT} printable ASCII characters, without '
-            'spaces'
+            'spaces. While you replace it, a second one can be in the next line'
         )
-    return text
+    return tokens if len(tokens) > 1 else tokens[0]
 
 
 SETTINGS = {item.name.replace('_', '-'): item for item in fields(Config)}
@@ -472,7 +520,7 @@ def read_file(path: Path) -> dict[str, Any]:
         try:
             converted = item.metadata['from_toml'](value)
             if isinstance(converted, Path):
-                converted = path_of(converted, path.parent)
+                converted = (data_directory if name == 'data-dir' else path_of)(value, path.parent)
         except (TypeError, ValueError) as error:
             key = re.search(rf'^[ \t"\']*{name}\b', text, re.MULTILINE)
             line = f', line {text.count(chr(10), 0, key.start()) + 1}' if key is not None else ''

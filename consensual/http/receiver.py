@@ -22,7 +22,7 @@ from consensual._net.access import Access, InsecureAddress, is_loopback, needs_c
 from consensual._net.backpressure import Backpressure
 from consensual._net.connections import AcceptedConnections
 from consensual._net.fast_path import FastPathProtocol, use_fast_path
-from consensual._net.limits import CLOSE_DELAY
+from consensual._net.limits import CLOSE_DELAY, Tokens, host_and_port
 from consensual._net.listener import Port
 from consensual._net.messages import Handler, error_response
 from consensual.http.client.server import ClientServer
@@ -64,6 +64,8 @@ class Receiver(_Receiver):
         neither a client or operator token, nor mutual TLS; see `Access`.
     insecure: allow network access without tokens or certificates.
 
+    Each token can be a pair, while one replaces the other. Both are accepted then.
+
     Use it as `async with Receiver(node), node:`. Stopping the receiver closes the node's sender.
 
     Raises `InsecureAddress` if the node would listen on a network address without protection. Use
@@ -78,9 +80,9 @@ class Receiver(_Receiver):
         host: str | None = None,
         port: int | None = None,
         ssl: ssl.SSLContext | None = None,
-        peer_token: str | None = None,
-        client_token: str | None = None,
-        operator_token: str | None = None,
+        peer_token: Tokens = None,
+        client_token: Tokens = None,
+        operator_token: Tokens = None,
         allowed_hosts: Collection[str] = (),
         insecure: bool = False,
     ) -> None:
@@ -308,8 +310,9 @@ def assemble(
     make_node: Callable[[URL, Sender], Node],
     *,
     tls: TLS | None,
-    peer_token: str | None,
+    peer_token: Tokens,
     insecure_text: str,
+    bind: str | None = None,
     **receiver_options: Any,
 ) -> tuple[Sender, Node, Receiver]:
     """Return a node with its sender and its receiver. None of them is started.
@@ -320,15 +323,19 @@ def assemble(
     make_node: returns the node with that URL and sender.
     tls, peer_token: both are used for outgoing and for incoming connections.
     insecure_text: the message of `InsecureAddress`, which names the settings of the caller.
+    bind: `HOST:PORT` to listen on; None for those of the URL.
     receiver_options: further arguments of `Receiver`.
 
     Raises the errors of `make_node`, `Sender` and `Receiver`.
     """
+    host, port = (None, None) if bind is None else host_and_port('bind', bind)
     sender = Sender(url, token=peer_token, ssl=tls.client_context() if tls else None)
     node = make_node(url, sender)
     ssl = tls.server_context() if tls else None
     try:
-        receiver = Receiver(node, ssl=ssl, peer_token=peer_token, **receiver_options)
+        receiver = Receiver(
+            node, host=host, port=port, ssl=ssl, peer_token=peer_token, **receiver_options
+        )
     except InsecureAddress as error:
         raise InsecureAddress(insecure_text) from error
     return sender, node, receiver

@@ -13,6 +13,7 @@ from consensual.objects.cluster import NO_STATE, Cluster
 from consensual.raft.errors import InvalidParameters, NodeStopped
 
 if TYPE_CHECKING:
+    from consensual._net.limits import Tokens
     from consensual.raft import Node
     from consensual.tls import TLS
 
@@ -29,7 +30,8 @@ P = ParamSpec('P')
 class BlockingCluster(BlockingLocks, Generic[S]):
     """A `Cluster` for applications without an event loop. Threads may share it.
 
-    url, peers, state, data, token, tls, timeout, heartbeat, verify_every, changes, hold, may_fork:
+    url, peers, state, data, token, tls, timeout, heartbeat, verify_every, changes, hold, may_fork,
+    client_token, operator_token, bind, peers_dns, expect, remove_after, restore:
         see `Cluster`, also for the errors raised.
 
     Use it as `with BlockingCluster(…) as cluster:`. This waits until the cluster is ready. A
@@ -46,10 +48,10 @@ class BlockingCluster(BlockingLocks, Generic[S]):
         self,
         url: str | URL,
         *,
-        peers: Collection[str | URL],
+        peers: Collection[str | URL] = (),
         state: S = NO_STATE,
         data: str | Path | None,
-        token: str | None = None,
+        token: 'Tokens' = None,
         tls: 'TLS | None' = None,
         timeout: float = 5.0,
         heartbeat: float = 0.1,
@@ -57,6 +59,13 @@ class BlockingCluster(BlockingLocks, Generic[S]):
         changes: Collection[str] = (),
         hold: bool = False,
         may_fork: bool = False,
+        client_token: 'Tokens' = None,
+        operator_token: 'Tokens' = None,
+        bind: str | None = None,
+        peers_dns: str | None = None,
+        expect: int | None = None,
+        remove_after: float | None = None,
+        restore: str | Path | None = None,
     ) -> None:
         self.state = state
         self._cluster = Cluster(
@@ -72,6 +81,13 @@ class BlockingCluster(BlockingLocks, Generic[S]):
             changes=changes,
             hold=hold,
             may_fork=may_fork,
+            client_token=client_token,
+            operator_token=operator_token,
+            bind=bind,
+            peers_dns=peers_dns,
+            expect=expect,
+            remove_after=remove_after,
+            restore=restore,
         )
         self._thread = LoopThread(
             owner='cluster',

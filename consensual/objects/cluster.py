@@ -25,6 +25,7 @@ from consensual import raft
 from consensual._host.owning_loop import OwningLoop, wrong_loop_error
 from consensual._host.scheduling import Timer
 from consensual._host.signals import must_uvicorn_exit
+from consensual._host.threads import own_threads
 from consensual._locks.api import Locks
 from consensual.raft.errors import (
     InvalidAddress,
@@ -34,6 +35,7 @@ from consensual.raft.errors import (
 )
 
 if TYPE_CHECKING:
+    from consensual._net.limits import Tokens
     from consensual.objects.methods import Method
     from consensual.tls import TLS
 
@@ -70,7 +72,8 @@ class Cluster(Locks, Generic[S]):
 
     url: the address of this process, such as `http://10.0.0.1:7000`. With `memory://NAME`, all
         nodes are in this process, for tests.
-    peers: the addresses of all processes, including this one.
+    peers: the addresses of all processes, including this one. A process that is added later needs
+        only its own and that of one member.
     state: the object. Its methods that are decorated with `@command` change it on all nodes, and
         its methods with `@query` read it. Do not change it in any other way. Its attributes can be
         such objects, too: its parts. Leave it out if you need only locks.
@@ -79,13 +82,21 @@ class Cluster(Locks, Generic[S]):
         the nodes stops.
     token: a secret that all nodes share. It is required if other hosts can reach `url`. It is
         optional for 127.0.0.1.
+    client_token, operator_token: secrets for clients, and for changes of the cluster; by default
+        `token`. Each of the three can be a pair, while one replaces the other: the node uses the
+        first, and accepts both.
+    bind: `HOST:PORT` to listen on, such as `0.0.0.0:7000`. Default: host and port of `url`.
     tls: the certificate files of this node, for addresses with `https://`. If they include a CA, no
         token is required, except with `TLS(mutual=False)`.
     timeout: seconds to wait for a command or query. After `OutcomeUnknown`, a command may still be
         applied.
     heartbeat: seconds between two messages of the leader; the same on all nodes. Nodes that are far
         apart need a longer heartbeat; a log message then suggests a value.
-    changes, hold, may_fork: see `Node.from_url`.
+    changes, hold, may_fork, expect, remove_after: see `Node.from_url`.
+    peers_dns: instead of `peers`, a host name with the IP addresses of all processes. They use the
+        same port, and have their IP addresses in their URLs. Needs `expect`.
+    restore: a file from `consensual backup`. If all peers are empty and have this argument, their
+        new cluster starts with the backup.
     verify_every: seconds between two comparisons of the replicas, made by the leader; see `verify`.
         Default: a day, and a few times after the start while the object is small. Without
         `may_fork`, the daily comparison skips a large object. With `math.inf`, they are never
@@ -102,10 +113,10 @@ class Cluster(Locks, Generic[S]):
         self,
         url: str | URL,
         *,
-        peers: Collection[str | URL],
+        peers: Collection[str | URL] = (),
         state: S = NO_STATE,
         data: str | Path | None,
-        token: str | None = None,
+        token: 'Tokens' = None,
         tls: 'TLS | None' = None,
         timeout: float = 5.0,
         heartbeat: float = 0.1,
@@ -113,13 +124,24 @@ class Cluster(Locks, Generic[S]):
         hold: bool = False,
         verify_every: float | None = None,
         may_fork: bool = False,
+        client_token: 'Tokens' = None,
+        operator_token: 'Tokens' = None,
+        bind: str | None = None,
+        peers_dns: str | None = None,
+        expect: int | None = None,
+        remove_after: float | None = None,
+        restore: str | Path | None = None,
     ) -> None:
         from consensual.objects.attributes import NoState  # noqa: PLC0415 - see above
         from consensual.objects.machine import ObjectMachine  # noqa: PLC0415
         from consensual.objects.preparation import Preparation  # noqa: PLC0415
         from consensual.raft.validation import check_timeout  # noqa: PLC0415
 
-        url, addresses = _check_addresses(url, peers)
+        if peers_dns is not None and peers:
+            raise InvalidParameters('peers_dns replaces peers: pass only one of them')
+        url, addresses = _check_addresses(url, peers if peers_dns is None else [url])
+        if url.scheme == 'memory' and (bind is not None or peers_dns is not None):
+            raise InvalidParameters(f'{url} is not on a network: remove bind and peers_dns')
         self.state = state
         self._machine = ObjectMachine(NoState() if state is None else state)
         self._timeout = check_timeout(timeout)
@@ -144,11 +166,14 @@ class Cluster(Locks, Generic[S]):
                 sender=sender,
                 state_machine=self._machine,
                 storage=None if data is None else _storage(_directory(data), url, addresses),
-                peers=addresses,
+                peers=addresses if peers_dns is None else _peers_in_dns(peers_dns, url),
                 heartbeat=heartbeat,
                 changes=changes,
                 hold=hold,
                 may_fork=may_fork,
+                expect=expect,
+                remove_after=remove_after,
+                load_backup=None if restore is None else partial(_load_backup, Path(restore)),
             )
 
         self._receiver: raft.Receiver
@@ -168,7 +193,9 @@ class Cluster(Locks, Generic[S]):
                 make_node,
                 tls=tls,
                 peer_token=token,
-                client_token=token,
+                client_token=token if client_token is None else client_token,
+                operator_token=token if operator_token is None else operator_token,
+                bind=bind,
                 insecure_text=f'anyone who can reach {url} could control this node: pass the same '
                 'secret to all nodes, as token=…',
             )
@@ -422,13 +449,26 @@ def _directory(data: str | Path) -> Path:
     return path if any(path.glob('*.db')) else Path(os.path.expanduser(path))  # noqa: PTH111 - never raises
 
 
+def _peers_in_dns(name: str, url: URL) -> Callable[[], Awaitable[list[URL]]]:
+    from consensual._net.dns import peers_in_dns  # noqa: PLC0415 - needs aiohttp
+
+    return peers_in_dns(name, url)
+
+
+async def _load_backup(path: Path) -> 'raft.Stored':
+    from consensual.storage.backup import read_backup  # noqa: PLC0415 - needs SQLite
+
+    return await get_running_loop().run_in_executor(own_threads, read_backup, path)
+
+
 def _storage(directory: Path, url: URL, peers: Collection[URL]) -> Any:
     """Return the storage of a node. Its file is named after the node's address.
 
     Raises `StorageMismatch` if that file is missing, but there are files of nodes that are not
-    peers.
+    peers, and none of them was assigned to this node.
     """
     from consensual.storage import SQLiteStorage  # noqa: PLC0415 - not needed without files
+    from consensual.storage.directory import file_name, find_assigned  # noqa: PLC0415
 
     try:
         directory.mkdir(parents=True, exist_ok=True)
@@ -439,14 +479,11 @@ def _storage(directory: Path, url: URL, peers: Collection[URL]) -> Any:
     file = directory / file_name(url)
     strangers = {each.name for each in directory.glob('*.db')} - {file_name(peer) for peer in peers}
     if strangers and not file.exists():
+        if assigned := find_assigned((directory / name for name in strangers), url):
+            return SQLiteStorage(assigned)
         raise StorageMismatch(
             f'{directory} has data of other nodes ({", ".join(sorted(strangers))}), but not of '
             f'{url}. If the address of this node has changed, use the former one. If the node is '
             'new, use another directory'
         )
     return SQLiteStorage(file)
-
-
-def file_name(url: URL) -> str:
-    """Return the name of the file of the node with that URL, in the directory `data`."""
-    return url.authority.replace(':', '-').replace('[', '').replace(']', '') + '.db'

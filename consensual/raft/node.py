@@ -23,6 +23,7 @@ from consensual.raft.core.messages import MessageKind
 from consensual.raft.core.replication import cluster_time
 from consensual.raft.core.state import Settings
 from consensual.raft.driver.apply.applier import Applier
+from consensual.raft.driver.background.joining import FindPeers, Joining, LoadBackup
 from consensual.raft.driver.lifecycle import Lifecycle, Run
 from consensual.raft.driver.metrics import MetricsReporter, NodeMetrics, measure_node
 from consensual.raft.driver.operations import Operations, as_text
@@ -53,6 +54,7 @@ from consensual.raft.validation import (
     check_timeout,
     peers_of,
     settings_of,
+    with_membership,
 )
 from consensual.raft.waiting import CONDITIONAL, Conditions, QueryResults
 
@@ -87,6 +89,8 @@ class Node:
         loop: AbstractEventLoop | None,
         random: Random,
         may_fork: bool = False,
+        find_peers: FindPeers | None = None,
+        load_backup: LoadBackup | None = None,
     ) -> None:
         self._address = address_of(url)
         self._url = url
@@ -98,6 +102,7 @@ class Node:
         self._settings = settings
         self._logger = logger
         self._random = random
+        self._find_peers, self._load_backup = find_peers, load_backup
         self._watchers = Watchers()
         self._lifecycle = Lifecycle(
             self._address.id, self._make_run, loop=loop, logger=logger, on_end=self._watchers.end
@@ -125,7 +130,7 @@ class Node:
         heartbeat: float = 0.1,
         election_timeout: float | None = None,
         snapshot_every: int = 10_000,
-        peers: Collection[AnyURL] = (),
+        peers: Collection[AnyURL] | FindPeers = (),
         logger: logging.Logger | None = None,
         loop: AbstractEventLoop | None = None,
         random: Random | None = None,
@@ -133,6 +138,9 @@ class Node:
         changes: Collection[str] = (),
         hold: bool = False,
         may_fork: bool = False,
+        expect: int | None = None,
+        remove_after: float | None = None,
+        load_backup: LoadBackup | None = None,
     ) -> 'Node':
         """Create a node. Does no I/O and needs no event loop.
 
@@ -150,7 +158,9 @@ class Node:
             `snapshot` and `restore`. The log keeps that many recent commands, for slow followers.
             Snapshots are more frequent if entries are large, and rarer if the state is large.
         peers: all nodes, with this one, that form a new cluster by themselves when they start. Pass
-            the same list on every node. Nodes with data ignore the list. See docs/concepts/raft.md.
+            the same list on every node. A later node needs only itself and one member. Or an async
+            function that returns the present list, which the node calls every few seconds; that
+            needs `expect`. See docs/operations/membership.md.
         logger: default: `logging.getLogger('consensual')`.
         loop: the event loop to run on. Default: the running loop when the node is first used.
         random: source of randomness, for reproducible tests. Use another seed for each node and
@@ -165,6 +175,12 @@ class Node:
             node wait during a capture, which does not count towards their timeouts. Set it only
             if you know the whole process: the child destroys the `threading.local` values of other
             threads, which can corrupt their files and databases, and keeps all open files open.
+        expect: the number of voters that the cluster should have. A new cluster forms only from
+            exactly this many peers.
+        remove_after: seconds. As the leader, remove a voter that has not replied for so long, if
+            `expect` voters remain. Default: never.
+        load_backup: an async function that returns a backup. If all `peers` are empty and have
+            such a function, one of them calls it, and the new cluster starts with the backup.
 
         Raises `InvalidAddress` and `InvalidParameters`.
         """
@@ -172,9 +188,14 @@ class Node:
 
         address = address_of(url)
         handlers = collect_processors(processors, state_machine)
-        members, program = peers_of(peers, address), describe(processors, state_machine, changes)
-        settings = settings_of(
-            heartbeat, election_timeout, snapshot_every, members, program, hold=hold
+        members = () if callable(peers) else peers_of(peers, address)
+        program = describe(processors, state_machine, changes)
+        settings = with_membership(
+            settings_of(heartbeat, election_timeout, snapshot_every, members, program, hold=hold),
+            finds_peers=callable(peers),
+            expect=expect,
+            remove_after=remove_after,
+            has_backup=load_backup is not None,
         )
         return cls(
             URL(url),
@@ -188,6 +209,8 @@ class Node:
             loop=loop,
             random=Random() if random is None else random,  # noqa: S311 - not used for secrets
             may_fork=may_fork,
+            find_peers=peers if callable(peers) else None,
+            load_backup=load_backup,
         )
 
     def __repr__(self) -> str:
@@ -364,7 +387,7 @@ class Node:
             on_change=self._publish_change,
             on_failure=self._lifecycle.fail,
         )
-        return Run(runtime)
+        return Run(runtime, Joining(runtime, self._find_peers, self._load_backup))
 
     def _publish_change(self) -> None:
         if self._lifecycle.run is not None:

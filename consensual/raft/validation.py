@@ -7,6 +7,7 @@ import re
 from collections.abc import Collection
 from math import inf
 
+from msgspec.structs import replace
 from yarl import URL
 
 from consensual.raft.core.configuration import Address
@@ -66,6 +67,49 @@ def settings_of(
         peers=peers,
         program=program,
         is_held=hold,
+    )
+
+
+def with_membership(
+    settings: Settings,
+    *,
+    finds_peers: bool,
+    expect: int | None,
+    remove_after: float | None,
+    has_backup: bool,
+) -> Settings:
+    """Return the settings with those of the membership. See `Node.from_url` for the parameters.
+
+    Raises `InvalidParameters`.
+    """
+    if expect is not None and (type(expect) is not int or expect < 1):
+        raise InvalidParameters(f'invalid expect {expect!r}: pass a number of voters, at least 1')
+    if finds_peers and expect is None:
+        raise InvalidParameters(
+            'a lookup of the peers needs expect, the number of voters: without it, nodes that find '
+            'only some of the others would form several clusters'
+        )
+    if has_backup and (finds_peers or not settings.peers):
+        raise InvalidParameters(
+            'a backup needs a fixed list of peers, so that only one node restores it: pass peers'
+        )
+    if remove_after is not None:
+        if expect is None:
+            raise InvalidParameters(
+                'remove_after needs expect, the number of voters that must remain: without it, '
+                'the cluster could shrink to a single node'
+            )
+        if not (shortest := 2 * settings.election_timeout) <= remove_after < inf:
+            raise InvalidParameters(
+                f'invalid remove_after {remove_after!r}: pass a finite number of seconds, at least '
+                f'two election timeouts ({shortest:g} s), and more than a restart takes'
+            )
+    return replace(
+        settings,
+        finds_peers=finds_peers,
+        expected_voters=expect or 0,
+        remove_after=remove_after or 0.0,
+        has_backup=has_backup,
     )
 
 

@@ -15,7 +15,7 @@ from ssl import SSLContext
 from yarl import URL
 
 from consensual._host.threads import own_threads
-from consensual._net.limits import ATTACH_LIMIT
+from consensual._net.limits import ATTACH_LIMIT, list_tokens
 from consensual.cli.config import Config, ConfigError, Secrets, why_unreachable
 from consensual.cli.rest_client import UNAVAILABLE, RequestError, RestClient
 from consensual.raft import Node, NodeStatus, Stored
@@ -142,7 +142,7 @@ async def join_or_create_cluster(
         others = tuple(url for url in _peers_by_id(config) if id_of(url) != id_of(config.url))
     if _is_empty(node) and others:
         # Only operators may attach nodes. Without an operator token, the client token is enough.
-        token = secrets.client if secrets.operator is None else secrets.operator
+        token = next(iter(list_tokens(secrets.operator or secrets.client, 'operator')), None)
         async with RestClient(others, token=token, context=context) as client:
             if _bootstraps_cluster(config) and not await _poll_for_cluster(node, client):
                 await _create_cluster(node, backup)

@@ -11,8 +11,10 @@ import argparse
 import asyncio
 import gc
 import importlib
+import importlib.util
 import inspect
 import logging
+import os
 import signal
 import sys
 import warnings
@@ -26,6 +28,7 @@ from yarl import URL
 
 from consensual._host import forked_job
 from consensual.cli.config import (
+    DATABASE_NAME,
     Config,
     ConfigError,
     Secrets,
@@ -42,10 +45,10 @@ from consensual.cli.serve.joining import join_or_create_cluster, read_backup_to_
 from consensual.cli.serve.listeners import Listeners, describe_insecure, load_grpc
 from consensual.cli.serve.logs import protect_streams, set_up_logging
 from consensual.cli.text_input import path_argument
-from consensual.objects.cluster import file_name
 from consensual.raft import Node, Sender
 from consensual.raft.errors import ConsensualError, StorageError
 from consensual.raft.regular_verification import verify_regularly
+from consensual.storage.directory import file_name, find_assigned
 
 
 def load_state_machine(name: str) -> Any:
@@ -60,11 +63,15 @@ def load_state_machine(name: str) -> Any:
     if not module_name or not factory_name:
         raise ConfigError(f'state-machine must be MODULE:FACTORY, not {name!r}')
     try:
+        # Only if the module is nowhere else, and last, so that no file there hides a package.
+        package = module_name.partition('.')[0]
+        if package and package not in sys.modules and importlib.util.find_spec(package) is None:
+            sys.path.append(str(Path.cwd()))
         found: Any = importlib.import_module(module_name)
     except ImportError as error:
         raise ConfigError(
-            f'cannot import {module_name} for state-machine: {error}; is its directory in '
-            'PYTHONPATH?'
+            f'cannot import {module_name} for state-machine: {error}; is it in the current '
+            'directory, or its directory in PYTHONPATH?'
         ) from error
     for part in factory_name.split('.'):  # the factory may be an attribute of a class
         found = getattr(found, part, None)
@@ -118,9 +125,6 @@ def raise_file_limit() -> None:
                 resource.setrlimit(resource.RLIMIT_NOFILE, (MACOS_LIMIT, hard))
 
 
-DATABASE_NAME = 'node.db'
-"""Name of the database file in the data directory."""
-
 DRAIN_TIMEOUT, MIN_DRAIN_TIMEOUT = 2.0, 1.0
 """At shutdown, the transfer of leadership and then the requests in progress share `DRAIN_TIMEOUT`
 seconds. After a slow transfer, the requests still get `MIN_DRAIN_TIMEOUT` seconds."""
@@ -158,11 +162,14 @@ def find_database(config: Config) -> Path:
     """Return the path of the node's database file.
 
     An application that ran a `Cluster` with this URL and directory has named its file after the
-    URL. If only that file exists, `serve` continues with it.
+    URL, or after its former one. If only such a file exists, `serve` continues with it.
     """
     file, embedded_file = config.data_dir / DATABASE_NAME, config.data_dir / file_name(config.url)
     # A link counts even without its target, whose disk may not be mounted.
-    return embedded_file if lexists(embedded_file) and not lexists(file) else file
+    if existing := [each for each in (file, embedded_file) if lexists(each)]:
+        return existing[0]
+    others = [*config.data_dir.glob('*.db')] if os.access(config.data_dir, os.R_OK) else []
+    return (find_assigned(others, config.url) if others else None) or file
 
 
 def run(options: argparse.Namespace) -> int:
@@ -201,12 +208,17 @@ async def serve(config: Config, secrets: Secrets, machine: Any) -> int:
     Raises `ConfigError` if a setting cannot be used, for example because the address is in use or
     the directory cannot be created, and the errors of `Node.start`.
     """
-    from consensual.http.receiver import assemble  # noqa: PLC0415 - needs aiohttp, an extra
+    from consensual._net.dns import peers_in_dns  # noqa: PLC0415 - needs aiohttp, an extra
+    from consensual.http.receiver import assemble  # noqa: PLC0415
     from consensual.objects.preparation import keep_prepared  # noqa: PLC0415 - not for other commands
     from consensual.storage import SQLiteStorage  # noqa: PLC0415 - SQLite may be missing
 
     shutdown, is_started = asyncio.Event(), asyncio.Event()
     _set_on_signals(shutdown, is_started)
+
+    # An empty cluster must not be bootstrapped while the backup waits to be restored.
+    listed = config.peers if config.restore is None else ()
+    peers = listed if config.peers_dns is None else peers_in_dns(config.peers_dns, config.url)
 
     def make_node(url: URL, sender: Sender) -> Node:
         try:
@@ -222,8 +234,9 @@ async def serve(config: Config, secrets: Secrets, machine: Any) -> int:
             state_machine=machine,
             storage=SQLiteStorage(find_database(config)),
             heartbeat=config.heartbeat,
-            # An empty cluster must not be bootstrapped while the backup waits to be restored.
-            peers=config.peers if config.restore is None else (),
+            peers=peers,
+            expect=config.expect,
+            remove_after=config.remove_after,
             changes=config.changes,
             hold=config.hold,
             may_fork=True,
@@ -236,8 +249,7 @@ async def serve(config: Config, secrets: Secrets, machine: Any) -> int:
         tls=config.tls,
         peer_token=secrets.peer,
         insecure_text=describe_insecure(host, 'peer-token-file and token-file'),
-        host=host,
-        port=port,
+        bind=config.bind,
         client_token=secrets.client,
         operator_token=secrets.operator,
         allowed_hosts=config.allow_host,

@@ -20,6 +20,8 @@ a, and B makes b, which is also called the challenge.
   cannot be replayed.
 - A proves first. B sends nothing that depends on the token before it has checked that proof.
 - A checks the proof of B before it sends a message.
+- While the token is replaced, a node has two. A uses its first one. B accepts a proof of either,
+  and proves the same one.
 
 The messages that follow are neither encrypted nor signed. Use TLS if an attacker could read or
 change them. An attacker who has seen a proof can test guesses of the token offline, so use a long
@@ -34,7 +36,8 @@ from time import monotonic
 from aiohttp import web
 from yarl import URL
 
-from consensual._net.access import encode_token, equals_secret
+from consensual._net.access import encode_tokens, equals_secret
+from consensual._net.limits import Tokens
 from consensual._net.messages import access_denied
 from consensual._net.rate_limited_warnings import RateLimitedWarnings
 from consensual._net.upgrade import UPGRADE, Response
@@ -77,9 +80,9 @@ class HandshakeClient:
     token: the peer token; None connects without a proof.
     """
 
-    def __init__(self, url: URL, token: str | None) -> None:
+    def __init__(self, url: URL, token: Tokens) -> None:
         self._url = url
-        self._token = encode_token(token, 'peer')
+        self._token = next(iter(encode_tokens(token, 'peer')), None)
 
     async def run(self, listener: URL, send: SendRequest) -> Response:
         """Send requests until the node at `listener` accepts the connection; return its response.
@@ -147,11 +150,9 @@ class HandshakeServer:
     clock: returns the time in seconds, to measure the age of nonces.
     """
 
-    def __init__(
-        self, url: URL, token: str | None, *, clock: Callable[[], float] = monotonic
-    ) -> None:
+    def __init__(self, url: URL, token: Tokens, *, clock: Callable[[], float] = monotonic) -> None:
         self._url = url
-        self._token = encode_token(token, 'peer')
+        self._tokens = encode_tokens(token, 'peer')
         self._challenges = _Challenges(clock)
         self._warnings = RateLimitedWarnings(clock)
 
@@ -162,7 +163,7 @@ class HandshakeServer:
         node. Raises `HTTPForbidden` if the proof is wrong, or if only the other node has a token.
         """
         nonce = request.headers.get(NONCE_HEADER)
-        if self._token is None:
+        if not self._tokens:
             if nonce is None:  # neither node has a token
                 return {}
             self._warn(peer, OWN_IS_MISSING)
@@ -180,11 +181,16 @@ class HandshakeServer:
             raise access_denied(web.HTTPUnauthorized, text, headers=headers)
         fields = (_normalise(peer), _normalise(self._url), nonce, challenge)
         proof = request.headers.get(PROOF_HEADER, '')
-        if not equals_secret(proof, _mac(self._token, VERSION, 'connect', *fields)):
+        proved = [
+            token
+            for token in self._tokens
+            if equals_secret(proof, _mac(token, VERSION, 'connect', *fields))
+        ]
+        if not proved:
             self._warn(peer, TOKENS_DIFFER)
             raise self._forbidden(TOKENS_DIFFER)
         self._challenges.use(challenge)
-        return {PROOF_HEADER: _mac(self._token, VERSION, 'accept', *fields)}
+        return {PROOF_HEADER: _mac(proved[0], VERSION, 'accept', *fields)}
 
     def _forbidden(self, reason: str) -> web.HTTPException:
         headers = {NODE_HEADER: str(self._url)}

@@ -16,7 +16,7 @@ from yarl import URL
 from consensual._host.owning_loop import OwningLoop
 from consensual._net.errors import explain
 from consensual._net.framing import REPLY, Connection
-from consensual._net.limits import PEER_PATH
+from consensual._net.limits import PEER_PATH, Tokens
 from consensual._net.rate_limited_warnings import RateLimitedWarnings
 from consensual._net.upgrade import open_http
 from consensual.http.peer.handshake import HandshakeClient
@@ -55,7 +55,7 @@ class Sender(_Sender):
     ssl: the `SSLContext` for `https` URLs. It says which certificates to trust, and holds the
         certificate of the node for mutual TLS. If it is set, nothing is sent to `http` URLs.
     token: the peer token, the same on all nodes. It is never sent: each node only proves that it
-        knows the token; see `handshake`.
+        knows the token; see `handshake`. Of a pair of tokens, the first is used.
     random: the source of random delays between reconnects, for reproducible tests.
 
     The `Receiver` of the node closes the sender. Without a `Receiver`, call `close`. Raises
@@ -67,7 +67,7 @@ class Sender(_Sender):
         url: URL | str,
         *,
         ssl: ssl.SSLContext | None = None,
-        token: str | None = None,
+        token: Tokens = None,
         random: Random | None = None,
     ) -> None:
         self._url = URL(url)

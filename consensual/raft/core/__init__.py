@@ -35,6 +35,7 @@ only empty nodes can join                 routing.is_empty                      
 a node that lost data stops voting        replication.lacks_acknowledged            design §4
 a non-member gets no votes                routing.check_membership                  §6
 one membership change at a time           membership.reject_change                  §6
+a silent, surplus voter is removed        membership.remove_silent_voter            design §4
 new nodes are learners first              learners._add_learners                    thesis §4.2.1
 learners that caught up become voters     learners._promote_learners                thesis §4.2.1
 a member that lost its data joins again   learners._readmit_lost_members            design §4

@@ -20,6 +20,9 @@ its data and starts again in two cases: its cluster can never have a majority ag
 bootstrapped or has a smaller id. The ids decide between two clusters that wait for each other's
 nodes.
 
+The list may come from a lookup, and change. For these rules, that is the same as a restart with
+another list. But a lookup may miss nodes, so its list must have the expected number of voters.
+
 A node that lost its data replies with a new incarnation, the random id of its data. A node that
 does not reply may still have its data, so it does not count as lost.
 
@@ -33,7 +36,7 @@ from math import inf
 from msgspec.structs import replace
 
 from consensual.raft.core import joint, learners, solo
-from consensual.raft.core.configuration import Address, Configuration, NodeId
+from consensual.raft.core.configuration import Address, Configuration, Member, NodeId
 from consensual.raft.core.effects import INFO
 from consensual.raft.core.events import RequestId
 from consensual.raft.core.log import Founding, Reconfiguration
@@ -76,7 +79,7 @@ def is_discovering(state: State) -> bool:
     An empty node does so if it has a list of peers, and a member until its cluster is bootstrapped.
     """
     if not state.is_attached:
-        return bool(state.settings.peers) and is_empty(state)
+        return (bool(state.settings.peers) or state.settings.finds_peers) and is_empty(state)
     mark = state.latest_configuration.change.founding
     return mark is not None and not mark.is_founded
 
@@ -95,10 +98,19 @@ def _report_obstacles(state: State, found: list[str]) -> None:
     elif len(discovery.replies) < len(_others(state)):
         is_urgent = not discovery.reported
     else:  # all nodes run, and the next step is up to the first one
-        is_urgent = _listed(state)[0] == state.id
+        is_urgent = _listed(state)[:1] == [state.id]  # a lookup may have found none
     if not discovery.reported.issuperset(found) and (is_urgent or discovery.stalled >= PATIENCE):
         discovery.reported = frozenset(found)
         state.warn(f'{state.id} waits for the other nodes: {"; ".join(found)}')
+
+
+def handle_peers_found(state: State, peers: tuple[Address, ...]) -> None:
+    """Replace the list of peers. An empty node drops the replies to its earlier list."""
+    if not state.settings.finds_peers:  # an operator has reset this node
+        return
+    state.settings = replace(state.settings, peers=peers)
+    if not state.is_attached:
+        state.discovery.replies = {}
 
 
 def start_discovery_round(state: State) -> None:
@@ -111,7 +123,11 @@ def start_discovery_round(state: State) -> None:
             _bootstrap_or_join(state)
     last = state.discovery
     state.discovery = Discovery(
-        last.round + 1, refusal=last.refusal, reported=last.reported, stalled=last.stalled
+        last.round + 1,
+        refusal=last.refusal,
+        reported=last.reported,
+        stalled=last.stalled,
+        leader=last.leader,
     )
     if state.is_attached:  # only `_obstacles_of_cluster` uses the replies
         state.discovery.replies = last.replies
@@ -130,7 +146,8 @@ def start_discovery_round(state: State) -> None:
             state.cluster_id, state.id, state.incarnation, node_id, receiver_incarnation=''
         )
         state.durability.send_when_durable(Discover(route, incarnation))
-    if not others and not state.is_attached:  # the list names only this node
+    # The list names only this node.
+    if not others and not state.is_attached and not _obstacle_of_list(state):
         bootstrap_cluster(state)
 
 
@@ -151,6 +168,7 @@ def handle_discover(state: State, call: RequestId, request: Discover) -> None:
     )
     is_bootstrapped = state.latest_configuration.index > 0 and not is_discovering(state)
     peers = _listed(state) if is_empty(state) else []
+    leader = state.leader if state.is_open and state.leader != state.id else None
     reply = DiscoverReply(
         reply_route,
         state.cluster_id,
@@ -158,6 +176,8 @@ def handle_discover(state: State, call: RequestId, request: Discover) -> None:
         is_bootstrapped,
         peers,
         state.settings.program,
+        leader=None if leader is None else state.configuration.find(leader),
+        has_backup=state.settings.has_backup and is_empty(state),
     )
     state.durability.reply_when_durable(call, reply)
 
@@ -175,6 +195,8 @@ def handle_reply(state: State, request: Discover | ChangeMembership, reply: Repl
     elif isinstance(reply, Refused) and reply.reason == NotMember.__name__:
         discovery.refusal = reply.detail  # an operator has detached this node
     if not isinstance(request, Discover) or not isinstance(reply, DiscoverReply):
+        return
+    if not state.is_attached and node_id not in _others(state):  # the list has changed meanwhile
         return
     discovery.replies[node_id] = reply
     if state.is_attached:
@@ -227,15 +249,32 @@ def _bootstrap_or_join(state: State) -> None:
     """Join the cluster of the other nodes. If all are empty, bootstrap one (design §4)."""
     clusters = _clusters(state)
     if len(clusters) == 1:
-        for reply in state.discovery.replies.values():
-            if reply.is_member:
-                _request_attachment(state, reply)
+        replies = [reply for reply in state.discovery.replies.values() if reply.is_member]
+        for reply in replies:
+            _request_attachment(
+                state, clusters[0], reply.route.sender, reply.route.sender_incarnation
+            )
+        leader = state.discovery.leader = _unlisted_leader(state, replies)
+        if leader is not None:
+            _request_attachment(state, clusters[0], leader.id, leader.incarnation)
     elif not _obstacles_of_round(state):  # all but the smallest id have an obstacle
         bootstrap_cluster(state)
 
 
+def _unlisted_leader(state: State, replies: list[DiscoverReply]) -> Member | None:
+    """Return a leader that a member names, if it is not in this node's list."""
+    leaders = (reply.leader for reply in replies if reply.leader is not None)
+    return next((it for it in leaders if it.id not in (state.id, *_listed(state))), None)
+
+
 def bootstrap_cluster(state: State) -> None:
-    """Create a cluster of this node, whose log names the nodes that must join it."""
+    """Create a cluster of this node, whose log names the nodes that must join it.
+
+    With a backup, leave that to the driver, which has the data. The others then join as new nodes.
+    """
+    if state.settings.has_backup:
+        state.discovery.may_restore = True
+        return
     state.log_message(INFO, f'{state.id} founds a cluster of {", ".join(_listed(state))}')
     peers = tuple(sorted(state.settings.peers, key=lambda address: address.id))
     change = Reconfiguration(
@@ -269,16 +308,13 @@ def _clusters(state: State) -> list[str]:
     )
 
 
-def _request_attachment(state: State, reply: DiscoverReply) -> None:
+def _request_attachment(state: State, cluster_id: str, member: NodeId, incarnation: str) -> None:
     """Request that a member add this node. Only the leader can, so all members get the request.
 
     If this node is a member that lost its data, the leader rejects the request, and adds it again
     by itself.
     """
-    member = reply.route
-    route = Route(
-        reply.cluster_id, state.id, state.incarnation, member.sender, member.sender_incarnation
-    )
+    route = Route(cluster_id, state.id, state.incarnation, member, incarnation)
     # The name differs in each round, because a leader rejects a name whose change has failed.
     name = f'{state.id} joins as {state.incarnation}, request {state.discovery.round}'
     state.durability.send_when_durable(ChangeMembership(route, name, [state.address]))
@@ -359,6 +395,8 @@ def _obstacles_of_round(state: State) -> list[str]:
     if clusters:
         rejection = state.discovery.refusal
         return [rejection or f'the cluster {clusters[0]} has not attached {state.id} yet']
+    if text := _obstacle_of_list(state):
+        return [text]
     first_id = _listed(state)[0]
     texts = [text for node_id in _others(state) if (text := _obstacle(state, node_id))]
     if texts:
@@ -368,6 +406,22 @@ def _obstacles_of_round(state: State) -> list[str]:
             return ['the nodes run different programs, none of which has all that the others need']
         return []
     return [f'{first_id} has not founded the cluster yet']
+
+
+def _obstacle_of_list(state: State) -> str:
+    """Return why no cluster may be bootstrapped with this node's list; '' if one may."""
+    listed, expected = _listed(state), state.settings.expected_voters
+    names = ', '.join(listed) or 'none'
+    if expected and len(listed) > expected:
+        return (
+            f'there are {len(listed)} peers ({names}), but only {expected} voters are expected: '
+            'stop the surplus nodes until the cluster has formed, or expect more'
+        )
+    if len(listed) < expected:
+        return f'only {len(listed)} of the {expected} expected voters are among the peers ({names})'
+    if state.id not in listed:
+        return f'{state.id} is not among the peers ({names}): check its URL'
+    return ''
 
 
 def _obstacle(state: State, node_id: NodeId) -> str:
@@ -389,6 +443,8 @@ def _obstacle(state: State, node_id: NodeId) -> str:
         return text
     if reply.peers != _listed(state):
         return f'{node_id} has another list of peers: {", ".join(reply.peers) or "none"}'
+    if reply.has_backup != state.settings.has_backup:
+        return f'only one of {state.id} and {node_id} has a backup to restore: give it to all nodes'
     return ''
 
 

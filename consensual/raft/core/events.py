@@ -5,7 +5,7 @@ The same initial state, random seed, events and times always give the same effec
 
 from msgspec import Struct
 
-from consensual.raft.core.configuration import Incarnation, NodeId
+from consensual.raft.core.configuration import Address, Incarnation, NodeId
 from consensual.raft.core.messages import Reply, Request
 from consensual.raft.core.versions import Program
 
@@ -67,6 +67,12 @@ class SnapshotTaken(Struct, frozen=True, tag=True):
     index: int
     data: bytes
     checksum: int
+
+
+class PeersFound(Struct, frozen=True, tag=True):
+    """A lookup, for example in DNS, has returned other peers than the one before."""
+
+    peers: tuple[Address, ...]
 
 
 class SoloRequested(Struct, frozen=True, tag=True):
@@ -139,6 +145,7 @@ Event = (
     | DeadlineReached
     | WriteCompleted
     | SnapshotTaken
+    | PeersFound
     | SoloRequested
     | RestoreRequested
     | LeaveRequested

@@ -223,6 +223,49 @@ def _rejection(error: type[Exception], text: str) -> Refused:
     return Refused(error.__name__, text)
 
 
+def remove_silent_voter(state: State, leader: Leader) -> None:
+    """Start to remove the voter that has been silent for longest, if that is due (design §4).
+
+    Called before each heartbeat. The change is the same as one that an operator requests.
+    """
+    settings, configuration = state.settings, state.configuration
+    if not settings.remove_after or len(configuration.voters) <= settings.expected_voters:
+        return
+    if (
+        not state.is_open
+        or configuration.is_joint
+        or state.latest_configuration.index > state.commit_index
+        or not has_committed_in_own_term(state, leader)
+        or state.me not in configuration.voters
+        or leader.detachment is not None
+        or leader.transfer is not None
+        or replication.has_stalled(state, leader)  # replies may still be unread
+    ):
+        return
+    returning = {member.id for member in configuration.learners}  # they have lost their data
+    silent = [
+        progress
+        for progress in leader.peers.values()
+        if progress.member in configuration.voters
+        and progress.member.id not in returning
+        and state.now - progress.silent_since >= settings.remove_after
+        # After a stall of the leader, every peer gets an election timeout to reply.
+        and state.now - progress.last_reply_at >= settings.election_timeout
+    ]
+    if not silent:
+        return
+    node_id = min(silent, key=lambda progress: progress.silent_since).member.id
+    if _would_stop(state, leader, configuration.without([node_id])):
+        return
+    state.warn(
+        f'{state.id} removes {node_id}, which has not replied for {settings.remove_after:g} s'
+    )
+    replication.append_no_op(state)
+    index, deadline = state.log.last_index, state.now + 2 * settings.election_timeout
+    request = f'removal of the silent voter {node_id} after entry {index}'
+    leader.detachment = PendingDetachment(request, [node_id], index, deadline, is_automatic=True)
+
+
 # The leader completes every change, also one that an earlier leader started.
 
 
@@ -261,9 +304,8 @@ def _advance_detachment(state: State, leader: Leader, detachment: PendingDetachm
         # added again, or the cluster is being bootstrapped and waits for the node.
         if leader.attachment and leader.attachment.addresses.keys() & detachment.node_ids:
             leader.attachment = None
-        joint.begin_change(
-            state, leader, remaining, detachment.request, detached=detachment.node_ids
-        )
+        detached = () if detachment.is_automatic else detachment.node_ids
+        joint.begin_change(state, leader, remaining, detachment.request, detached=detached)
         return True
     if state.now >= detachment.deadline or _would_stop(state, leader, remaining):
         leader.detachment = None
@@ -299,6 +341,8 @@ def peer_urls_key(state: State) -> object:
         state.committed_configuration,
         state.is_attached,
         bootstrap.is_discovering(state),
+        state.settings.peers,
+        state.discovery.leader,
     )
 
 
@@ -309,8 +353,12 @@ def peer_urls(state: State) -> dict[NodeId, str]:
     know of their removal yet.
     """
     if not state.is_attached:
-        peers = state.settings.peers if bootstrap.is_discovering(state) else ()
-        return {address.id: address.url for address in peers if address.id != state.id}
+        if not bootstrap.is_discovering(state):
+            return {}
+        peers = {address.id: address.url for address in state.settings.peers}
+        if (leader := state.discovery.leader) is not None:
+            peers[leader.id] = leader.url
+        return {node_id: url for node_id, url in peers.items() if node_id != state.id}
     urls = {
         member.id: member.url
         for entry in (state.committed_configuration, state.latest_configuration)

@@ -19,7 +19,7 @@ from typing import ClassVar, get_args
 
 from msgspec import Struct, field
 
-from consensual.raft.core.configuration import Address, Incarnation, NodeId
+from consensual.raft.core.configuration import Address, Incarnation, Member, NodeId
 from consensual.raft.core.log import Command, Entry, Natural, OpenSession, Reconfiguration
 from consensual.raft.core.versions import Program
 
@@ -364,6 +364,8 @@ class DiscoverReply(Struct, frozen=True, tag='discover'):
         bootstrap or join another one.
     peers: for an empty node, the sorted ids of the nodes with which it is to bootstrap a cluster.
     program: for an empty node, its version; None for protocol version 1, as in `InquireReply`.
+    leader: the leader, if it is another node of an open cluster. A new node may not know its URL.
+    has_backup: the node is empty, and is to start a cluster from a backup, not an empty one.
     """
 
     route: Route
@@ -373,6 +375,8 @@ class DiscoverReply(Struct, frozen=True, tag='discover'):
     peers: list[NodeId] = []
     program: Program | None = None
     version: int = PROTOCOL_VERSION
+    leader: Member | None = None
+    has_backup: bool = False
 
 
 class ReadIndexReply(Struct, frozen=True, tag='read_index'):

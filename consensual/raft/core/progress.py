@@ -136,6 +136,7 @@ class Progress:
     last_reply_at: when the peer last replied in this term; at first, when this record was made.
     has_replied: False if `last_reply_at` is not the time of a reply: no reply has arrived since
         this record was made, or since the leader restarted the timers after a stall.
+    silent_since: like `last_reply_at`, but a stall of the leader does not reset it.
     in_flight: the AppendEntries messages that have no reply yet.
     last_sent_number: the number of the latest AppendEntries to the peer.
     last_acked_number: the highest number of a message that the peer has replied to. The reply
@@ -165,6 +166,7 @@ class Progress:
     match_index: int = 0
     last_reply_at: float = field(init=False)
     has_replied: bool = False
+    silent_since: float = field(init=False)
     in_flight: InFlight = field(default_factory=InFlight)
     last_sent_number: int = 0
     last_acked_number: int = 0
@@ -185,7 +187,7 @@ class Progress:
 
     def __post_init__(self, last_index: int, now: float) -> None:
         self.next_index = last_index + 1
-        self.last_reply_at = self.replying_since = now
+        self.last_reply_at = self.replying_since = self.silent_since = now
 
     def __repr__(self) -> str:
         return (
@@ -196,6 +198,7 @@ class Progress:
     def record_reply(self, number: int, now: float) -> None:
         """Note that the peer replied, in the leader's term, to the message with that number."""
         self.last_reply_at, self.has_replied = now, True
+        self.silent_since = now
         self.last_acked_number = max(self.last_acked_number, number)
 
     def advance_match_index(self, index: int) -> None:

@@ -34,6 +34,7 @@ from consensual.raft.core.events import (
     DeadlineReached,
     Event,
     LeaveRequested,
+    PeersFound,
     ProgramsReported,
     ReplyReceived,
     RequestFailed,
@@ -140,6 +141,8 @@ class Raft:
                 self._handle_deadline()
             case SnapshotTaken():
                 snapshots.compact(state, event)
+            case PeersFound(peers=peers):
+                bootstrap.handle_peers_found(state, peers)
             case SoloRequested():
                 solo.go_solo(state)
             case RestoreRequested():
@@ -206,6 +209,7 @@ class Raft:
                 bootstrap.attach_missing(state, leader)
                 if leader.attachment is not None:
                     learners.repeat_inquiries(state, leader.attachment)
+                membership.remove_silent_voter(state, leader)
                 replication.send_heartbeats(state, leader)
             case Follower() | PreCandidate() | Candidate() as role:
                 is_due = state.now >= role.election_deadline

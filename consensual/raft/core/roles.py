@@ -114,12 +114,14 @@ class PendingDetachment:
     index: the index of a no-op that was appended when the request arrived. The change starts when a
         majority of the remaining voters has it.
     deadline: when the leader gives up.
+    is_automatic: no operator has requested it, so a new node with such an id may join by itself.
     """
 
     request: str
     node_ids: Sequence[NodeId]
     index: int
     deadline: float
+    is_automatic: bool = False
 
 
 @dataclass(slots=True, eq=False)

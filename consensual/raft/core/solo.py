@@ -149,4 +149,4 @@ def reset(state: State) -> None:
     if state.is_attached:
         raise MembershipChangeInProgress(f'{state.id} is a member of a cluster: detach it first')
     state.reset()
-    state.settings = replace(state.settings, peers=())
+    state.settings = replace(state.settings, peers=(), finds_peers=False)

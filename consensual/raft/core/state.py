@@ -62,6 +62,10 @@ class Settings(Struct, frozen=True):
     proposal_limit: a Propose to a remote leader takes no further command at this many characters.
     pending_limit, pending_size_limit: commands that this node has sent and not applied yet, and
         their characters. Further commands wait.
+    finds_peers: `peers` is the result of the latest lookup, and may lack this node.
+    expected_voters: the number of voters that the cluster should have; 0 if that is not known.
+    remove_after: time without a reply after which the leader removes a voter; 0 for never.
+    has_backup: the peers start their cluster from a backup; see `bootstrap.bootstrap_cluster`.
     """
 
     heartbeat: float
@@ -83,6 +87,10 @@ class Settings(Struct, frozen=True):
     proposal_limit: int = 1 << 18
     pending_limit: int = 4096
     pending_size_limit: int = 1 << 24
+    finds_peers: bool = False
+    expected_voters: int = 0
+    remove_after: float = 0.0
+    has_backup: bool = False
 
 
 class Discovery(Struct):
@@ -96,6 +104,8 @@ class Discovery(Struct):
     refusal: why the request to join was rejected, if an operator has detached this node; else ''.
     reported: the obstacles in the latest warning.
     stalled: the number of rounds since the obstacles have changed.
+    leader: the leader that a member has named, if this empty node does not have it in its list.
+    may_restore: this node has to bootstrap the cluster, and the driver has to restore its backup.
     """
 
     round: int = 0
@@ -106,6 +116,8 @@ class Discovery(Struct):
     refusal: str = ''
     reported: frozenset[str] = frozenset()
     stalled: int = 0
+    leader: Member | None = None
+    may_restore: bool = False
 
 
 class ConfigurationEntry(Struct, frozen=True):

@@ -23,6 +23,7 @@ from consensual.raft.core.state import State
 from consensual.raft.driver.background.backlog import BacklogReporter
 from consensual.raft.driver.background.divergence import Divergence
 from consensual.raft.driver.background.expiry import ExpiryRequests
+from consensual.raft.driver.background.joining import Joining
 from consensual.raft.driver.background.results import RetainedResults
 from consensual.raft.driver.background.snapshots import Snapshotter
 from consensual.raft.driver.background.upgrades import Upgrades
@@ -40,7 +41,7 @@ from consensual.raft.errors import ConsensualError, NodeStopped, WrongLoop
 class Run:
     """The components of a node that are created by each start and discarded by the next stop."""
 
-    def __init__(self, runtime: RaftRuntime) -> None:
+    def __init__(self, runtime: RaftRuntime, joining: Joining) -> None:
         self.owning_loop = OwningLoop()
         self.runtime = runtime
         self.member_reports = reports = MemberReports(runtime)
@@ -67,6 +68,7 @@ class Run:
             self.membership_requests,
             self.snapshotter,
             self.upgrades,
+            joining,
             runtime.metrics_reporter,
         )
 

@@ -12,11 +12,11 @@ from consensual.raft.core.effects import Stored
 from consensual.raft.core.events import (
     LeaveRequested,
     ResetRequested,
-    RestoreRequested,
     SoloRequested,
 )
 from consensual.raft.core.state import Settings
 from consensual.raft.driver.apply.applier import Applier
+from consensual.raft.driver.background.joining import restore
 from consensual.raft.driver.lifecycle import Lifecycle, Run
 from consensual.raft.driver.reports import MemberReport, Verification, for_users
 from consensual.raft.errors import (
@@ -26,7 +26,6 @@ from consensual.raft.errors import (
     MembershipChangeInProgress,
     NotMember,
     OutcomeUnknown,
-    SnapshotUnsupported,
     UnknownMember,
 )
 from consensual.raft.handlers import forbid_in_handler
@@ -222,24 +221,7 @@ class Operations:
         `OutcomeUnknown` if the restore has started but was not seen completed.
         """
         run = await self._running('restore')
-        snapshot = backup.snapshot
-        if snapshot is None or backup.entries:
-            raise InvalidParameters('this is not a backup: it must have a snapshot and no entries')
-        if not self._applier.machine.can_snapshot:
-            raise SnapshotUnsupported(
-                'the state machine has no snapshot() and restore(value): use the state machine of '
-                'the cluster from which the backup comes'
-            )
-        run.runtime.step_immediately(
-            RestoreRequested(
-                snapshot.index,
-                snapshot.term,
-                snapshot.time,
-                snapshot.data,
-                snapshot.checksum,
-                snapshot.configuration.program,
-            )
-        )
+        restore(run.runtime, backup)
         last_index = run.runtime.state.log.last_index  # of the new leader's no-op
         await _await_completion(run.read_requests.until_applied(last_index), 'the restore')
 

@@ -14,6 +14,7 @@ from consensual.cli.config import (
     duration,
     node_url,
     read_token,
+    read_tokens,
 )
 from consensual.cli.serve.joining import FIRST_REMINDER, remind_while_unavailable
 from consensual.cli.serve.main import load_state_machine
@@ -215,3 +216,24 @@ async def test_new_node_without_peers_is_warned_of_a_url_that_other_hosts_cannot
         with pytest.raises(TimeoutError):
             await asyncio.wait_for(remind_while_unavailable(node), FIRST_REMINDER + 1)
     assert caplog.text.count('add --bind 0.0.0.0:1') == warnings
+
+
+def test_token_file_may_have_a_second_token_which_is_not_sent(tmp_path: Path) -> None:
+    path = tmp_path / 'token'
+    path.write_bytes(b'new\r\nold\r\n')
+    assert (read_tokens(path, 'VARIABLE'), read_token(path, 'VARIABLE')) == (('new', 'old'), 'new')
+    path.write_text('one\ntwo\nthree')
+    with pytest.raises(ConfigError):
+        read_tokens(path, 'VARIABLE')
+
+
+def test_empty_data_dir_is_rejected_unless_data_is_there(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    file = tmp_path / 'node.toml'
+    file.write_text('url = "http://127.0.0.1:1"\ndata-dir = ""')
+    with pytest.raises(ConfigError, match='empty text'):
+        config_of({}, file)
+    (tmp_path / 'node.db').touch()
+    assert config_of({}, file).data_dir == tmp_path

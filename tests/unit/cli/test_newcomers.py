@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from consensual.cli.serve.main import DATABASE_NAME
+from consensual.cli.config import DATABASE_NAME
 from consensual.http import Receiver
 from consensual.testing.free_ports import free_url
 from tests.unit.cli.served_cluster import Output, run

@@ -1,6 +1,7 @@
 """What `serve` does beside the node: it joins a cluster, logs reminders, and compares states."""
 
 import asyncio
+import sys
 from pathlib import Path
 
 import pytest
@@ -11,6 +12,7 @@ from consensual.cli.rest_client import RestClient
 from consensual.cli.serve import joining, main
 from consensual.cli.serve import joining as reminders
 from consensual.cli.serve.joining import remind_while_unavailable
+from consensual.cli.serve.main import load_state_machine
 from consensual.machines import KeyValueStore
 from consensual.objects.machine import ObjectMachine
 from consensual.objects.preparation import keep_prepared
@@ -185,3 +187,12 @@ async def test_error_in_the_preparation_of_an_object_is_logged(
         with pytest.raises(TimeoutError):  # it goes on until the node stops
             await asyncio.wait_for(keep_prepared(cluster['a'], ObjectMachine(Stock())), 60)
     assert "a cannot accept commands of the object: unknown action '@begin'" in caplog.text
+
+
+async def test_state_machine_is_found_in_the_current_directory(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / 'nearby_shop.py').write_text('class Shop:\n    processors = {}')
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(sys, 'path', [each for each in sys.path if each])
+    assert type(load_state_machine('nearby_shop:Shop')).__name__ == 'Shop'

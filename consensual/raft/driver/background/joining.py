@@ -1,0 +1,113 @@
+"""Does the I/O by which an empty node gets into a cluster: finds peers, and loads a backup.
+
+`core.bootstrap` decides what follows from the peers, and whether this node restores the backup.
+"""
+
+from asyncio import Task, sleep, timeout
+from collections.abc import Awaitable, Callable, Collection
+from contextlib import suppress
+
+from consensual._host.logs import describe_error
+from consensual.raft.core.configuration import Address
+from consensual.raft.core.effects import Stored
+from consensual.raft.core.events import PeersFound, RestoreRequested
+from consensual.raft.driver.apply.component import Component
+from consensual.raft.driver.runtime import RaftRuntime
+from consensual.raft.errors import (
+    ConsensualError,
+    InvalidParameters,
+    NodeNotEmpty,
+    SnapshotUnsupported,
+    StorageFailed,
+)
+from consensual.raft.validation import AnyURL, address_of
+
+FindPeers = Callable[[], Awaitable[Collection[AnyURL]]]
+"""Returns the URLs of the nodes that exist now, for example from DNS."""
+
+LoadBackup = Callable[[], Awaitable[Stored]]
+"""Returns a backup, such as `storage.backup.read_backup` reads."""
+
+EMPTY_INTERVAL, MEMBER_INTERVAL = 1.0, 5.0
+"""Seconds between two lookups. A member needs them only to report peers that are not members."""
+
+LOOKUP_TIMEOUT = 30.0
+"""Seconds after which a lookup counts as failed."""
+
+
+class Joining(Component):
+    """Calls `find_peers` regularly, and `load_backup` when the core requests it."""
+
+    def __init__(
+        self, runtime: RaftRuntime, find_peers: FindPeers | None, load_backup: LoadBackup | None
+    ) -> None:
+        self._runtime = runtime
+        # Each is None once its task has started.
+        self._find_peers, self._load_backup = find_peers, load_backup
+        self._tasks: list[Task[None]] = []
+
+    def before_step(self) -> None:
+        """Start what is due."""
+        runtime = self._runtime
+        if self._find_peers is not None:
+            find, self._find_peers = self._find_peers, None
+            self._tasks.append(runtime.loop.create_task(self._find_regularly(find)))
+        if self._load_backup is not None and runtime.state.discovery.may_restore:
+            load, self._load_backup = self._load_backup, None
+            self._tasks.append(runtime.loop.create_task(self._restore(load)))
+
+    async def _find_regularly(self, find: FindPeers) -> None:
+        runtime, last_error = self._runtime, ''
+        while runtime.state.settings.finds_peers:
+            peers: tuple[Address, ...] = ()  # after a failure: an old answer must not be used
+            try:
+                async with timeout(LOOKUP_TIMEOUT):
+                    found = {address.id: address for address in map(address_of, await find())}
+                peers, last_error = tuple(found[node_id] for node_id in sorted(found)), ''
+            except Exception as error:  # noqa: BLE001 - raised by the user's function
+                if (text := describe_error(error)) != last_error:
+                    runtime.logger.warning('%s cannot find its peers: %s', runtime.state.id, text)
+                last_error = text
+            if peers != runtime.state.settings.peers:
+                runtime.add_event(PeersFound(peers))
+            await sleep(MEMBER_INTERVAL if runtime.state.cluster_id else EMPTY_INTERVAL)
+
+    async def _restore(self, load: LoadBackup) -> None:
+        runtime = self._runtime
+        try:
+            backup = await load()
+            await sleep(0)  # an eager task would still be inside the turn that has started it
+            with suppress(NodeNotEmpty):  # a cluster has added this node meanwhile
+                restore(runtime, backup)
+                runtime.logger.info('%s has restored the backup', runtime.state.id)
+        except ConsensualError as error:
+            runtime.fail(error)
+        except Exception as error:  # noqa: BLE001 - raised by the user's function
+            runtime.fail(StorageFailed(f'the backup cannot be read: {describe_error(error)}'))
+
+    def handle_stop(self, _error: ConsensualError) -> None:
+        """Cancel the tasks, because the node stops."""
+        for task in self._tasks:
+            task.cancel()
+
+
+def restore(runtime: RaftRuntime, backup: Stored) -> None:
+    """Make an empty node the leader of a new cluster with a backup; see `Operations.restore`."""
+    snapshot = backup.snapshot
+    if snapshot is None or backup.entries:
+        raise InvalidParameters('this is not a backup: it must have a snapshot and no entries')
+    if not runtime.applier.machine.can_snapshot:
+        raise SnapshotUnsupported(
+            'the state machine has no snapshot() and restore(value): use the state machine of '
+            'the cluster from which the backup comes'
+        )
+    runtime.step_immediately(
+        RestoreRequested(
+            snapshot.index,
+            snapshot.term,
+            snapshot.time,
+            snapshot.data,
+            snapshot.checksum,
+            snapshot.configuration.program,
+        )
+    )

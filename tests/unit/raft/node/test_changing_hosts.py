@@ -1,0 +1,183 @@
+"""Members follow the configuration: joining by one address, lookups, and `remove_after`."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Any
+
+import pytest
+from yarl import URL
+
+from consensual.raft import Stored
+from consensual.raft.errors import InvalidParameters, StorageFailed
+from tests.support.cluster import Cluster, names_of, url_of, urls_of
+
+pytestmark = [pytest.mark.asyncio, pytest.mark.looptime(end=900, idle_timeout=2, noop_cycles=0)]
+
+
+def answering(names: Iterable[str]) -> Callable[[], Awaitable[list[URL]]]:
+    """Return a lookup. If `names` is a list, later answers follow its changes."""
+
+    async def find() -> list[URL]:
+        return urls_of(names)
+
+    return find
+
+
+async def start(cluster: Cluster, names: str, **options: Any) -> None:
+    for name in names:
+        await cluster.make(name, **options).start()
+
+
+async def until_voters(cluster: Cluster, names: str) -> None:
+    def has_them() -> bool:
+        statuses = [cluster[name].status for name in names]
+        return all(
+            names_of(it.voters) == names and it.stable and not it.obstacles for it in statuses
+        )
+
+    await cluster.until(has_them)
+
+
+async def test_new_node_joins_by_a_member_that_is_not_the_leader() -> None:
+    async with Cluster('abc') as cluster:
+        await start(cluster, 'd', peers=urls_of('cd'))
+        await until_voters(cluster, 'abcd')
+
+
+async def test_cluster_forms_once_the_lookup_has_the_expected_number() -> None:
+    answer = ['a', 'b']
+    async with Cluster('', peers=answering(answer), expect=3) as cluster:
+        await start(cluster, 'abc')
+        await asyncio.sleep(10)
+        assert 'only 2 of the 3 expected' in cluster['a'].status.obstacles[0]
+        answer.append('c')
+        await until_voters(cluster, 'abc')
+
+
+@pytest.mark.parametrize(
+    ('answer', 'reason'),
+    [('abcd', 'only 3 voters are expected'), ('a', 'only 1 of'), ('', 'only 0 of')],
+)
+async def test_no_cluster_forms_from_another_number_of_addresses(answer: str, reason: str) -> None:
+    async with Cluster('', peers=answering(answer), expect=3) as cluster:
+        await start(cluster, 'abcd')
+        await asyncio.sleep(10)
+        assert {node.status.cluster_id for node in cluster.nodes.values()} == {None}
+        assert reason in cluster['a'].status.obstacles[0]
+
+
+async def test_node_that_the_lookup_lacks_does_not_bootstrap() -> None:
+    async with Cluster('', peers=answering('b'), expect=1) as cluster:
+        await start(cluster, 'a')
+        await asyncio.sleep(10)
+        assert 'a is not among the peers' in cluster['a'].status.obstacles[0]
+
+
+async def test_failed_lookup_is_logged_once_and_repeated(caplog: pytest.LogCaptureFixture) -> None:
+    failures = [OSError('no such name')] * 3
+
+    async def find() -> list[URL]:
+        if failures:
+            raise failures.pop()
+        return urls_of('a')
+
+    async with Cluster('', peers=find, expect=1) as cluster:
+        await start(cluster, 'a')
+        await until_voters(cluster, 'a')
+        assert caplog.text.count('no such name') == 1
+
+
+async def test_silent_voter_is_removed_only_if_the_expected_number_remains() -> None:
+    async with Cluster('abc', expect=3, remove_after=5.0) as cluster:
+        cluster.crash('c')
+        await asyncio.sleep(20)
+        assert names_of(cluster['a'].status.voters) == 'abc'
+        await start(cluster, 'd', peers=answering('abd'))
+        await until_voters(cluster, 'abd')
+
+
+async def test_voter_is_removed_no_sooner_than_after_that_time() -> None:
+    async with Cluster('abcde', expect=3, remove_after=5.0) as cluster:
+        cluster.crash('d')
+        cluster.crash('e')
+        await asyncio.sleep(4.5)
+        assert names_of(cluster['a'].status.voters) == 'abcde'
+        await until_voters(cluster, 'abc')
+
+
+async def test_nothing_is_removed_without_the_option() -> None:
+    async with Cluster('abcd', expect=3) as cluster:
+        cluster.crash('d')
+        await asyncio.sleep(60)
+        assert names_of(cluster['a'].status.voters) == 'abcd'
+
+
+async def test_removed_node_stays_out_but_a_new_one_at_its_address_joins() -> None:
+    async with Cluster('abcd', expect=3, remove_after=2.0) as cluster:
+        cluster.network.cut_off('d')
+        await until_voters(cluster, 'abc')
+        term = cluster['a'].term
+        cluster.network.heal()
+        await cluster.until(lambda: cluster['d'].status.role == 'detached')
+        assert (cluster['a'].term, names_of(cluster['a'].status.voters)) == (term, 'abc')
+        cluster.crash('d')
+        await start(cluster, 'd', peers=answering('abcd'))
+        await until_voters(cluster, 'abcd')
+
+
+@pytest.mark.parametrize(
+    'options',
+    [
+        {'remove_after': 60},
+        {'remove_after': 0.1, 'expect': 3},
+        {'remove_after': float('nan'), 'expect': 3},
+        {'expect': 0},
+        {'expect': '3'},
+        {'peers': answering('a')},
+        {'peers': answering('a'), 'expect': 1, 'load_backup': answering('')},
+    ],
+)
+async def test_unsafe_settings_are_rejected(options: dict[str, Any]) -> None:
+    with pytest.raises(InvalidParameters):
+        Cluster('').make('a', **options)
+
+
+async def make_backup() -> Stored:
+    async with Cluster('x') as old:
+        await old['x'].execute('add', 'kept')
+        return await old['x'].operations.back_up()
+
+
+async def test_one_peer_restores_the_backup_and_only_in_a_new_cluster() -> None:
+    backup, loads = await make_backup(), []
+
+    async def load() -> Stored:
+        loads.append(1)
+        return backup
+
+    async with Cluster('', peers=urls_of('abc'), load_backup=load) as cluster:
+        await start(cluster, 'abc')
+        await until_voters(cluster, 'abc')
+        await cluster['b'].execute('add', 'new')
+        cluster.crash('a')
+        await start(cluster, 'a')  # without its data
+        await until_voters(cluster, 'abc')
+        assert (await cluster['a'].query('entries'), loads) == (['kept', 'new'], [1])
+
+
+async def test_no_empty_cluster_forms_if_one_peer_has_a_backup() -> None:
+    async with Cluster('', peers=urls_of('ab')) as cluster:
+        await start(cluster, 'a')
+        await start(cluster, 'b', load_backup=make_backup)
+        await asyncio.sleep(10)
+        assert 'give it to all nodes' in cluster['a'].status.obstacles[0]
+
+
+async def test_backup_that_cannot_be_read_stops_the_node() -> None:
+    async def load() -> Stored:
+        raise StorageFailed('there is no file')
+
+    async with Cluster('', peers=[url_of('a')], load_backup=load) as cluster:
+        await start(cluster, 'a')
+        await cluster.until(lambda: cluster['a'].status.failure)
+        assert 'there is no file' in str(cluster['a'].status.failure)
