@@ -19,7 +19,6 @@ VOLUME /data
 EXPOSE 8000
 ENV CONSENSUAL_NODES=http://localhost:8000
 STOPSIGNAL SIGTERM
-HEALTHCHECK --interval=5s --timeout=3s --start-period=20s \
-    CMD ["python", "-c", "from urllib.request import urlopen; urlopen('http://localhost:8000/health', timeout=2)"]
+HEALTHCHECK --interval=10s --timeout=5s --start-period=20s CMD ["consensual", "probe"]
 ENTRYPOINT ["consensual"]
 CMD ["serve", "--help"]

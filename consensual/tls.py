@@ -1,14 +1,27 @@
-"""TLS for connections between nodes, from PEM files."""
+"""TLS for connections between nodes, from PEM files, which may be replaced while a node runs."""
 
 import os
+import re
 import ssl
+import time
+from base64 import b64decode
+from collections.abc import Callable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass, field
+from datetime import UTC, datetime
 from os import PathLike
 from pathlib import Path
+from typing import NamedTuple
 
+from consensual import raft
 from consensual.raft.errors import InvalidParameters
 
 File = str | PathLike[str]
+
+WARNING_SHARE, LONGEST_WARNING = 0.2, 30 * 86_400
+"""A certificate is a problem in this last share of its life, but at most for so many seconds.
+
+cert-manager and certbot renew a certificate when a third of its life is left."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -20,6 +33,8 @@ class TLS:
         is trusted. With None, the CAs of the system are trusted.
     mutual: if there is a CA, whether every client needs a certificate signed by it, too (mutual
         TLS). Without mutual TLS, the nodes need a token.
+
+    A node loads the files again when they have changed. Connections that are open stay open.
     """
 
     certificate: File
@@ -38,6 +53,120 @@ class TLS:
     def client_context(self) -> ssl.SSLContext:
         """Return the settings for connections to other nodes. Raises `InvalidParameters`."""
         return client_context(self.certificate, self.key, self.authority)
+
+
+class Reloading:
+    """An `SSLContext` that is made again when the files of a `TLS` have changed.
+
+    make: returns a context from the files. Raises `InvalidParameters`, and so does the constructor.
+
+    While the files cannot be loaded, for example between the writes of the certificate and of its
+    key, the last context stays in use.
+    """
+
+    def __init__(self, tls: TLS, make: Callable[[], ssl.SSLContext]) -> None:
+        self._files = tls.certificate, tls.key, tls.authority
+        self._make = make
+        self._error = ''
+        # Read before `make`: if a file changes in between, the next call notices it.
+        self._loaded = self._read()
+        self._context = make()
+
+    def _read(self) -> list[bytes]:
+        """Return the contents of the files. Their times could be the same after a quick change."""
+        contents = [b''] * len(self._files)
+        for position, file in enumerate(self._files):
+            with suppress(OSError, ValueError):  # `make` reports it
+                contents[position] = b'' if file is None else Path(file).read_bytes()
+        return contents
+
+    def current(self) -> ssl.SSLContext:
+        """Return the context for a new connection."""
+        self._error = ''
+        if (contents := self._read()) != self._loaded:
+            try:
+                self._context, self._loaded = self._make(), contents
+            except InvalidParameters as error:
+                self._error = str(error)
+        return self._context
+
+    def check(self, name: str) -> Iterator['raft.Problem | raft.Gauge']:
+        """Yield the problems of the certificates of the node with that id; see `Node.add_check`."""
+        self.current()
+        if self._error:
+            text = f'{name} still uses its former certificate: {self._error}.'
+            yield raft.Problem('certificate', text, 'Correct the files, or it cannot start again.')
+        own, _, authorities = map(_certificates_in, self._loaded)
+        if not own:
+            return
+        # While a CA is replaced, the file has several. Only that of this node's chain counts.
+        issuers = [each for each in authorities if each.subject == own[-1].issuer]
+        chain = own + sorted(issuers, key=lambda each: each.end)[-1:]
+        first = min(chain, key=lambda each: each.end)
+        yield raft.Gauge('certificate_expiry_seconds', first.end)
+        remaining = first.end - time.time()
+        if remaining < min(WARNING_SHARE * (first.end - first.start), LONGEST_WARNING):
+            whose = name if first is own[0] else f'the CA of {name}'
+            verb = 'expires' if remaining > 0 else 'has expired'
+            when = f'{datetime.fromtimestamp(first.end, UTC):%Y-%m-%d %H:%M} UTC'
+            advice = 'Replace its file; the node loads it without a restart.'
+            yield raft.Problem(
+                'certificate', f'The certificate of {whose} {verb} at {when}.', advice
+            )
+
+
+AnyContext = ssl.SSLContext | Reloading | None
+"""The TLS settings of a listener, or of outgoing connections; None without TLS."""
+
+
+def current_context(context: AnyContext) -> ssl.SSLContext | None:
+    """Return the `SSLContext` for a new connection."""
+    return context.current() if isinstance(context, Reloading) else context
+
+
+class _Certificate(NamedTuple):
+    """The names in a certificate, as DER, and when it is valid, in seconds since 1970."""
+
+    issuer: bytes
+    subject: bytes
+    start: float
+    end: float
+
+
+def _certificates_in(pem: bytes) -> list[_Certificate]:
+    """Return the certificates in a PEM file (RFC 5280 §4.1), without those that cannot be read.
+
+    The module `ssl` tells the dates only of CAs and of the other end of a connection.
+    """
+    found = []
+    for text in re.findall(rb'-----BEGIN CERTIFICATE-----([^-]*)', pem):
+        with suppress(ValueError, IndexError):
+            signed = _split_der(_split_der(b64decode(text))[0])[0]
+            first = 1 if signed.startswith(b'\xa0') else 0  # the tag of the optional version
+            _serial, _algorithm, issuer, validity, subject, *_ = _split_der(signed)[first:]
+            start, end = map(_parse_time, _split_der(validity))
+            found.append(_Certificate(issuer, subject, start, end))
+    return found
+
+
+def _split_der(data: bytes) -> list[bytes]:
+    """Return the contents of consecutive DER values, each of which has a tag and a length first."""
+    values, position = [], 0
+    while position < len(data):
+        length, position = data[position + 1], position + 2
+        if length >= 0x80:  # the other bits say how many bytes the length has
+            start, position = position, position + length - 0x80
+            length = int.from_bytes(data[start:position])
+        values.append(data[position : position + length])
+        position += length
+    return values
+
+
+def _parse_time(value: bytes) -> float:
+    text = value.decode('ascii')
+    if len(text) == len('YYMMDDHHMMSSZ'):  # RFC 5280 §4.1.2.5.1
+        text = ('19' if text >= '50' else '20') + text
+    return datetime.strptime(text, '%Y%m%d%H%M%S%z').timestamp()
 
 
 def client_context(

@@ -62,6 +62,23 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: '{{ $labels.instance }} could not take a snapshot, so its log keeps growing. "consensual status" shows the reason. Remove it, then run "consensual snapshot".'
+      - alert: ConsensualCertificateExpires
+        expr: consensual_problems{job="consensual", kind="certificate"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The certificate of {{ $labels.instance }} or of its CA expires soon, or its new files cannot be loaded. "consensual status" shows which.'
+      - alert: ConsensualQuotaExceeded
+        expr: max(consensual_problems{job="consensual", kind="quota_exceeded"}) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: The key-value store refuses writes that need more space. Delete keys, or raise the quota.
+      - alert: ConsensualProblem
+        expr: consensual_problems{job="consensual", kind=~"majority|voters|peers|storage|disk|memory|quota"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.instance }} reports a problem of the kind "{{ $labels.kind }}". "consensual status" shows what to do.'
       - alert: ConsensualLogGrows
         expr: consensual_log_entries{job="consensual"} > 200000
         labels: {severity: warning}

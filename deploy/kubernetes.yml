@@ -71,14 +71,7 @@ spec:
             failureThreshold: 6
           readinessProbe: # a voter that follows the leader. An httpGet probe could not send the token
             exec:
-              command:
-                - python
-                - -c
-                - |
-                  from os import environ
-                  from urllib.request import Request, urlopen
-                  headers = {'Authorization': f'Bearer {environ["CONSENSUAL_TOKEN"]}'}
-                  urlopen(Request('http://localhost:8000/ready', headers=headers), timeout=4)
+              command: [consensual, probe, --ready, --node, 'http://localhost:8000']
             timeoutSeconds: 5
           resources:
             requests: {cpu: 250m, memory: 256Mi}

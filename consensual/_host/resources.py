@@ -4,6 +4,7 @@ import os
 import sys
 from contextlib import suppress
 from pathlib import Path
+from typing import NamedTuple
 
 DESCRIPTOR_LIMIT = 1 << 16
 """Number of file descriptors that is assumed if the system allows more, or does not tell."""
@@ -28,6 +29,67 @@ def measure_memory() -> int | None:
         pages = int(Path('/proc/self/statm').read_text(encoding='ascii').split()[1])
         return pages * PAGE_SIZE
     return None
+
+
+class MemoryUse(NamedTuple):
+    """How much memory this process may use.
+
+    limit: the lowest of its limits, in bytes: those of the machine, its cgroup and the process.
+    share: the largest share of a limit that it uses; 0 if that is not known (not Linux).
+    """
+
+    limit: int
+    share: float
+
+
+def measure_memory_use(root: Path = Path('/')) -> MemoryUse | None:
+    """Return the limit of this process's memory, and its use; None if no limit is known.
+
+    root: where `/proc` and `/sys` are.
+    """
+    if sys.platform == 'win32':
+        return None
+    import resource  # noqa: PLC0415 - not on every platform
+
+    virtual = resident = data = 0
+    with suppress(OSError, ValueError):  # see proc_pid_statm(5)
+        fields = (root / 'proc/self/statm').read_text(encoding='ascii').split()
+        virtual, resident, _, _, _, data, _ = (int(pages) * PAGE_SIZE for pages in fields)
+    uses = [(limit, resident) for limit in _cgroup_limits(root)]
+    with suppress(OSError, ValueError):
+        uses.append((os.sysconf('SC_PHYS_PAGES') * PAGE_SIZE, resident))
+    for kind, used in (resource.RLIMIT_AS, virtual), (resource.RLIMIT_DATA, data):
+        if (limit := resource.getrlimit(kind)[0]) != resource.RLIM_INFINITY:
+            uses.append((limit, used))
+    uses = [(limit, used) for limit, used in uses if limit > 0]
+    if not uses:
+        return None
+    return MemoryUse(min(limit for limit, _ in uses), max(used / limit for limit, used in uses))
+
+
+def _cgroup_limits(root: Path) -> list[int]:
+    """Return the memory limits of this process's cgroup and its ancestors; see cgroups(7).
+
+    A container often sees its own cgroup as the root of the hierarchy, but has the host's path for
+    it. The root is among the ancestors, so its limit is found, too.
+    """
+    try:
+        lines = (root / 'proc/self/cgroup').read_text(errors='surrogateescape').splitlines()
+    except OSError:
+        return []
+    limits = []
+    for line in lines:  # such as '0::/system.slice/a.service', or '9:memory:/docker/1f' in v1
+        controllers, _, path = line.partition(':')[2].partition(':')
+        if controllers and 'memory' not in controllers.split(','):
+            continue
+        name = 'memory.limit_in_bytes' if controllers else 'memory.max'
+        group = Path(path.lstrip('/'))
+        for each in (group, *group.parents):
+            with suppress(OSError, ValueError):  # there is no such file, or it says 'max'
+                limits.append(
+                    int((root / 'sys/fs/cgroup' / controllers / each / name).read_bytes())
+                )
+    return limits
 
 
 def file_size_limit() -> int:

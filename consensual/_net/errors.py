@@ -69,7 +69,7 @@ def explain(error: Exception, url: URL) -> str:  # noqa: C901 - a table
 
 def _explain_certificate(error: ssl.SSLCertVerificationError, url: URL) -> str:
     if error.verify_code == _EXPIRED:
-        return 'its certificate has expired: renew it, and restart that node'
+        return 'its certificate has expired: renew it, by replacing its file on that node'
     if error.verify_code == _NOT_YET_VALID:
         return 'its certificate is not valid yet: check the clocks of both hosts'
     if error.verify_code in _OTHER_NAMES:

@@ -33,6 +33,7 @@ from consensual._net.errors import explain
 from consensual._net.limits import PEER_PATH
 from consensual._net.messages import Handler, error_response
 from consensual._net.rate_limited_warnings import RateLimitedWarnings
+from consensual.tls import AnyContext, current_context
 
 UNAUTHORISED_SHARE, CLIENT_SHARE = 1 / 8, 1 / 2
 """Largest shares of the file descriptors for unauthorised connections, and for those of clients.
@@ -106,13 +107,13 @@ class Port:
     """The listener of a web application: its listening sockets, with limits for connections.
 
     host, port: the address to listen on. An empty host means all addresses of this machine.
-    context: the `SSLContext` for TLS, or None.
+    context: the settings for TLS, or None.
 
     If there are too many unauthorised connections, the oldest one is closed. If there are too many
     connections of clients, new clients are rejected. Connections of other nodes are not limited.
     """
 
-    def __init__(self, host: str, port: int, context: ssl.SSLContext | None) -> None:
+    def __init__(self, host: str, port: int, context: AnyContext) -> None:
         self._host = host
         self._port = port
         self._context = context
@@ -248,7 +249,7 @@ class Port:
             await get_running_loop().connect_accepted_socket(
                 lambda: protocol,
                 connection,
-                ssl=self._context,
+                ssl=current_context(self._context),
                 ssl_handshake_timeout=timeout,
             )
         except OSError as error:  # the client has disconnected, or the TLS handshake has failed

@@ -51,7 +51,21 @@ async def fetch_cluster(client: RestClient, timeout: float) -> Status:
         'stable': newest['stable'],
         'voters': len(newest['voters']),
         'members': statuses,
+        'problems': _problems_of(statuses),
     }
+
+
+def _problems_of(statuses: list[Status]) -> list[dict[str, str]]:
+    """Return what the members report, each problem once, and the members that do not respond."""
+    problems = {}
+    for status in statuses:
+        if 'error' in status:
+            text = f'{status["url"]} does not respond to this command.'
+            advice = 'Check that it runs, and that this host reaches it.'
+            problems[text] = {'kind': 'unreachable', 'text': text, 'advice': advice}
+        for problem in status.get('problems', ()):  # older versions do not have them
+            problems[problem['text']] = problem
+    return [*problems.values()]
 
 
 async def _status_of(client: RestClient, url: str, first: Status, timeout: float) -> Status:

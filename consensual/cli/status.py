@@ -1,4 +1,4 @@
-"""`status`: print the status of every member of a cluster, as a table or as JSON.
+"""`status`: print the status and the problems of all members. `probe`: check a single node.
 
 See `cluster_status` for how it is fetched, and for what --wait waits for.
 """
@@ -26,6 +26,7 @@ from consensual.cli.cluster_status import (
 from consensual.cli.describe import application_lines, fetch_application
 from consensual.cli.rest_client import (
     DONE,
+    FAILED,
     FORBIDDEN,
     UNAVAILABLE,
     RequestError,
@@ -48,7 +49,7 @@ INTERVAL = 2.0
 
 
 def add_to(commands: Any) -> None:
-    """Add the command to a parser."""
+    """Add the commands to a parser."""
     parser = commands.add_parser(
         'status',
         help='show the state of all members of the cluster',
@@ -70,13 +71,32 @@ def add_to(commands: Any) -> None:
         'follow the leader and have caught up. Fails after --timeout (default with --wait: '
         f'{WAIT_TIMEOUT:g} s)',
     )
+    parser.add_argument(
+        '--check', action='store_true', help='exit with status 1 if there is a problem'
+    )
     add_options(parser, show, timeout=TIMEOUT, limit=ATTACH_LIMIT)
+    parser = commands.add_parser(
+        'probe',
+        help='check one node, for the health check of a container',
+        description='Exit with status 0 if the node runs and has not failed. Uses no proxy.',
+    )
+    parser.add_argument(
+        '--ready', action='store_true', help='also require that the node can serve requests'
+    )
+    add_options(parser, probe, timeout=1.0)
+
+
+async def probe(client: RestClient, options: argparse.Namespace) -> int:
+    """Print the response to `GET /health` or `GET /ready`. Raises `RequestError` if it fails."""
+    path = '/ready' if options.ready else '/health'
+    print(printable(str(await client.ask('GET', path, timeout=options.timeout))))
+    return DONE
 
 
 async def show(client: RestClient, options: argparse.Namespace) -> int:
     """Print the status of the cluster; return `UNAVAILABLE` if it has no leader.
 
-    With --watch, print it repeatedly, and never return.
+    With --check, return `FAILED` for other problems. With --watch, repeat it, and never return.
     """
     if options.wait is not None:
         timeout = options.timeout if options.is_timeout_given else WAIT_TIMEOUT
@@ -89,10 +109,11 @@ async def show(client: RestClient, options: argparse.Namespace) -> int:
         if reason:
             raise RequestError(f'timed out after {timeout:g} s: {reason}', UNAVAILABLE)
     while True:
-        leader = None
+        result = UNAVAILABLE
         try:
             cluster = await fetch_cluster(client, options.timeout)
-            leader = cluster['leader']
+            if cluster['leader'] is not None:
+                result = FAILED if options.check and cluster['problems'] else DONE
             application = await fetch_application(client, cluster, options.timeout)
             if options.json:
                 text = json.dumps({**cluster, 'application': to_builtins(application)})
@@ -106,12 +127,12 @@ async def show(client: RestClient, options: argparse.Namespace) -> int:
             print('\x1b[H\x1b[2J', end='')  # clear the terminal
         print(text, flush=True)
         if not options.watch:
-            return DONE if leader is not None else UNAVAILABLE
+            return result
         await asyncio.sleep(INTERVAL)
 
 
 def table(cluster: Status) -> str:
-    """Return the status of the cluster as a table: a summary, a head, and a line per member."""
+    """Return the status of the cluster as a table: a summary, a head, members, and problems."""
     rows = [HEAD, *(_row(status, cluster) for status in cluster['members'])]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     lines = [_summary(cluster)]
@@ -121,6 +142,7 @@ def table(cluster: Status) -> str:
             for head, text, width in zip(HEAD, row, widths, strict=True)
         ]
         lines.append('  '.join(cells).rstrip())
+    lines += [printable(f'problem: {it["text"]} {it["advice"]}') for it in cluster['problems']]
     return '\n'.join(lines)
 
 

@@ -34,7 +34,8 @@ from consensual.raft import Node
 from consensual.raft import Receiver as _Receiver
 from consensual.raft.errors import InvalidParameters, NodeStopped
 from consensual.raft.interfaces import Endpoint
-from consensual.tls import TLS
+from consensual.raft.validation import id_of
+from consensual.tls import TLS, Reloading, current_context
 
 if TYPE_CHECKING:
     from consensual.etcd import EtcdApi
@@ -55,7 +56,8 @@ class Receiver(_Receiver):
         nodes: clients and operators are not served.
     host, port: the address to listen on. Default: the host and port of the node's URL.
     ssl: the `SSLContext` for an `https` URL. If its `verify_mode` is `CERT_REQUIRED`, only nodes
-        and clients with a trusted certificate can connect (mutual TLS).
+        and clients with a trusted certificate can connect (mutual TLS). Or a `TLS`, whose files
+        are loaded again when they change, and whose expiry is among the node's problems.
     peer_token: the secret that other nodes must know. Their `Sender` needs the same one.
     client_token: required for commands and queries; see `Access`.
     operator_token: required for changes of the cluster; see `Access`. If only one of these two
@@ -79,7 +81,7 @@ class Receiver(_Receiver):
         *,
         host: str | None = None,
         port: int | None = None,
-        ssl: ssl.SSLContext | None = None,
+        ssl: ssl.SSLContext | TLS | None = None,
         peer_token: Tokens = None,
         client_token: Tokens = None,
         operator_token: Tokens = None,
@@ -94,17 +96,17 @@ class Receiver(_Receiver):
         self._node = node
         self._host = host if host is not None else (url.host or '')
         self._handshake = HandshakeServer(url, peer_token)
+        context = Reloading(ssl, ssl.server_context) if isinstance(ssl, TLS) else ssl
+        is_mutual = needs_certificate(current_context(context))
         hosts = None
-        if not needs_certificate(ssl):
+        if not is_mutual:
             if isinstance(allowed_hosts, str):
                 raise InvalidParameters(
                     f'invalid allowed_hosts {allowed_hosts!r}: pass a list of host names'
                 )
             hosts = [*filter(None, (url.host, self._host)), *allowed_hosts]
         self._access = Access(client_token=client_token, operator_token=operator_token, hosts=hosts)
-        is_protected = needs_certificate(ssl) or (
-            peer_token is not None and self._access.needs_token
-        )
+        is_protected = is_mutual or (peer_token is not None and self._access.needs_token)
         if not is_protected and not insecure and not is_loopback(self._host):
             raise InsecureAddress(
                 f'anyone who can reach {self._host} could control this node: set peer_token and '
@@ -114,7 +116,9 @@ class Receiver(_Receiver):
         self.etcd: EtcdApi | None = None  # set by `install`; the gRPC listener shares it
         self._runner: web.AppRunner | None = None
         self._own_app: web.Application | None = None  # of `start`; it logs to `server_logger`
-        self._listener = Port(self._host, port if port is not None else (url.port or 0), ssl)
+        self._listener = Port(self._host, port if port is not None else (url.port or 0), context)
+        if isinstance(context, Reloading) and isinstance(node, raft.Node):
+            node.add_check(partial(context.check, id_of(url)))
         # Called by `drain`. Each rejects new requests of one kind, and finishes those in progress.
         self._drains: list[Callable[[float], Awaitable[None]]] = []
 
@@ -329,12 +333,11 @@ def assemble(
     Raises the errors of `make_node`, `Sender` and `Receiver`.
     """
     host, port = (None, None) if bind is None else host_and_port('bind', bind)
-    sender = Sender(url, token=peer_token, ssl=tls.client_context() if tls else None)
+    sender = Sender(url, token=peer_token, ssl=tls)
     node = make_node(url, sender)
-    ssl = tls.server_context() if tls else None
     try:
         receiver = Receiver(
-            node, host=host, port=port, ssl=ssl, peer_token=peer_token, **receiver_options
+            node, host=host, port=port, ssl=tls, peer_token=peer_token, **receiver_options
         )
     except InsecureAddress as error:
         raise InsecureAddress(insecure_text) from error

@@ -14,7 +14,7 @@ from consensual.raft.errors import InvalidParameters, NodeStopped
 
 if TYPE_CHECKING:
     from consensual._net.limits import Tokens
-    from consensual.raft import Node
+    from consensual.raft import Node, Problem
     from consensual.tls import TLS
 
 if TYPE_CHECKING:  # without a `state`, there is nothing to infer it from
@@ -130,6 +130,10 @@ class BlockingCluster(BlockingLocks, Generic[S]):
         There is no timeout. Raises the errors of `Cluster.ready`.
         """
         self._thread.run(self._cluster.ready())
+
+    def problems(self) -> 'list[Problem]':
+        """Return the problems that the members report; see `Cluster.problems`."""
+        return self._thread.run(self._cluster.problems())
 
     def stop(self) -> None:
         """Stop the node, and release its address. It can be started again."""

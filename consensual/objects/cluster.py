@@ -150,7 +150,7 @@ class Cluster(Locks, Generic[S]):
                 f'invalid verify_every {verify_every!r}: pass a number of seconds above 0'
             )
         self._verify_every = verify_every
-        self._verifying: asyncio.Task[None] | None = None
+        self._background: list[asyncio.Task[None]] = []
         self._owning_loop: OwningLoop | None = None  # from `start` until `stop`
         self._owner_lock = Lock()  # held for a moment by a thread that sets `_owning_loop`
         # Held during a start or stop. One lock per event loop: loops cannot share an asyncio lock.
@@ -219,6 +219,7 @@ class Cluster(Locks, Generic[S]):
             await self._start()
 
     async def _start(self) -> None:
+        from consensual.raft.problem_log import log_problems  # noqa: PLC0415 - see above
         from consensual.raft.regular_verification import (  # noqa: PLC0415 - see above
             verify_regularly,
         )
@@ -239,9 +240,8 @@ class Cluster(Locks, Generic[S]):
                 part.connect(self)
             await _wait_for(self._receiver.start())
             await self.node.start()
-            self._verifying = get_running_loop().create_task(
-                verify_regularly(self.node, self._verify_every)
-            )
+            work = verify_regularly(self.node, self._verify_every), log_problems(self.node)
+            self._background = [*map(get_running_loop().create_task, work)]
         except BaseException:
             stopping = get_running_loop().create_task(self._stop())
             while not stopping.done():  # even if the caller is cancelled again
@@ -294,6 +294,17 @@ class Cluster(Locks, Generic[S]):
         await self.ready()
         return await self.node.verify()
 
+    async def problems(self) -> 'list[raft.Problem]':
+        """Return the problems that the members report, with what to do about each.
+
+        Takes two election timeouts at most. A stopped node returns only its own problems.
+        """
+        problems = self.node.problems()
+        if self.node.status.role != 'detached':
+            for report in (await self.node.operations.report_members()).values():
+                problems += report.problems
+        return [*dict.fromkeys(problems)]
+
     async def stop(self) -> None:
         """Stop the node, and release its address. It remains a member of the cluster."""
 
@@ -305,9 +316,9 @@ class Cluster(Locks, Generic[S]):
 
     async def _stop(self) -> None:
         # If `_claim_loop` returns True, any task is on a closed event loop and cannot be cancelled.
-        if not self._claim_loop() and self._verifying is not None:
-            self._verifying.cancel()
-        self._verifying = None
+        for task in () if self._claim_loop() else self._background:
+            task.cancel()
+        self._background = []
         try:
             await self.node.stop()
         finally:

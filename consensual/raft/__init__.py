@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from consensual.raft.core.versions import RELEASE
     from consensual.raft.driver.metrics import NodeMetrics, PeerMetrics
     from consensual.raft.driver.operations import Operations
+    from consensual.raft.driver.problems import Gauge, Problem
     from consensual.raft.driver.reports import MemberReport, Unverified, Verification
     from consensual.raft.driver.requests.commands import PendingCommand
     from consensual.raft.driver.status import NodeStatus
@@ -43,6 +44,7 @@ else:
             'Endpoint': 'consensual.raft.interfaces',
             'Entry': 'consensual.raft.core.log',
             'Expiring': 'consensual.raft.interfaces',
+            'Gauge': 'consensual.raft.driver.problems',
             'HardState': 'consensual.raft.core.effects',
             'Lease': 'consensual.raft.interfaces',
             'MemberReport': 'consensual.raft.driver.reports',
@@ -54,6 +56,7 @@ else:
             'Operations': 'consensual.raft.driver.operations',
             'PeerMetrics': 'consensual.raft.driver.metrics',
             'PendingCommand': 'consensual.raft.driver.requests.commands',
+            'Problem': 'consensual.raft.driver.problems',
             'Processor': 'consensual.raft.interfaces',
             'RELEASE': 'consensual.raft.core.versions',
             'Receiver': 'consensual.raft.interfaces',
@@ -82,6 +85,7 @@ __all__ = [
     'Endpoint',
     'Entry',
     'Expiring',
+    'Gauge',
     'HardState',
     'Lease',
     'NodeMetrics',
@@ -93,6 +97,7 @@ __all__ = [
     'Operations',
     'PeerMetrics',
     'PendingCommand',
+    'Problem',
     'Processor',
     'Receiver',
     'ReceiverUnavailable',

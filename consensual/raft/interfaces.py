@@ -16,7 +16,7 @@ from yarl import URL
 from consensual.raft.core.effects import Stored, Write
 from consensual.raft.core.epochs import first_number
 from consensual.raft.core.messages import PROTOCOL_VERSION, MessageKind
-from consensual.raft.errors import ConsensualError
+from consensual.raft.errors import ConsensualError, StorageError
 from consensual.raft.overview import Overview
 
 if TYPE_CHECKING:
@@ -246,6 +246,14 @@ class MeasuredStorage(Protocol):
 
 
 @runtime_checkable
+class WatchedStorage(Protocol):
+    """Optional part of a `Storage`: notices trouble between two writes."""
+
+    def find_failure(self) -> StorageError | None:
+        """Return why the next write will fail; None if nothing is known. It must be quick."""
+
+
+@runtime_checkable
 class StateMachine(Protocol):
     """An object that holds replicated state.
 
@@ -464,6 +472,7 @@ __all__ = [
     'StateMachine',
     'Storage',
     'Stored',
+    'WatchedStorage',
     'Write',
     'current_handler',
     'is_being_cancelled',

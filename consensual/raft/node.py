@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from yarl import URL
 
 from consensual._compat import with_old_names
+from consensual._host.logs import describe_error
 from consensual.raft import parameters as codec
 from consensual.raft.core.events import ConnectionLost
 from consensual.raft.core.messages import MessageKind
@@ -28,6 +29,14 @@ from consensual.raft.driver.lifecycle import Lifecycle, Run
 from consensual.raft.driver.metrics import MetricsReporter, NodeMetrics, measure_node
 from consensual.raft.driver.operations import Operations, as_text
 from consensual.raft.driver.peers import PeerClient
+from consensual.raft.driver.problems import (
+    Check,
+    Gauge,
+    Problem,
+    check_cluster,
+    check_host,
+    check_states,
+)
 from consensual.raft.driver.recording import Recorder
 from consensual.raft.driver.reports import Verification
 from consensual.raft.driver.requests.clients import ClientSessions
@@ -104,6 +113,7 @@ class Node:
         self._random = random
         self._find_peers, self._load_backup = find_peers, load_backup
         self._watchers = Watchers()
+        self._checks: list[Check] = []
         self._lifecycle = Lifecycle(
             self._address.id, self._make_run, loop=loop, logger=logger, on_end=self._watchers.end
         )
@@ -328,6 +338,33 @@ class Node:
             waiters=len(self._conditions),
         )
 
+    def problems(self) -> list[Problem]:
+        """Return what this node knows to be wrong at this moment, with what to do about it."""
+        return [finding for finding in self.inspect() if isinstance(finding, Problem)]
+
+    def inspect(self) -> list[Problem | Gauge]:
+        """Run all checks; return the problems, and what the checks have measured."""
+        status, metrics, state = self.status, self.metrics(), self._lifecycle.state
+        settings = self._settings if state is None else state.settings  # with the latest peers
+        compared = self._operations.latest_verification or Verification(0)
+        return [
+            *check_cluster(status, metrics, settings),
+            *check_states(compared.differing, compared.agreeing),
+            *check_host(status.id, self._storage, metrics.snapshot_size),
+            *(finding for check in self._checks for finding in self._run_check(check)),
+        ]
+
+    def add_check(self, check: Check) -> None:
+        """Add a function that returns further `Problem` objects. It must be quick."""
+        self._checks.append(check)
+
+    def _run_check(self, check: Check) -> list[Problem | Gauge]:
+        try:
+            return [*check()]
+        except Exception as error:  # noqa: BLE001 - the user's function must not stop the node
+            text = f'A check on {self._address.id} has failed: {describe_error(error)}.'
+            return [Problem('check', text, 'Correct the function that was passed to add_check.')]
+
     def observe(self, observer: Observer) -> Callable[[], None]:
         """Report counts and durations to an observer. Return a function that unregisters it."""
         return self._metrics_reporter.add(observer, self._lifecycle.state)
@@ -387,7 +424,7 @@ class Node:
             on_change=self._publish_change,
             on_failure=self._lifecycle.fail,
         )
-        return Run(runtime, Joining(runtime, self._find_peers, self._load_backup))
+        return Run(runtime, Joining(runtime, self._find_peers, self._load_backup), self.problems)
 
     def _publish_change(self) -> None:
         if self._lifecycle.run is not None:

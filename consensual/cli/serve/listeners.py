@@ -77,11 +77,7 @@ class Listeners:
 
         try:
             self._grpc = GrpcServer(
-                self._node,
-                self._receiver.etcd,
-                *address,
-                ssl=config.tls.server_context() if config.tls else None,
-                outgoing_ssl=config.tls.client_context() if config.tls else None,
+                self._node, self._receiver.etcd, *address, ssl=config.tls, outgoing_ssl=config.tls
             )
             advice = 'stop the process that uses this port, or set grpc to another port'
             await _listen(self._grpc.start(), 'grpc', address, advice)

@@ -47,6 +47,7 @@ from consensual.cli.serve.logs import protect_streams, set_up_logging
 from consensual.cli.text_input import path_argument
 from consensual.raft import Node, Sender
 from consensual.raft.errors import ConsensualError, StorageError
+from consensual.raft.problem_log import log_problems
 from consensual.raft.regular_verification import verify_regularly
 from consensual.storage.directory import file_name, find_assigned
 
@@ -269,17 +270,19 @@ async def serve(config: Config, secrets: Secrets, machine: Any) -> int:
         logger.info('serving %s on %s:%s, data in %s', config.url, host, port, config.data_dir)
         if config.grpc is not None:
             logger.info("serving etcd's gRPC API on %s", config.grpc)
-        joining = _start_task(
-            'joining a cluster', join_or_create_cluster(node, config, secrets, context, backup)
-        )
-        verifying = _start_task('comparing the states', verify_regularly(node, config.verify_every))
-        preparing = _start_task('preparing the object', keep_prepared(node, machine))
+        work = {
+            'joining a cluster': join_or_create_cluster(node, config, secrets, context, backup),
+            'comparing the states': verify_regularly(node, config.verify_every),
+            'preparing the object': keep_prepared(node, machine),
+            'logging problems': log_problems(node),
+        }
+        background = [_start_task(name, each) for name, each in work.items()]
         del backup  # it may be large, and this function runs as long as the node
         ends = asyncio.create_task(shutdown.wait()), asyncio.create_task(_wait_until_stopped(node))
         try:
             await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
         finally:
-            tasks = *ends, joining, verifying, preparing
+            tasks = *ends, *background
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)

@@ -15,7 +15,6 @@ frames. GOAWAY tells a client to use another connection.
 """
 
 import socket
-import ssl
 from asyncio import BaseTransport, Protocol, Task, TimerHandle, Transport, get_running_loop, sleep
 from contextlib import suppress
 from typing import cast
@@ -26,6 +25,7 @@ from consensual._net.connections import detect_loss
 from consensual._net.framing import limit_reads
 from consensual._net.listener import UNAUTHORISED_LIMIT, LimitedConnections, Port
 from consensual.etcd.errors import UNAVAILABLE, EtcdError
+from consensual.tls import AnyContext
 
 HEADER_SIZE = 9
 """Bytes before the payload of a frame. The first three are the size of the payload (§4.1)."""
@@ -286,7 +286,7 @@ class GrpcListener(Port):
     by_peer: the relays, by the address that grpcio reports for a call: 'ipv4:127.0.0.1:PORT'.
     """
 
-    def __init__(self, host: str, port: int, context: ssl.SSLContext | None) -> None:
+    def __init__(self, host: str, port: int, context: AnyContext) -> None:
         super().__init__(host, port, context)
         self.inner_port = 0
         self.relays: set[Relay] = set()

@@ -39,6 +39,7 @@ from consensual.etcd.grpc.services import Health, Members, renew_leases
 from consensual.etcd.streams import MESSAGE_LIMIT, Stream
 from consensual.machines.parameters import REQUEST_LIMIT
 from consensual.raft.errors import ConsensualError, Overloaded
+from consensual.tls import TLS, AnyContext, Reloading
 
 PATHS: Mapping[str, str] = {
     '/etcdserverpb.KV/Range': '/kv/range',
@@ -101,13 +102,19 @@ OPTIONS = (
 _CODES = {code.value[0]: code for code in grpc.StatusCode}
 
 
+def _for_http_2(context: ssl.SSLContext) -> ssl.SSLContext:
+    context.set_alpn_protocols(['h2'])  # clients of gRPC require it
+    return context
+
+
 class GrpcServer(grpc.GenericRpcHandler):
     """Serves etcd's gRPC API for one node.
 
     api: handles the requests, and checks tokens and limits. The JSON API uses the same object.
     host, port: the address to listen on. An empty host means all addresses of this machine.
     ssl: the `SSLContext` for TLS. Its ALPN protocols are set, so do not share it between listeners.
-    outgoing_ssl: the `SSLContext` for connections to other nodes.
+    outgoing_ssl: the `SSLContext` for connections to other nodes. Each of the two can be a `TLS`
+        instead, whose files are loaded again when they change.
 
     The caller must check that tokens or mutual TLS protect a network address.
     """
@@ -119,15 +126,23 @@ class GrpcServer(grpc.GenericRpcHandler):
         host: str,
         port: int,
         *,
-        ssl: ssl.SSLContext | None = None,
-        outgoing_ssl: ssl.SSLContext | None = None,
+        ssl: ssl.SSLContext | TLS | None = None,
+        outgoing_ssl: ssl.SSLContext | TLS | None = None,
     ) -> None:
-        if ssl is not None:
-            ssl.set_alpn_protocols(['h2'])  # clients of gRPC require it
+        incoming: AnyContext
+        if isinstance(ssl, TLS):
+            incoming = Reloading(ssl, lambda: _for_http_2(ssl.server_context()))
+        else:
+            incoming = ssl and _for_http_2(ssl)
+        outgoing = (
+            Reloading(outgoing_ssl, outgoing_ssl.client_context)
+            if isinstance(outgoing_ssl, TLS)
+            else outgoing_ssl
+        )
         self._api = api
         self._port_number = port
-        self._listener = GrpcListener(host, port, ssl)
-        self._members = Members(node, api, outgoing_ssl)
+        self._listener = GrpcListener(host, port, incoming)
+        self._members = Members(node, api, outgoing)
         self._health = Health(node, api.open_requests)
         self._calls = {
             **api.calls,

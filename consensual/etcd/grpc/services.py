@@ -1,6 +1,5 @@
 """What only the gRPC API has: health checks, members' gRPC addresses, and streams of renewals."""
 
-import ssl
 from asyncio import (
     Event,
     Future,
@@ -26,6 +25,7 @@ from consensual._net.dns import Resolver
 from consensual.etcd import EtcdApi
 from consensual.etcd.errors import NO_LEADER, NOT_FOUND, EtcdError
 from consensual.etcd.streams import OpenRequests, Send
+from consensual.tls import AnyContext, current_context
 
 LEADERLESS_TIMEOUT = 3.0
 """Seconds without a leader after which the calls of clients that require one are ended or rejected.
@@ -114,7 +114,7 @@ class Members:
     context: the TLS settings for connections to other nodes, or None.
     """
 
-    def __init__(self, node: 'raft.Node', api: EtcdApi, context: ssl.SSLContext | None) -> None:
+    def __init__(self, node: 'raft.Node', api: EtcdApi, context: AnyContext) -> None:
         self._node = node
         self._api = api
         self._context = context
@@ -146,7 +146,7 @@ class Members:
         return fields
 
     async def _request_ports(self) -> None:
-        connector = TCPConnector(ssl=self._context or True, resolver=Resolver())
+        connector = TCPConnector(ssl=current_context(self._context) or True, resolver=Resolver())
         async with ClientSession(connector=connector, timeout=ClientTimeout(TIMEOUT)) as session:
             await gather(*(self._request_port(session, url) for url in self._ports))
 

@@ -7,7 +7,7 @@ pages are open. The node's own status is always up to date, so the page shows a 
 import time
 from asyncio import Task, create_task, gather, get_running_loop, sleep
 from collections import deque
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 from msgspec import Struct, to_builtins
@@ -15,14 +15,11 @@ from yarl import URL
 
 from consensual import raft
 from consensual._net.limits import MAX_LAG
-from consensual.raft import MemberReport, NodeMetrics, NodeStatus
+from consensual.raft import MemberReport, NodeMetrics, NodeStatus, Problem
 from consensual.raft.errors import ConsensualError
 
 SILENCE = 2.5
 """Seconds without a report after which a member is silent. A busy member may miss one report."""
-
-LOW_DISK = 1 << 29
-"""With fewer free bytes than this, the page reports that a disk is almost full."""
 
 
 class Member(Struct):
@@ -137,9 +134,15 @@ def name_of(url: URL | None) -> str:
     return '' if url is None else url.authority
 
 
-def find_problems(status: NodeStatus, members: Mapping[str, Member]) -> list[str]:
-    """Return a sentence for each problem. Its text is constant, so that it causes one event."""
-    problems = _own_problems(status)
+def find_problems(
+    status: NodeStatus, members: Mapping[str, Member], reported: Iterable[Problem]
+) -> list[str]:
+    """Return a text for each problem. It is constant, so that it causes one event.
+
+    reported: the problems that the members report. The others show only in a comparison of them.
+    """
+    # Silent members are added below, as this node sees them: it may have no leader to tell it.
+    problems = [*dict.fromkeys(str(it) for it in reported if it.kind != 'silent')]
     voters = [member for member in members.values() if member.membership == 'voter']
     if 2 * sum(voter.role == 'silent' for voter in voters) >= max(1, len(voters)):
         problems.append(
@@ -153,40 +156,9 @@ def find_problems(status: NodeStatus, members: Mapping[str, Member]) -> list[str
             problems.append(f'{member.name} is restoring its state from a snapshot.')
         elif member.membership == 'voter' and (member.lag or 0) > MAX_LAG:
             problems.append(f'{member.name} is more than {MAX_LAG} entries behind the leader.')
-        if member.disk_free is not None and member.disk_free < LOW_DISK:
-            problems.append(f'The disk of {member.name} is almost full.')
-    problems += [
-        f'The latest snapshot of {member.name} failed, so its log keeps growing. For the reason, '
-        'run: consensual status'
-        for member in members.values()
-        if member.snapshot_failure
-    ]
-    checks = [member.verification for member in members.values() if member.verification]
-    latest = max(checks, key=lambda check: check['index'], default=None)
-    if latest is not None and latest['differing']:
-        names = ', '.join(name_of(URL(url)) for url in latest['differing'])
-        text = f'The state of {names} differs'
-        if not latest['agreeing']:
-            text = f'The states of {names} differ, and none has a majority'
-        problems.append(f'{text}. For advice, run: consensual verify')
     versions = sorted({member.version for member in members.values() if member.version})
     if len(versions) > 1:
         problems.append(f'The members run different versions: {", ".join(versions)}.')
-    return problems
-
-
-def _own_problems(status: NodeStatus) -> list[str]:
-    """Return the problems of the node that serves the page."""
-    own = name_of(status.url)
-    problems = [f'{own} waits: {text}' for text in status.obstacles]
-    if status.failure is not None:
-        problems.append(f'{own} has stopped because of an error: {status.failure}')
-    elif status.awaits_readmission:
-        problems.append(f'The data of {own} is out of date. It waits until its cluster adds it.')
-    elif status.role == 'detached':
-        problems.append(f'{own} is not in a cluster.')
-    elif status.leader is None and not _is_joining(status):
-        problems.append(f'{own} knows no leader. Commands wait until a majority elects one.')
     return problems
 
 
@@ -319,7 +291,11 @@ class ClusterView:
         """
         now = get_running_loop().time()
         members = make_members(status, self._node.metrics(), self._reports, self._errors, now)
-        problems = find_problems(status, members)
+        reported = self._node.problems()
+        for name, (_, report) in self._reports.items():
+            if name != name_of(status.url) and name in members and members[name].role != 'silent':
+                reported += report.problems if self._has_collected else ()
+        problems = find_problems(status, members, reported)
         if not self._has_collected:
             return members, problems
         for text in describe_changes(*self._last, status, members):

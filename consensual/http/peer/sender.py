@@ -24,6 +24,7 @@ from consensual.raft import MessageKind, ReceiverUnavailable
 from consensual.raft import Sender as _Sender
 from consensual.raft.errors import ConsensualError
 from consensual.raft.interfaces import OnReply
+from consensual.tls import TLS, Reloading, current_context
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder().decode
@@ -54,6 +55,7 @@ class Sender(_Sender):
     url: the URL of the node that sends. It identifies the node to the others.
     ssl: the `SSLContext` for `https` URLs. It says which certificates to trust, and holds the
         certificate of the node for mutual TLS. If it is set, nothing is sent to `http` URLs.
+        Or a `TLS`, whose files are loaded again when they change.
     token: the peer token, the same on all nodes. It is never sent: each node only proves that it
         knows the token; see `handshake`. Of a pair of tokens, the first is used.
     random: the source of random delays between reconnects, for reproducible tests.
@@ -66,12 +68,12 @@ class Sender(_Sender):
         self,
         url: URL | str,
         *,
-        ssl: ssl.SSLContext | None = None,
+        ssl: ssl.SSLContext | TLS | None = None,
         token: Tokens = None,
         random: Random | None = None,
     ) -> None:
         self._url = URL(url)
-        self._ssl = ssl
+        self._ssl = Reloading(ssl, ssl.client_context) if isinstance(ssl, TLS) else ssl
         self._handshake = HandshakeClient(self._url, token)
         self._random = Random() if random is None else random  # noqa: S311 - no secret
         self._warnings = RateLimitedWarnings()
@@ -148,7 +150,7 @@ class Sender(_Sender):
         """
         try:
             async with timeout(CONNECT_TIMEOUT):
-                http = await open_http(url / PEER_PATH, self._ssl)
+                http = await open_http(url / PEER_PATH, current_context(self._ssl))
                 try:
                     response = await self._handshake.run(url, http.request)
                     await http.upgrade(response, connection)

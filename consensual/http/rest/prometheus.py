@@ -4,6 +4,7 @@ Only this module needs prometheus-client, so `routes` imports it only if that pa
 """
 
 from bisect import bisect_left
+from collections import Counter
 from collections.abc import Iterator
 from itertools import accumulate
 from typing import get_args
@@ -17,7 +18,7 @@ from prometheus_client.core import (
 )
 from prometheus_client.registry import Collector
 
-from consensual.raft import Node, NodeMetrics, NodeStatus, RoleName
+from consensual.raft import Gauge, Node, NodeMetrics, NodeStatus, Problem, RoleName
 
 BOUNDS = (
     *(0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025),
@@ -31,6 +32,14 @@ _PEER_GAUGES = (
     ('in_flight_messages', 'in_flight', 'Messages from the leader that the peer has not answered.'),
 )
 """The name, the field of `PeerMetrics`, and the description of each metric of a peer."""
+
+_CHECK_GAUGES = {
+    'certificate_expiry_seconds': 'Unix time at which the certificate, or its CA, expires.',
+    'memory_limit_bytes': 'Memory that the process may use.',
+    'quota_bytes': 'The quota of the key-value store.',
+    'quota_used_bytes': 'Size of the key-value store, as the quota counts it.',
+}
+"""The description of each `Gauge` by its name. It has no sample unless a check measures it."""
 
 
 class Histogram:
@@ -110,6 +119,7 @@ class PrometheusCollector(Collector):
             roles.add_metric([role], float(role == status.role))
         yield roles
         yield from _node_metrics(status, metrics)
+        yield from _check_metrics(self._node.inspect())
         for name, field, text in _PEER_GAUGES:
             peers = GaugeMetricFamily(f'consensual_peer_{name}', text, labels=['peer'])
             for peer in metrics.peers:
@@ -140,6 +150,18 @@ class PrometheusCollector(Collector):
             'Duration of the latest snapshot in seconds.',
             value=self._snapshot_seconds,
         )
+
+
+def _check_metrics(findings: list[Problem | Gauge]) -> Iterator[Metric]:
+    problems = GaugeMetricFamily(
+        'consensual_problems', 'Problems that the node reports, by kind.', labels=['kind']
+    )
+    for kind, count in Counter(it.kind for it in findings if isinstance(it, Problem)).items():
+        problems.add_metric([kind], float(count))
+    yield problems
+    values = {it.name: float(it.value) for it in findings if isinstance(it, Gauge)}
+    for name, text in _CHECK_GAUGES.items():
+        yield GaugeMetricFamily(f'consensual_{name}', text, value=values.get(name))
 
 
 def _node_metrics(status: NodeStatus, metrics: NodeMetrics) -> Iterator[Metric]:

@@ -9,6 +9,7 @@ from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Any
 
 from aiohttp import web
+from msgspec.structs import asdict
 
 from consensual import raft
 from consensual._host.logs import describe_error
@@ -199,8 +200,8 @@ class Rest:
         return json_response('up')
 
     async def status(self, _: web.Request) -> web.StreamResponse:
-        """Return the `NodeStatus`."""
-        return json_response(self._node.status)
+        """Return the fields of the `NodeStatus`, and the node's `problems`."""
+        return json_response(asdict(self._node.status) | {'problems': self._node.problems()})
 
     async def application(self, _: web.Request) -> web.StreamResponse:
         """Return the `Overview`."""

@@ -28,6 +28,7 @@ from consensual.raft.driver.background.results import RetainedResults
 from consensual.raft.driver.background.snapshots import Snapshotter
 from consensual.raft.driver.background.upgrades import Upgrades
 from consensual.raft.driver.background.verification import Verifier
+from consensual.raft.driver.problems import Problem
 from consensual.raft.driver.reports import MemberReports
 from consensual.raft.driver.requests.admission import CommandCheck
 from consensual.raft.driver.requests.commands import CommandRequests
@@ -41,10 +42,12 @@ from consensual.raft.errors import ConsensualError, NodeStopped, WrongLoop
 class Run:
     """The components of a node that are created by each start and discarded by the next stop."""
 
-    def __init__(self, runtime: RaftRuntime, joining: Joining) -> None:
+    def __init__(
+        self, runtime: RaftRuntime, joining: Joining, find_problems: Callable[[], list[Problem]]
+    ) -> None:
         self.owning_loop = OwningLoop()
         self.runtime = runtime
-        self.member_reports = reports = MemberReports(runtime)
+        self.member_reports = reports = MemberReports(runtime, find_problems)
         self.command_requests = commands = CommandRequests(runtime, CommandCheck(runtime, reports))
         self.retained_results = RetainedResults(runtime)
         self.read_requests = ReadRequests(runtime)

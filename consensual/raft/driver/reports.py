@@ -14,12 +14,13 @@ from msgspec.structs import replace
 from yarl import URL
 
 from consensual import __version__
-from consensual._host.resources import measure_memory
+from consensual._host.resources import measure_memory, measure_memory_use
 from consensual.raft.core.configuration import Member
 from consensual.raft.core.messages import GetReport, Refused, Reply, ReportReply, Request
 from consensual.raft.core.versions import Program
 from consensual.raft.driver.apply.checksums import Interval
 from consensual.raft.driver.metrics import measure_node
+from consensual.raft.driver.problems import Problem
 from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.driver.status import make_status
 from consensual.raft.interfaces import Observer
@@ -194,6 +195,8 @@ class MemberReport(Struct, frozen=True):
     is_held: it was started with `hold`: a new version is activated only at an operator's request.
     disk_used, disk_free: bytes that its storage uses, and that are free on the same disk; None if
         the storage does not tell.
+    memory_limit: bytes of memory that its process may use; None if that is not known.
+    problems: see `Node.problems`.
     """
 
     error: str = ''
@@ -209,6 +212,8 @@ class MemberReport(Struct, frozen=True):
     program: Program | None = None
     age: float = 0.0
     is_held: bool = False
+    memory_limit: int | None = None
+    problems: tuple[Problem, ...] = ()
 
 
 def for_users(report: MemberReport) -> MemberReport:
@@ -228,8 +233,9 @@ class MemberReports:
     latest, rounds: the reports that were collected last, and the number of collections so far.
     """
 
-    def __init__(self, runtime: RaftRuntime) -> None:
+    def __init__(self, runtime: RaftRuntime, find_problems: Callable[[], list[Problem]]) -> None:
         self._runtime = runtime
+        self._find_problems = find_problems
         self.digests: dict[int, StateDigest] = {}
         self.verification: Verification | None = None
         self.latest: Mapping[Member, MemberReport] = {}
@@ -256,6 +262,7 @@ class MemberReports:
             'snapshot_index': state.snapshot_index,
         }
         disk_used, disk_free = runtime.measure_disk() or (None, None)
+        memory_use = measure_memory_use()
         return MemberReport(
             version=__version__,
             status=_to_json(status) | entry_indexes | {'snapshot_count': status.snapshot_index},
@@ -269,6 +276,8 @@ class MemberReports:
             program=runtime.settings.program,
             age=runtime.loop.time() - self._started_at,
             is_held=runtime.settings.is_held,
+            memory_limit=None if memory_use is None else memory_use.limit,
+            problems=tuple(self._find_problems()),
         )
 
     async def collect(self) -> dict[URL, MemberReport]:

@@ -42,8 +42,8 @@ ACCESS = (
         0,
         Edit(
             HANDSHAKE,
-            "        return {PROOF_HEADER: _mac(self._token, VERSION, 'accept', *fields)}",
-            "        return {PROOF_HEADER: _mac(self._token, VERSION, 'connect', *fields)}",
+            "        return {PROOF_HEADER: _mac(proved[0], VERSION, 'accept', *fields)}",
+            "        return {PROOF_HEADER: _mac(proved[0], VERSION, 'connect', *fields)}",
         ),
         killed_by=(
             HANDSHAKE_TESTS,

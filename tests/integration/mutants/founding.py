@@ -130,7 +130,11 @@ FOUNDED = (
     ),
     Mutant(
         'reset_node_uses_its_list',
-        Edit('core/solo.py', '    state.settings = replace(state.settings, peers=())', '    pass'),
+        Edit(
+            'core/solo.py',
+            '    state.settings = replace(state.settings, peers=(), finds_peers=False)',
+            '    pass',
+        ),
         'a node that an operator has reset ignores its list until a restart (docs/design.md §4)',
         0,
         killed_by=(NODE_TEST, 'test_nodes_that_an_operator_reset_found_no_second_cluster'),

@@ -93,6 +93,23 @@ tests:
         exp_samples: [{labels: '{alertname="ConsensualSnapshotFailed", instance="a"}', value: 1}]
       - {expr: 'ALERTS{alertstate="firing"}', eval_time: 12m, exp_samples: []}
 
+  - name: problems that last
+    interval: 15s
+    input_series:
+      - {series: 'up{job="consensual", instance="a"}', values: 1x60}
+      - {series: 'consensual_problems{job="consensual", instance="a", kind="certificate"}', values: 1x60}
+      - {series: 'consensual_problems{job="consensual", instance="a", kind="quota_exceeded"}', values: 1x60}
+      - {series: 'consensual_problems{job="consensual", instance="a", kind="disk"}', values: 1x60}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 1m
+        exp_samples: [{labels: '{alertname="ConsensualQuotaExceeded"}', value: 1}]
+      - expr: count by (alertname) (ALERTS{alertstate="firing", severity="warning"})
+        eval_time: 8m
+        exp_samples:
+          - {labels: '{alertname="ConsensualCertificateExpires"}', value: 1}
+          - {labels: '{alertname="ConsensualProblem"}', value: 1}
+
   - name: a slow cluster
     interval: 15s
     input_series:

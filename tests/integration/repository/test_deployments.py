@@ -79,23 +79,26 @@ def test_pods_have_the_host_names_in_their_urls() -> None:
 
 @pytest.mark.asyncio
 async def test_pod_is_ready_when_its_node_is_a_voter(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The readiness probe sends the client token, which `GET /ready` requires."""
-    _, option, code = CONTAINER['readinessProbe']['exec']['command']
+    """The readiness probe sends the client token, which `GET /ready` requires, and to no proxy."""
+    command = CONTAINER['readinessProbe']['exec']['command']
     url, token = free_url(), 'swordfish'
     monkeypatch.setenv('CONSENSUAL_TOKEN', token)
-    assert 'localhost:8000' in code
-    code = code.replace('localhost:8000', url.authority)
+    for name in ('HTTP_PROXY', 'http_proxy'):  # nothing listens there
+        monkeypatch.setenv(name, str(free_url()))
+    for name in ('NO_PROXY', 'no_proxy'):
+        monkeypatch.delenv(name, raising=False)
+    assert command[-1] == 'http://localhost:8000'
 
     async def probe() -> int:
         process = await asyncio.create_subprocess_exec(
-            *(sys.executable, option, code), stderr=asyncio.subprocess.DEVNULL
+            *(sys.executable, '-m', *command[:-1], str(url)), stderr=asyncio.subprocess.DEVNULL
         )
         return await process.wait()
 
     async with Sender(url) as sender:
         node = Node.from_url(url, sender=sender, processors={})
         async with Receiver(node, client_token=token), node:
-            assert await probe() == 1
+            assert await probe() == 3
             assert await node.solo() is None
             assert await probe() == 0
 

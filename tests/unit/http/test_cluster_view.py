@@ -61,7 +61,9 @@ async def test_new_leader_and_silent_member_are_shown_and_recorded() -> None:
         await asyncio.sleep(5)
         state = page.read()
         assert state['leader'] in ('b', 'c')
-        assert state['problems'] == ['a does not reply.']
+        majority, silent = state['problems']
+        assert majority.startswith('The next failure ends the majority.')
+        assert silent == 'a does not reply.'
         assert f'{state["leader"]} is the leader of term {state["term"]}.' in page.events()
         assert 'a does not reply.' in page.events()
         assert page.roles()['a'] == 'silent'
@@ -93,11 +95,11 @@ async def test_page_that_is_opened_again_knows_that_a_member_is_still_dead() -> 
     """A member has the role 'unknown' until it is asked again. The page adds no event for this."""
     async with viewed() as (cluster, page):
         await cluster['c'].stop()
-        assert await page.until_problems(1) == ['c does not reply.']
+        assert (await page.until_problems(2))[1] == 'c does not reply.'
         events = page.events()
         await asyncio.sleep(2 * IDLE_TIME)  # the page is closed meanwhile
         assert page.roles()['c'] == 'unknown'
-        assert await page.until_problems(1) == ['c does not reply.']
+        assert (await page.until_problems(2))[1] == 'c does not reply.'
         assert page.events() == events
         await cluster['c'].start()
         await page.until_problems(0)

@@ -146,7 +146,7 @@ async def test_status_contains_all_fields_of_the_node_status() -> None:
         assert result['leader'] == 'memory://a/'
         assert result['role'] == 'follower'
         assert sorted(result['voters']) == ['memory://a/', 'memory://b/']
-        assert set(result) == set(cluster['b'].status.__struct_fields__)
+        assert set(result) == {*cluster['b'].status.__struct_fields__, 'problems'}
 
 
 async def test_node_is_not_ready_before_it_is_a_voter_with_a_leader() -> None:

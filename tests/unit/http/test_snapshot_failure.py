@@ -29,7 +29,10 @@ async def test_failed_snapshot_is_shown_until_one_succeeds() -> None:
             'two owners' in (node.status.snapshot_failure or ''),
             'two owners' in text,
             (await samples_of(client))['consensual_snapshot_failed', ''],
-            any('snapshot' in problem for problem in find_problems(node.status, members)),
+            any(
+                'snapshot' in problem
+                for problem in find_problems(node.status, members, node.problems())
+            ),
         ]
 
     async with Cluster('a') as cluster, served(node := cluster['a']) as client:

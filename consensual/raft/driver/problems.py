@@ -1,0 +1,170 @@
+"""The list of a node's problems, each with what to do about it.
+
+`consensual status`, the dashboard, the metrics, the log and `Cluster` all show this list. Each node
+reports what it knows first hand: only the leader knows which voters are silent. Code around the
+node adds checks of its own, for example of its certificate.
+"""
+
+from collections.abc import Callable, Iterable, Iterator
+
+from msgspec import Struct
+from yarl import URL
+
+from consensual._host.resources import measure_memory_use
+from consensual.raft.core.state import Settings
+from consensual.raft.driver.metrics import NodeMetrics
+from consensual.raft.driver.status import NodeStatus
+from consensual.raft.interfaces import MeasuredStorage, Storage, WatchedStorage
+from consensual.raft.validation import id_of
+
+LOW_DISK = 1 << 29
+"""A disk with fewer free bytes is almost full. So is one without room for another snapshot."""
+
+HIGH_MEMORY = 0.8
+"""The share of its memory limit from which a node reports it. A snapshot needs much of the rest."""
+
+SILENCE = 5
+"""Election timeouts without a reply after which the leader reports a voter."""
+
+
+class Problem(Struct, frozen=True):
+    """Something that an operator should attend to. `str` gives the text and the advice.
+
+    kind: a constant name, for programs; see docs/operations/monitoring.md.
+    text: a sentence that says what is wrong, and where. It stays the same while the problem lasts.
+    advice: what to do, as sentences.
+    """
+
+    kind: str
+    text: str
+    advice: str
+
+    def __str__(self) -> str:
+        """Return the text, followed by the advice."""
+        return f'{self.text} {self.advice}'
+
+
+class Gauge(Struct, frozen=True):
+    """A measurement for the metrics, such as the time at which a certificate expires."""
+
+    name: str
+    value: float
+
+
+Check = Callable[[], Iterable[Problem | Gauge]]
+"""Returns what it finds at this moment. Called on the node's event loop, so it must be quick."""
+
+
+def check_cluster(
+    status: NodeStatus, metrics: NodeMetrics, settings: Settings
+) -> Iterator[Problem]:
+    """Yield the problems of a node's membership and replica."""
+    if (problem := _why_unavailable(status)) is not None:
+        yield problem
+    elif status.voters:
+        yield from _check_majority(status, metrics, settings)
+        if status.stable:
+            yield from _check_peers(status, settings)
+    if status.snapshot_failure:
+        yield Problem(
+            'snapshot',
+            f'The latest snapshot of {status.id} failed, so its log keeps growing.',
+            'For the reason, run: consensual status. Remove it, then run: consensual snapshot',
+        )
+
+
+def check_states(differing: tuple[URL, ...], agreeing: tuple[URL, ...]) -> Iterator[Problem]:
+    """Yield the problem that a comparison of states has found; see `Verification`."""
+    if differing:
+        text = f'The state of {_names(differing)} differs.'
+        if not agreeing:
+            text = f'The states of {_names(differing)} differ, and none has a majority.'
+        yield Problem('state', text, 'For advice, run: consensual verify')
+
+
+def _why_unavailable(status: NodeStatus) -> Problem | None:
+    name = status.id
+    if status.failure is not None:
+        text = f'{name} has stopped because of an error: {status.failure}.'
+        return Problem('failed', text, 'Remove the cause, then start it again.')
+    if status.awaits_readmission:
+        text = f'The data of {name} is out of date. It waits until its cluster adds it.'
+        return Problem('waiting', text, 'Keep its files, and let a majority of the voters run.')
+    if status.obstacles:
+        text = f'{name} waits: {"; ".join(status.obstacles)}.'
+        return Problem('waiting', text, 'It goes on by itself once that is resolved.')
+    if status.role == 'detached':
+        advice = 'If it was removed, stop it. To add it, see "Add, remove and replace nodes".'
+        return Problem('detached', f'{name} is not in a cluster.', advice)
+    if status.leader is None and status.voters:  # a new learner does not know the members yet
+        text = f'{name} knows no leader. Commands wait until a majority elects one.'
+        return Problem('leader', text, 'Check that the members run, and reach each other.')
+    return None
+
+
+def _check_majority(
+    status: NodeStatus, metrics: NodeMetrics, settings: Settings
+) -> Iterator[Problem]:
+    if status.role != 'leader':
+        return
+    voters = {*map(id_of, status.voters)}
+    silent = [
+        peer.url
+        for peer in metrics.peers
+        if id_of(peer.url) in voters
+        and peer.seconds_since_reply > SILENCE * settings.election_timeout
+    ]
+    replying = len(voters) - len(silent)
+    for url in silent:
+        advice = 'Start it again. If it is gone for good, add a new node, then detach the old one.'
+        yield Problem('silent', f'{id_of(url)} does not reply to the leader.', advice)
+    if silent and 2 * (replying - 1) <= len(voters):
+        advice = f'Restart no other voter until {_names(silent)} is back, or is replaced.'
+        yield Problem('majority', 'The next failure ends the majority.', advice)
+    if status.stable and len(voters) < settings.expected_voters:
+        text = f'The cluster has {len(voters)} voters, but {settings.expected_voters} are expected.'
+        yield Problem('voters', text, 'Add a node, or expect fewer.')
+
+
+def _check_peers(status: NodeStatus, settings: Settings) -> Iterator[Problem]:
+    if not settings.peers:
+        return
+    listed = {address.id for address in settings.peers}
+    for url in sorted(status.voters, key=id_of):
+        if id_of(url) not in listed:
+            yield Problem(
+                'peers',
+                f'{id_of(url)} is a voter, but not among the peers of {status.id}.',
+                'If it is in use, add it to the peers. If it was replaced, it still counts for the '
+                f'majority until you run: consensual detach {str(url).removesuffix("/")}',
+            )
+    for node_id in sorted(listed - {*map(id_of, status.voters)}):
+        yield Problem(
+            'peers',
+            f'{node_id} is among the peers of {status.id}, but not a voter.',
+            'If it should be one, start it, and see its log. If not, remove it from the peers.',
+        )
+
+
+def check_host(name: str, storage: Storage, snapshot_size: int) -> Iterator[Problem | Gauge]:
+    """Yield the problems of the files, the disk and the memory of the node with that id."""
+    if isinstance(storage, WatchedStorage) and (failure := storage.find_failure()) is not None:
+        text = f'{name} cannot write any more: {failure}.'
+        yield Problem('storage', text, 'It stops at its next write.')
+    disk = storage.measure_disk() if isinstance(storage, MeasuredStorage) else None
+    if disk is not None and disk[1] < max(LOW_DISK, 2 * snapshot_size):
+        advice = 'The node stops if a write fails. Add space, but delete none of its files.'
+        yield Problem('disk', f'The disk of {name} is almost full.', advice)
+    if (memory := measure_memory_use()) is not None:
+        yield Gauge('memory_limit_bytes', memory.limit)
+        if memory.share >= HIGH_MEMORY:
+            yield Problem(
+                'memory',
+                f'{name} uses more than {HIGH_MEMORY:.0%} of the memory that it may use.',
+                'Raise the limit, or delete data. All members have the same data, and may fail '
+                'together.',
+            )
+
+
+def _names(urls: Iterable[URL]) -> str:
+    return ', '.join(sorted(map(id_of, urls)))

@@ -1,0 +1,30 @@
+"""Logs the problems of a node that nothing else logs, as they come and go."""
+
+from asyncio import sleep
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from consensual.raft.node import Node
+
+INTERVAL = 2.0
+"""Seconds between two checks. Disks, memory and certificates have no events."""
+
+LOGGED_ELSEWHERE = frozenset(
+    {'failed', 'waiting', 'detached', 'leader', 'snapshot', 'state', 'storage'}
+)
+"""The kinds of problems that the node logs at the moment when they arise."""
+
+
+async def log_problems(node: 'Node') -> None:
+    """Warn once of each problem that two checks in a row have found. Never return."""
+    previous: set[str] = set()
+    logged: set[str] = set()
+    while True:
+        await sleep(INTERVAL)
+        problems = {it.text: it for it in node.problems() if it.kind not in LOGGED_ELSEWHERE}
+        for text in sorted(logged - problems.keys()):
+            node.logger.info('no longer a problem: %s', text)
+        for text, problem in problems.items():
+            if text in previous and text not in logged:
+                node.logger.warning('%s', str(problem))
+        previous, logged = {*problems}, previous & problems.keys()

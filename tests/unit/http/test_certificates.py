@@ -1,0 +1,88 @@
+"""A node loads its certificate and its CA again when their files change, and reports expiry."""
+
+import asyncio
+import ssl
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trustme
+
+from consensual import TLS
+from consensual.http import Receiver, Sender
+from consensual.raft import Gauge, Node
+from consensual.testing.free_ports import free_url
+
+pytestmark = [pytest.mark.asyncio, pytest.mark.more]
+
+
+def issue(folder: Path, authority: trustme.CA, **dates: Any) -> TLS:
+    """Write the files of a node, and return them."""
+    folder.mkdir(exist_ok=True)
+    issued = authority.issue_cert('127.0.0.1', **dates)
+    issued.cert_chain_pems[0].write_to_path(folder / 'node.pem')
+    issued.private_key_pem.write_to_path(folder / 'node.key')
+    authority.cert_pem.write_to_path(folder / 'ca.pem')
+    return TLS(folder / 'node.pem', folder / 'node.key', folder / 'ca.pem')
+
+
+@asynccontextmanager
+async def node_with(tls: TLS) -> AsyncIterator[Node]:
+    url = free_url().with_scheme('https')
+    node = Node.from_url(url, sender=Sender(url, ssl=tls))
+    async with Receiver(node, ssl=tls), node:
+        yield node
+
+
+async def connect(node: Node, context: ssl.SSLContext) -> None:
+    _, writer = await asyncio.open_connection(node.url.host, node.url.port, ssl=context)
+    writer.transport.abort()
+
+
+async def test_nodes_connect_with_a_new_authority_without_a_restart(tmp_path: Path) -> None:
+    """Both directions need the new certificates and the new CA, because TLS is mutual."""
+    async with (
+        node_with(issue(tmp_path / 'a', trustme.CA())) as a,
+        node_with(issue(tmp_path / 'b', trustme.CA())) as b,
+    ):
+        new = trustme.CA()
+        for name in 'ab':
+            issue(tmp_path / name, new)
+        await a.operations.solo()
+        await a.operations.attach_nodes([b.url])
+        await b.ensure_linearizable()
+
+
+async def test_former_certificate_is_used_until_the_files_fit_together(tmp_path: Path) -> None:
+    tls = issue(tmp_path, trustme.CA())
+    former = tls.client_context()
+    async with node_with(tls) as node:
+        await node.operations.solo()
+        trustme.CA().issue_cert('127.0.0.1').private_key_pem.write_to_path(str(tls.key))
+        await connect(node, former)
+        assert [problem.kind for problem in node.problems()] == ['certificate']
+        await connect(node, issue(tmp_path, trustme.CA()).client_context())
+        assert node.problems() == []
+
+
+@pytest.mark.parametrize(('days_left', 'text'), [(31, ''), (10, 'expires at'), (-1, 'has expired')])
+async def test_certificate_is_a_problem_only_after_its_renewal_was_due(
+    days_left: int, text: str, tmp_path: Path
+) -> None:
+    end = datetime.now(UTC).replace(microsecond=0) + timedelta(days=days_left)
+    tls = issue(tmp_path, trustme.CA(), not_before=end - timedelta(days=90), not_after=end)
+    async with node_with(tls) as node:
+        await node.operations.solo()
+        assert Gauge('certificate_expiry_seconds', end.timestamp()) in node.inspect()
+        assert [text in problem.text for problem in node.problems()] == [True] * bool(text)
+
+
+async def test_authority_that_expires_first_counts(tmp_path: Path) -> None:
+    """Trustme makes a CA that is valid until the year 3000."""
+    tls = issue(tmp_path, trustme.CA(), not_after=datetime(4000, 1, 1, tzinfo=UTC))
+    async with node_with(tls) as node:
+        end = datetime(3000, 1, 1, tzinfo=UTC).timestamp()
+        assert Gauge('certificate_expiry_seconds', end) in node.inspect()
