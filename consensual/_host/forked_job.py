@@ -136,7 +136,10 @@ class ForkedJob:
                 _run(end_with_parent, job, lines, of_child)
             of_child.close()
             self.result = own_threads.submit(collect, self._read_chunks())
-            self.result.add_done_callback(self._clean_up)
+            # A future keeps its callbacks. One that kept this object would close a cycle, and each
+            # old snapshot would stay in memory until the garbage collector runs.
+            clean_ups = [self._clean_up]
+            self.result.add_done_callback(lambda done: clean_ups.pop()(done))  # noqa: PLW0108
 
     def __repr__(self) -> str:
         return f'ForkedJob({self._child})'

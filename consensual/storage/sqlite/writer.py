@@ -45,6 +45,13 @@ So the log of a node that writes little stays small. In a new file, the log is p
 the first write, which counts as `CHECKPOINT_FRAMES` frames: see `Database._write`.
 """
 
+STAGING_RATIO = 4
+"""How many bytes of a snapshot are staged for each byte that the log gets meanwhile.
+
+The log stays in memory until the snapshot is complete. With one chunk for each write, large writes
+would let it grow to many times the size of the state.
+"""
+
 Result = TypeVar('Result')
 
 
@@ -86,6 +93,7 @@ class Database:
         self._snapshot_index: int | None = None
         self._format = FORMAT  # the format number that the file has now
         self._staged: StagedSnapshot | None = None
+        self._logged_bytes = 0  # since the last staged chunk
         self._frames = 0  # estimated number of frames in the write-ahead log since a checkpoint
         self._is_preallocated = False
         self._files: OpenFiles | None = None  # None until the file is loaded
@@ -146,11 +154,14 @@ class Database:
         """Make the next chunk of a future snapshot's data durable; return whether it was the last.
 
         Also deletes up to two chunks of older snapshots that are not needed any more. Deleting all
-        of them at once would take long.
+        of them at once would take long. After large writes, it stores more: see `STAGING_RATIO`.
 
         Raises the errors of `write`.
         """
-        return self._run(lambda: self._stage(data))
+        is_begun = self._staged is not None and self._staged.data is data
+        chunks = STAGING_RATIO * self._logged_bytes // records.PIECE_BYTES if is_begun else 0
+        self._logged_bytes = 0
+        return any(self._run(lambda: self._stage(data)) for _ in range(max(1, chunks)))
 
     def check_process(self) -> None:
         """Raise `StorageFailed` if this process was forked from the one that opened the file."""
@@ -271,7 +282,9 @@ class Database:
             for statement in statements:
                 cursor.execute(*statement)
             cursor.execute('COMMIT')
-        self._frames += self._estimate_frames(statements, log_range)
+        size = sum(len(value) for _, row in statements for value in row if type(value) is bytes)
+        self._logged_bytes += size
+        self._frames += self._estimate_frames(len(statements), size, log_range)
         # Copy the first write into the main file soon. Then the main file names its node and its
         # cluster even if the write-ahead log gets lost.
         if self._hard_state is None:
@@ -288,14 +301,14 @@ class Database:
             raise StorageFailed(f'{self._path} is not open')
         return self._cursor
 
-    def _estimate_frames(self, statements: list[Statement], log_range: LogRange) -> int:
+    def _estimate_frames(self, statements: int, size: int, log_range: LogRange) -> int:
         """Estimate how many pages a write changes: one for each statement, and those of large data.
 
+        size: bytes of its data.
         log_range: the range of the log after the write.
         """
-        size = sum(len(value) for _, row in statements for value in row if type(value) is bytes)
         dropped = max(0, log_range.first - self._log_range.first)
-        return len(statements) + size // PAGE_SIZE + dropped // ENTRIES_PER_PAGE
+        return statements + size // PAGE_SIZE + dropped // ENTRIES_PER_PAGE
 
     def _statements(self, write: Write, log_range: LogRange) -> list[Statement]:
         """Return the SQL statements of a write, in the order in which they must be executed.

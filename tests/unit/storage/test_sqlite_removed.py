@@ -1,8 +1,11 @@
 """Files that are removed while a storage uses them: it accepts no more writes, and loses none."""
 
+import os
 import shutil
+import sqlite3
 from collections.abc import Callable
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -10,6 +13,7 @@ from consensual.raft.errors import StorageFailed
 from consensual.raft.interfaces import result_of
 from consensual.storage import SQLiteStorage
 from consensual.storage.sqlite import storage as storage_module
+from consensual.storage.sqlite.errors import to_storage_error
 from consensual.storage.sqlite.files import wal_of
 from tests.support.waiting import until
 from tests.unit.storage.sqlite_files import append, command
@@ -80,3 +84,14 @@ async def test_file_that_has_taken_the_name_is_not_replaced(tmp_path: Path) -> N
     assert storage.path.read_text() == 'another file'
     (saved,) = storage.path.parent.glob('*.saved')
     await check_has_three_entries(saved)
+
+
+async def test_error_names_a_read_only_file_system(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """SQLite reports only "disk I/O error"."""
+    error = sqlite3.OperationalError('disk I/O error')
+    error.sqlite_errorcode = sqlite3.SQLITE_IOERR_LOCK
+    assert 'read-only' not in str(to_storage_error(error, tmp_path / 'node.db', 'opening'))
+    monkeypatch.setattr(os, 'statvfs', lambda _: SimpleNamespace(f_flag=os.ST_RDONLY))
+    assert 'read-only' in str(to_storage_error(error, tmp_path / 'node.db', 'opening'))

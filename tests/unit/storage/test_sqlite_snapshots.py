@@ -13,8 +13,9 @@ from zlib import crc32
 import pytest
 from msgspec.structs import replace
 
-from consensual.raft import Write
+from consensual.raft import Entry, Write
 from consensual.raft.core.effects import Snapshot
+from consensual.raft.core.log import Command
 from consensual.raft.errors import StorageFailed
 from consensual.storage import SQLiteStorage
 from tests.unit.storage.sqlite_files import (
@@ -186,3 +187,16 @@ async def test_reset_deletes_the_snapshot(tmp_path: Path) -> None:
 async def test_staging_in_a_closed_storage_is_refused(tmp_path: Path) -> None:
     with pytest.raises(StorageFailed, match=r'call load\(\) before stage'):
         await SQLiteStorage(tmp_path / 'node.db').stage(DATA)
+
+
+async def test_large_writes_do_not_outrun_a_snapshot_that_is_staged(tmp_path: Path) -> None:
+    """The log is in memory until the snapshot is complete."""
+    async with loaded(tmp_path / 'node.db') as (storage, _):
+        await storage.write(append(1))
+        staging, writes = asyncio.create_task(storage.stage(bytes(40 * PIECE))), 0
+        while not staging.done() and writes < 40:
+            writes += 1
+            entry = Entry(1, 1.0, Command(1, writes, 1, 'act', 'x' * 2 * PIECE))
+            await storage.write(Write(writes + 1, None, writes + 1, [entry]))
+        await staging
+    assert writes < 20  # which are as large as the snapshot
