@@ -17,11 +17,14 @@ from aiohttp.payload import Payload
 from msgspec import Struct
 
 from consensual import raft
+from consensual._host.resources import measure_memory_use
 from consensual.raft.errors import Overloaded
 
 TOTAL_LIMIT = 256 << 20
 """Largest total size of unsent responses, in bytes. A single response counts as at most half of the
 limit, so that even a response above the limit can be sent."""
+
+MEMORY_SHARE = 1 / 8
 
 STALL_TIMEOUT = 5.0
 """Seconds without progress after which a client is disconnected, if other responses need room."""
@@ -63,11 +66,15 @@ class _Progress(Struct):
 class Backpressure:
     """Counts the responses of one node that clients have not read yet.
 
-    limit: their largest total size, in bytes.
+    limit: their largest total size, in bytes. Default: `TOTAL_LIMIT`, but no more than
+        `MEMORY_SHARE` of the memory that the process may use.
     clock: returns seconds, to find clients that do not read.
     """
 
-    def __init__(self, limit: int = TOTAL_LIMIT, *, clock: Callable[[], float] = monotonic) -> None:
+    def __init__(self, limit: int | None = None, *, clock: Callable[[], float] = monotonic) -> None:
+        if limit is None:
+            memory = measure_memory_use()
+            limit = min(TOTAL_LIMIT, int(memory.limit * MEMORY_SHARE)) if memory else TOTAL_LIMIT
         self._limit = limit
         self._clock = clock
         self._readers: WeakKeyDictionary[Reader, _Progress] = WeakKeyDictionary()

@@ -121,6 +121,17 @@ def duration(value: float | str) -> float:
     return seconds
 
 
+def size(value: int | str) -> int:
+    """Return bytes, from a number or from a text such as '500MB' or '2GiB'. Raises `ValueError`."""
+    match = re.fullmatch(r'(\d{1,18}(?:\.\d+)?) ?(?:([KMGT])(i?)B)?', str(value))
+    count = 0.0
+    if match is not None:
+        count = float(match[1]) * (1024 if match[3] else 1000) ** ' KMGT'.index(match[2] or ' ')
+    if not 1 <= count < 1 << 62:
+        raise ValueError(f"invalid size {value!r}: use bytes, or a text like '500MB' or '2GiB'")
+    return int(count)
+
+
 def data_directory(text: str, base: Path = Path()) -> Path:
     """Return the path of a data directory, like `path_of`. Raises `ValueError` for an empty text.
 
@@ -169,6 +180,7 @@ DURATION = Kind(
     {'type': as_argument(duration)}, "a number or a text like '1h'", (int, float, str), duration
 )
 NUMBER = Kind({'type': float}, 'a number', (int, float), float)
+SIZE = Kind({'type': as_argument(size)}, "a number or a text like '2GiB'", (int, str), size)
 COUNT = Kind({'type': int}, 'a whole number', (int,), int)
 TEXT = Kind({'type': as_argument(typed)}, 'a string', (str,), typed)
 PATH = Kind({'type': path_argument}, 'a string', (str,), Path)
@@ -272,6 +284,13 @@ class Config:
         'on every node',
         'MODULE:FACTORY',
         default='consensual.machines:KeyValueStore',
+    )
+    quota: int | None = setting(
+        SIZE,
+        'size of the key-value store beyond which it refuses to grow, such as 500MB; the same on '
+        'every node (default: what fits into the memory of the smallest voter)',
+        'SIZE',
+        default=None,
     )
     heartbeat: float = setting(
         NUMBER,

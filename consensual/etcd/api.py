@@ -460,9 +460,16 @@ class EtcdApi:
         return {'header': self.header(revision), **status_of(self._node)}
 
     async def _alarms(self, value: Any) -> dict[str, Any]:
-        if _alarm_message(value).get('action') == 1:  # ACTIVATE; a node has no alarms
+        """List the alarm NOSPACE if the store is full. It ends by itself when space is freed."""
+        if _alarm_message(value).get('action') == 1:  # ACTIVATE
             raise EtcdError(UNIMPLEMENTED, 'etcdserver: activating an alarm is not supported')
-        return {'header': self.header((await self._read(Transaction()))['revision'])}
+        header = self.header((await self._read(Transaction()))['revision'])
+        if (
+            'quota' not in self._node.queries
+            or not (await self._node.query('quota'))['is_exceeded']
+        ):
+            return {'header': header}
+        return {'header': header, 'alarms': [{'memberID': header['member_id'], 'alarm': 'NOSPACE'}]}
 
     async def _version(self, _: web.Request) -> web.StreamResponse:
         port = {} if self.grpc_port is None else {'grpc_port': self.grpc_port}

@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 
 from consensual.machines.kv.machine import LEASE_EXISTS
+from consensual.machines.kv.quota import QuotaExceeded
 from consensual.machines.kv.transactions import COMPACTED, FUTURE, NO_KEY, NO_LEASE, TOO_LARGE
 from consensual.raft import errors
 from consensual.raft.errors import ConsensualError
@@ -13,6 +14,7 @@ PERMISSION_DENIED, UNAUTHENTICATED = 7, 16
 """Status codes of gRPC. etcd uses them in its JSON errors, too."""
 
 NO_LEADER, STOPPED = 'etcdserver: no leader', 'etcdserver: server stopped'
+NO_SPACE = 'etcdserver: mvcc: database space exceeded'
 
 STATUSES: Mapping[int, int] = {
     INVALID: 400,
@@ -58,7 +60,9 @@ def error_of(error: ConsensualError) -> EtcdError:
     After the code `UNAVAILABLE`, clients retry, or switch to another member.
     """
     match error:
-        case errors.TooLarge():
+        case errors.ProcessorFailed(__cause__=QuotaExceeded()):
+            return EtcdError(EXHAUSTED, NO_SPACE)
+        case errors.TooLarge() | errors.ProcessorFailed(__cause__=errors.TooLarge()):
             return invalid('request is too large')
         case errors.InvalidParameters():
             return invalid(str(error))

@@ -6,7 +6,7 @@ parsers raise `EtcdError`. Field names may be in snake or camel case. Unknown fi
 
 import binascii
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 from consensual.etcd.errors import INVALID, EtcdError, invalid
@@ -24,6 +24,11 @@ from consensual.machines.kv.watches import has_key_in
 
 OPERATION_LIMIT = 128
 """Maximum number of operations in a transaction, and of comparisons."""
+
+TOTAL_LIMIT = 10_000
+"""Maximum number of comparisons and operations in a transaction, with all nested ones.
+
+etcd has no such limit, but `_check_length` allows so many that reading them takes seconds."""
 
 _INTEGER = re.compile(r'\s*-?(0|[1-9][0-9]{0,18})')  # 64 bits have at most 19 digits
 
@@ -242,10 +247,36 @@ _transaction_message = message_reader(
 
 def read_transaction(value: Any) -> Transaction:
     """Return a transaction. Raises `EtcdError` if it is too long, or writes a key twice."""
+    check_total(value, _lists_in)
     transaction = _read_transaction(value)
     _check_length(transaction, OPERATION_LIMIT)
     _check_writes([transaction])
     return transaction
+
+
+def check_total(request: Any, lists_in: Callable[[Any], Iterable[Sequence[Any]]]) -> None:
+    """Raise `EtcdError` if a transaction has more than `TOTAL_LIMIT` steps, with nested ones.
+
+    Call it before the steps are read, which takes much longer.
+
+    lists_in: returns the lists of a transaction, or those of the transaction in a step.
+    """
+    remaining, waiting = TOTAL_LIMIT, [request]
+    while waiting:
+        for steps in lists_in(waiting.pop()):
+            remaining -= len(steps)
+            if remaining < 0:
+                raise invalid('too many operations in txn request')
+            waiting += steps
+
+
+def _lists_in(value: Any) -> Iterator[list[Any]]:
+    """Yield the lists in a JSON object, and in the objects in it."""
+    for item in value.values() if isinstance(value, dict) else ():
+        if isinstance(item, list):
+            yield item
+        elif isinstance(item, dict):
+            yield from _lists_in(item)
 
 
 def _key_of(message: Message) -> str:

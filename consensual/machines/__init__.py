@@ -9,6 +9,7 @@ from consensual._compat import load_lazily
 
 if TYPE_CHECKING:
     from consensual.machines.kv.machine import KeyValueStore
+    from consensual.machines.kv.quota import QuotaExceeded
     from consensual.machines.kv.store import parse_record
     from consensual.machines.kv.watches import KeyChange, watch
     from consensual.machines.lock import Lock
@@ -19,9 +20,10 @@ else:
             'KeyChange': 'consensual.machines.kv.watches',
             'KeyValueStore': 'consensual.machines.kv.machine',
             'Lock': 'consensual.machines.lock',
+            'QuotaExceeded': 'consensual.machines.kv.quota',
             'parse_record': 'consensual.machines.kv.store',
             'watch': 'consensual.machines.kv.watches',
         },
     )
 
-__all__ = ['KeyChange', 'KeyValueStore', 'Lock', 'parse_record', 'watch']
+__all__ = ['KeyChange', 'KeyValueStore', 'Lock', 'QuotaExceeded', 'parse_record', 'watch']

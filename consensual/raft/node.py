@@ -18,10 +18,12 @@ from yarl import URL
 
 from consensual._compat import with_old_names
 from consensual._host.logs import describe_error
+from consensual._host.resources import measure_memory_use
 from consensual.raft import parameters as codec
 from consensual.raft.core.events import ConnectionLost
 from consensual.raft.core.messages import MessageKind
 from consensual.raft.core.replication import cluster_time
+from consensual.raft.core.snapshots import LARGE_LOG
 from consensual.raft.core.state import Settings
 from consensual.raft.driver.apply.applier import Applier
 from consensual.raft.driver.background.joining import FindPeers, Joining, LoadBackup
@@ -68,6 +70,9 @@ from consensual.raft.validation import (
 from consensual.raft.waiting import CONDITIONAL, Conditions, QueryResults
 
 Consistency = Literal['linearizable', 'local']
+
+LOG_COPIES = 32
+"""The log between two snapshots must fit into the memory of the process so many times."""
 
 
 @with_old_names
@@ -407,6 +412,8 @@ class Node:
     def _make_run(self, loop: AbstractEventLoop) -> Run:
         self._metrics_reporter.start(None)
         settings = self._settings
+        if (memory := measure_memory_use()) is not None and memory.limit < LOG_COPIES * LARGE_LOG:
+            settings = replace(settings, log_limit=memory.limit // LOG_COPIES)
         if settings.program is not None:  # only now: the host may have set itself up meanwhile
             environment = self._applier.machine.hooks.environment()
             settings = replace(settings, program=replace(settings.program, environment=environment))

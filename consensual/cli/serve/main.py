@@ -27,6 +27,7 @@ from typing import Any
 from yarl import URL
 
 from consensual._host import forked_job
+from consensual._host.resources import measure_memory_use
 from consensual.cli.config import (
     DATABASE_NAME,
     Config,
@@ -44,7 +45,9 @@ from consensual.cli.rest_client import (
 from consensual.cli.serve.joining import join_or_create_cluster, read_backup_to_restore
 from consensual.cli.serve.listeners import Listeners, describe_insecure, load_grpc
 from consensual.cli.serve.logs import protect_streams, set_up_logging
+from consensual.cli.serve.quota import check_quota, keep_quota
 from consensual.cli.text_input import path_argument
+from consensual.machines.kv.quota import SET_QUOTA
 from consensual.raft import Node, Sender
 from consensual.raft.errors import ConsensualError, StorageError
 from consensual.raft.problem_log import log_problems
@@ -126,6 +129,30 @@ def raise_file_limit() -> None:
                 resource.setrlimit(resource.RLIMIT_NOFILE, (MACOS_LIMIT, hard))
 
 
+SMALL_MEMORY = 2 << 30
+"""With a lower memory limit, in bytes, `serve` prefers less memory to faster allocations."""
+
+M_TRIM_THRESHOLD, M_MMAP_THRESHOLD = -1, -3
+"""Parameters of mallopt(3)."""
+
+
+def limit_fragmentation() -> None:
+    """Let glibc return large blocks to the system at once, if this process has little memory.
+
+    By default, it moves blocks of up to 32 MiB to the heap once it has freed one. Snapshots and
+    large commands then fragment the heap, and the process needs nearly twice the memory.
+    """
+    memory = measure_memory_use()
+    if sys.platform != 'linux' or memory is None or memory.limit >= SMALL_MEMORY:
+        return
+    with suppress(ImportError, OSError, AttributeError):  # no ctypes, or another C library
+        from ctypes import CDLL  # noqa: PLC0415 - a slow import
+
+        set_option = CDLL(None).mallopt
+        set_option(M_MMAP_THRESHOLD, 1 << 19)
+        set_option(M_TRIM_THRESHOLD, 1 << 22)
+
+
 DRAIN_TIMEOUT, MIN_DRAIN_TIMEOUT = 2.0, 1.0
 """At shutdown, the transfer of leadership and then the requests in progress share `DRAIN_TIMEOUT`
 seconds. After a slow transfer, the requests still get `MIN_DRAIN_TIMEOUT` seconds."""
@@ -191,6 +218,7 @@ def run(options: argparse.Namespace) -> int:
     # Python 3.12 and later warn of a fork with threads. Those of this process are the library's.
     warnings.filterwarnings('ignore', category=DeprecationWarning, module=forked_job.__name__)
     raise_file_limit()
+    limit_fragmentation()
     try:
         return asyncio.run(serve(config, secrets, machine))
     except asyncio.CancelledError:  # by a signal during the start
@@ -256,6 +284,13 @@ async def serve(config: Config, secrets: Secrets, machine: Any) -> int:
         allowed_hosts=config.allow_host,
         insecure=config.insecure,
     )
+    if has_quota := SET_QUOTA in node.processors and 'quota' in node.queries:
+        node.add_check(lambda: check_quota(node))
+    elif config.quota is not None:
+        raise ConfigError(
+            f'quota needs the key-value store, but state-machine is {config.state_machine}: remove '
+            'one of the two settings'
+        )
     # Read the TLS files now. By the time the node joins, they may have been replaced or removed.
     context = config.tls.client_context() if config.tls else None
     listeners = Listeners(node, receiver, config, secrets)
@@ -276,6 +311,8 @@ async def serve(config: Config, secrets: Secrets, machine: Any) -> int:
             'preparing the object': keep_prepared(node, machine),
             'logging problems': log_problems(node),
         }
+        if has_quota:
+            work['setting the quota'] = keep_quota(node, config.quota)
         background = [_start_task(name, each) for name, each in work.items()]
         del backup  # it may be large, and this function runs as long as the node
         ends = asyncio.create_task(shutdown.wait()), asyncio.create_task(_wait_until_stopped(node))

@@ -11,7 +11,7 @@ an application could not also import a client library for etcd, which registers 
 
 from asyncio import timeout as time_limit
 from binascii import a2b_base64, b2a_base64
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from functools import cache, partial
 from importlib.resources import files
 from typing import Any, NamedTuple
@@ -31,7 +31,7 @@ from consensual._net.messages import BODY_TIMEOUT
 from consensual.etcd import EtcdApi
 from consensual.etcd.errors import INTERNAL, UNAVAILABLE, EtcdError, invalid
 from consensual.etcd.grpc.relay import Relay
-from consensual.etcd.requests import OPERATION_LIMIT
+from consensual.etcd.requests import OPERATION_LIMIT, TOTAL_LIMIT, check_total
 from consensual.machines.kv.transactions import TOO_LARGE
 
 Conversion = Callable[[Any], Any]
@@ -91,7 +91,18 @@ def decode(name: str, data: bytes) -> dict[str, Any]:
         message = class_of(name).FromString(data)
     except DecodeError as error:
         raise EtcdError(INTERNAL, f'grpc: error unmarshalling request: {error}') from error
+    if len(data) > 2 * TOTAL_LIMIT:  # a step takes at least two bytes
+        check_total(message, _lists_in)
     return _to_json(name, message)
+
+
+def _lists_in(message: Message) -> Iterator[Sequence[Message]]:
+    """Yield the lists of messages in a message, and in the messages in it."""
+    for field, value in message.ListFields():
+        if isinstance(value, Message):
+            yield from _lists_in(value)
+        elif field.message_type is not None:
+            yield value
 
 
 def encode(name: str, fields: Mapping[str, Any]) -> bytes:

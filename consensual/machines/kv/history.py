@@ -158,6 +158,10 @@ class ChangeHistory:
         changes.reverse()
         return changes
 
+    def count_after(self, revision: int) -> int:
+        """Return the number of all changes after a revision."""
+        return len(self._revisions) - bisect_right(self._revisions, revision)
+
     def _find(self, first: int, low: str, high: str | None) -> list[int]:
         """Return the list positions, from `first` on, of the changes of a range of keys."""
         is_everything = not low and high is None

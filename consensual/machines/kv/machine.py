@@ -15,7 +15,15 @@ import msgspec
 from msgspec import UNSET, Meta, Raw, Struct, UnsetType
 
 from consensual._host.scheduling import finish
-from consensual.machines.kv.store import Record, Store, from_latin, parse_record, to_latin
+from consensual.machines.kv.quota import SET_QUOTA, QuotaExceeded, next_quota
+from consensual.machines.kv.store import (
+    ITEM_SIZE,
+    Record,
+    Store,
+    from_latin,
+    parse_record,
+    to_latin,
+)
 from consensual.machines.kv.transactions import (
     COMPACTED,
     FUTURE,
@@ -40,7 +48,7 @@ from consensual.machines.parameters import (
 from consensual.raft.errors import InvalidParameters
 from consensual.raft.handlers import CommandHandler
 from consensual.raft.interfaces import Context, MachineHooks, Processor
-from consensual.raft.records import PROTOCOL_2
+from consensual.raft.records import PROTOCOL_2, PROTOCOL_3
 
 RANGE_DEFAULT, RANGE_LIMIT = 1000, 10_000
 """Number of items that `range` returns at most: by default, and as the maximum of `limit`."""
@@ -132,6 +140,15 @@ class _Compact(Struct, forbid_unknown_fields=True):
     revision: Annotated[int, Meta(ge=0)]
 
 
+class _SetQuota(Struct, forbid_unknown_fields=True):
+    limit: Annotated[int, Meta(ge=0)]
+    is_automatic: bool
+
+
+def _reject_caller() -> None:
+    raise InvalidParameters('only the nodes set the quota: use `consensual serve --quota`')
+
+
 _put_decoder, _cas_decoder = msgspec.json.Decoder(_Put), msgspec.json.Decoder(_Cas)
 _base64_put_decoder = msgspec.json.Decoder(_Base64Put)
 _transaction_decoder = msgspec.json.Decoder(Transaction)
@@ -149,7 +166,7 @@ class KeyValueStore:
         get {key}: {value, version}, or None.
         range {prefix, after?, limit?}: {items: [{key, value, version}], more}.
 
-    The other commands and queries are for transactions, leases, the history and watches.
+    The other commands and queries are for transactions, leases, the history, watches and the quota.
 
     A key is a str of 1 to 1024 bytes of UTF-8. A value is any JSON value. A version is the
     revision of the command that wrote the value. A `cas` that did not succeed returns the present
@@ -185,6 +202,7 @@ class KeyValueStore:
             'base64_transaction': CommandHandler(
                 self._base64_transaction, decode=Raw, release=2, size_limit=ENCODED_LIMIT
             ),
+            SET_QUOTA: CommandHandler(self._set_quota, check=_reject_caller, release=3),
         }
         self.queries: Mapping[str, Processor] = {
             'get': self._get,
@@ -194,6 +212,7 @@ class KeyValueStore:
             'leases': self._leases,
             'changes': self._changes,
             'events': self._events,
+            'quota': self._quota,
         }
 
     def __repr__(self) -> str:
@@ -256,20 +275,37 @@ class KeyValueStore:
         return {'succeeded': True, 'version': self._write(request)}
 
     def _write(self, request: _Put | _Cas) -> int:
-        value = str(request.value, 'latin-1')
-        return self._store.write(to_latin(request.key), value, ttl=request.ttl)
+        return self._write_value(to_latin(request.key), str(request.value, 'latin-1'), request.ttl)
+
+    def _write_value(self, key: str, value: str, ttl: float | None = None) -> int:
+        store, quota = self._store, self._store.quota
+        # Far from the limit, the present value need not be looked up.
+        if quota is not None and store.size + len(key) + len(value) + ITEM_SIZE > quota.limit:
+            self._check_room(store.growth_by(key, len(value)))
+        return store.write(key, value, ttl=ttl)
+
+    def _check_room(self, growth: int) -> None:
+        """Raise `QuotaExceeded` if the store may not grow by that many bytes."""
+        store, quota = self._store, self._store.quota
+        if quota is None or not growth or store.size + growth <= quota.limit:
+            return
+        store.quota = quota._replace(refused_at=store.size)
+        raise QuotaExceeded(
+            f'nothing was written, because the store has {store.size} bytes, and {growth} more '
+            f'would exceed its quota of {quota.limit}: delete keys, or raise the quota'
+        )
 
     def _transaction(self, parameters: Any, *, context: Context) -> Any:
         request = decode_text('transaction', parameters, _transaction_decoder)
         self._store.start_command(context)
         limit = RESULT_LIMIT if PROTOCOL_2 in context.changes else OLD_RESULT_LIMIT
-        return self._run(request, limit)
+        return self._run(request, limit, limits_work=PROTOCOL_3 in context.changes)
 
     def _base64_put(self, parameters: Any, *, context: Context) -> int:
         """Do the same as a `base64_transaction` with one plain put. Return only the revision."""
         request = decode_text('base64_put', parameters, _base64_put_decoder)
         self._store.start_command(context)
-        return self._store.write(request.key.decode('latin-1'), request.value.decode('latin-1'))
+        return self._write_value(request.key.decode('latin-1'), request.value.decode('latin-1'))
 
     def _base64_transaction(self, parameters: Any, *, context: Context) -> Any:
         """Do the same as `transaction`, with keys and values as base64. The result is the same."""
@@ -281,7 +317,7 @@ class KeyValueStore:
                 f'base64_transaction takes all keys and values as base64: {error}'
             ) from error
         self._store.start_command(context)
-        return self._run(request, RESULT_LIMIT)
+        return self._run(request, RESULT_LIMIT, limits_work=PROTOCOL_3 in context.changes)
 
     def _grant(self, parameters: Any, *, context: Context) -> Any:
         request = decode('grant', parameters, _Grant)
@@ -289,6 +325,7 @@ class KeyValueStore:
         lease = request.id or FIRST_LEASE + first_number(context) + context.index
         if self._store.lease(str(lease)) is not None:
             return {'error': LEASE_EXISTS}
+        self._check_room(2 * ITEM_SIZE)
         self._store.grant(str(lease), request.ttl)
         return {'id': lease, 'ttl': request.ttl, 'revision': self._store.revision}
 
@@ -319,6 +356,13 @@ class KeyValueStore:
         self._watches.wake()
         store.compact(revision)
         return {'revision': store.revision}
+
+    def _set_quota(self, parameters: Any, *, context: Context) -> None:
+        request, store = decode(SET_QUOTA, parameters, _SetQuota), self._store
+        store.start_command(context)
+        store.quota = next_quota(
+            store.quota, store.size, request.limit, is_automatic=request.is_automatic
+        )
 
     def _expire(self, _: Any, *, context: Context) -> None:
         """Delete what has expired. Every other command does the same before its own work."""
@@ -355,11 +399,14 @@ class KeyValueStore:
         request = decode('read', parameters, Transaction)
         if not request.is_read_only:
             raise InvalidParameters('`read` cannot write: use the action `transaction`')
-        return self._run(request)
+        return self._run(request, limits_work=True)
 
-    def _run(self, request: Transaction, result_limit: float = inf) -> Any:
+    def _run(self, request: Transaction, result_limit: float = inf, *, limits_work: bool) -> Any:
+        check_room = None if self._store.quota is None else self._check_room
         try:
-            result = request.run(self._store, result_limit)
+            result = request.run(
+                self._store, result_limit, limits_work=limits_work, check_room=check_room
+            )
         except TransactionFailed as error:
             result = {'error': str(error)}
         return {'revision': self._store.revision, **result}
@@ -377,6 +424,14 @@ class KeyValueStore:
     def _leases(self, _: Any) -> Any:
         leases = [int(lease) for lease in self._store.leases()]
         return {'leases': leases, 'revision': self._store.revision}
+
+    def _quota(self, _: Any) -> Any:
+        """Return the size of the store, and its quota: None if there is none."""
+        size, quota = self._store.size, self._store.quota
+        if quota is None:
+            return {'size': size, 'limit': None, 'requested': None, 'is_exceeded': False}
+        limits = {'limit': quota.limit, 'requested': quota.requested}
+        return {'size': size, **limits, 'is_exceeded': quota.is_exceeded(size)}
 
     # watches
 

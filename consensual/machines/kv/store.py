@@ -25,6 +25,7 @@ from typing import Any, NamedTuple
 
 from consensual.machines.expiry_times import ExpiryTimes
 from consensual.machines.kv.history import Change, ChangeHistory
+from consensual.machines.kv.quota import Quota
 from consensual.machines.lock import is_table_snapshot
 from consensual.machines.parameters import first_number
 from consensual.raft.errors import InvalidParameters
@@ -40,6 +41,11 @@ EXPIRY_LIMIT = 100
 
 STEP = 1000
 """Records that are read in one step of restoring."""
+
+ITEM_SIZE = 150
+"""Bytes that a key, an expiry time or a lease needs in addition to its text; see `Store.size`.
+
+Outcomes of commands depend on it, so it must never change."""
 
 
 class Record(NamedTuple):
@@ -85,6 +91,7 @@ class Store:
     time: the time of the latest command, in seconds of the cluster's clock (see `Context.time`).
     revision: the revision of the latest change.
     records: the record of each key as text, see `parse_record`. Change it only with the methods.
+    quota: the limit of `size`; None without one. `KeyValueStore` checks and replaces it.
     on_change: called when a command starts to change something, and when a snapshot was restored.
 
     Call `start_command` at the start of each command.
@@ -108,6 +115,8 @@ class Store:
         self._index = 0  # of the present command
         self._is_changed = False  # the present command has changed something
         self.records: dict[str, str] = {}
+        self._characters = 0  # of all keys and records
+        self.quota: Quota | None = None
         self._order = SortedKeys[str]()
         self._key_ends = ExpiryTimes()  # when keys with a `ttl` of their own expire
         self._leases: dict[str, float] = {}  # the time to live of each lease
@@ -117,6 +126,15 @@ class Store:
 
     def __repr__(self) -> str:
         return f'Store({len(self.records)} keys in revision {self.revision} at {self.time:.3f} s)'
+
+    @property
+    def size(self) -> int:
+        """About how many bytes of memory the data needs, without the history, which has a limit.
+
+        It follows from the snapshot alone, so it is the same on every node.
+        """
+        items = len(self.records) + len(self._key_ends.instants) + 2 * len(self._leases)
+        return self._characters + ITEM_SIZE * items
 
     # commands
 
@@ -234,7 +252,8 @@ class Store:
             version = int(versions) + 1
             if old_lease != '0':
                 self._detach(key, old_lease)
-        self.records[key] = f'{revision} {create_revision} {version} {lease} {value}'
+        self.records[key] = text = f'{revision} {create_revision} {version} {lease} {value}'
+        self._characters += len(text) + (len(key) if before is None else -len(before))
         if lease != '0':
             self._lease_keys.setdefault(lease, set()).add(key)
         if ttl is not None:
@@ -243,6 +262,13 @@ class Store:
             self._key_ends.discard(key)
         self._history.add(revision, key, before)
         return revision
+
+    def growth_by(self, key: str, value_length: int) -> int:
+        """Return about how much `size` grows if a key gets a value of that length; at least 0."""
+        record = self.find(key)
+        if record is None:
+            return len(key) + value_length + ITEM_SIZE
+        return max(0, value_length - len(record.value))
 
     def delete(self, key: str) -> bool:
         """Delete a key. Return whether it existed."""
@@ -255,6 +281,7 @@ class Store:
     def _remove(self, key: str) -> None:
         """Remove the record of a key, but not its expiry time."""
         before = self.records.pop(key)
+        self._characters -= len(key) + len(before)
         self._order.remove(key)
         if (lease := parse_record(before).lease) != '0':
             self._detach(key, lease)
@@ -293,6 +320,10 @@ class Store:
         low, high: the range, as for `keys`.
         """
         return self._history.changes_after(revision, self.records, low, high)
+
+    def count_changes_after(self, revision: int) -> int:
+        """Return the number of changes of all keys after a revision."""
+        return self._history.count_after(revision)
 
     def records_at(self, revision: int, low: str, high: str | None) -> dict[str, str]:
         """Return the records from `low` to `high` as text, as they were at a revision, in order.
@@ -355,6 +386,8 @@ class Store:
 
     def lend_state(self) -> dict[str, Any]:
         """Return the state as JSON types. Later commands change its dicts."""
+        # Only protocol version 3 has a quota. Without one, the state is as earlier ones have it.
+        quota = {} if self.quota is None else {'quota': [*self.quota]}
         return {
             'format': FORMAT,
             'time': self.time,
@@ -365,6 +398,7 @@ class Store:
             'leases': self._leases,
             'lease_ends': self._lease_ends.instants,
             'history': self._history.snapshot(),
+            **quota,
         }
 
     def restore(self, value: Any) -> Generator[None, None, None]:
@@ -392,9 +426,13 @@ class Store:
         lease_ends = yield from ExpiryTimes.build(value['lease_ends'])
         history = ChangeHistory.restore(value['history'])
         yield
+        characters = sum(map(len, records)) + sum(map(len, records.values()))
+        yield
         self.time, self.revision = value['time'], value['revision']
         self._counts_revisions = value['is_numbering']
         self.records, self._order = records, order
+        self._characters = characters
+        self.quota = Quota(*value['quota']) if 'quota' in value else None
         self._key_ends = key_ends
         self._leases, self._lease_keys = value['leases'], lease_keys
         self._lease_ends = lease_ends
@@ -432,6 +470,8 @@ def _is_snapshot(value: Any) -> bool:
             'lease_ends': dict(lease_ends),
             'history': [int(), list(revisions), list(changed), list(before)],
         } if number == FORMAT and len(revisions) == len(changed) == len(before):
+            if [*map(type, value.get('quota', [0, 0, 0]))] != [int, int, int]:
+                return False
             numbers = [*key_ends.values(), *leases.values(), *lease_ends.values()]
             return {*map(type, records.values())} <= {str} and {*map(type, numbers)} <= {float}
     return False

@@ -12,7 +12,7 @@ such a character, so a command can also have them as base64; see `to_base64`.
 
 import operator
 from base64 import b64encode
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from math import inf
 from typing import Annotated, Any, Literal, TypeVar
 
@@ -20,10 +20,12 @@ import msgspec
 from msgspec import Meta, Struct, convert, to_builtins
 from msgspec.structs import replace
 
-from consensual.machines.kv.store import Record, Store, from_latin, parse_record
+from consensual.machines.kv.store import ITEM_SIZE, Record, Store, from_latin, parse_record
 from consensual.machines.parameters import ENCODED_LIMIT
+from consensual.raft.errors import TooLarge
 from consensual.raft.parameters import DEPTH_LIMIT
 from consensual.raft.parameters import check as check_json
+from consensual.raft.sorted_keys import SortedKeys
 
 NO_LEASE = 'requested lease not found'
 NO_KEY = 'key not found'
@@ -31,6 +33,14 @@ FUTURE = 'mvcc: required revision is a future revision'
 COMPACTED = 'mvcc: required revision has been compacted'
 
 TOO_LARGE = 'request is too large'
+
+WORK_ALLOWANCE = 1 << 24
+"""Bytes that a transaction may visit in addition to the size of the store; see `Work`.
+
+That is about 100,000 small keys. Outcomes of commands depend on it, so it must never change."""
+
+SCAN_SIZE = 16
+"""What it counts to pass over one change in the history, in the same bytes."""
 
 Key = Annotated[str, Meta(min_length=1)]
 Field = Literal['create_revision', 'mod_revision', 'version', 'lease', 'value']
@@ -284,14 +294,27 @@ class Transaction(_Request, frozen=True, tag_field='op', tag='transaction'):
             for step in (*self.success, *self.failure)
         )
 
-    def run(self, store: Store, result_limit: float = inf) -> dict[str, Any]:
+    def run(
+        self,
+        store: Store,
+        result_limit: float = inf,
+        *,
+        limits_work: bool = False,
+        check_room: Callable[[int], None] | None = None,
+    ) -> dict[str, Any]:
         """Apply the transaction. Raises `TransactionFailed` if an operation is not possible.
 
         result_limit: maximum size of all records that are read, in characters.
+        limits_work: raise `TooLarge` if it would visit too much data; see `Work`.
+        check_room: gets the bytes by which the store may grow, and raises if that is too much.
+
+        Nothing is changed if it raises.
         """
         writes: list[Operation] = []
         reads: list[Operation] = []
-        plan = self.choose(store, writes, reads)
+        plan = self.choose(store, writes, reads, Work(store) if limits_work else None)
+        if limits_work and len(writes) + len(reads) > 1:
+            Work(store).add(plan.operations())
         # Check writes before reads, as etcd does. Otherwise the caller could get another error.
         for operation in writes + reads:
             if not isinstance(operation, Delete):  # a deletion is always possible
@@ -301,22 +324,96 @@ class Transaction(_Request, frozen=True, tag_field='op', tag='transaction'):
                     result_limit -= len(key) + len(text)
                     if result_limit < 0:
                         raise TransactionFailed(TOO_LARGE)
+        if check_room is not None:
+            puts = (it for it in writes if isinstance(it, Put) and it.value is not None)
+            check_room(sum(store.growth_by(put.key, len(put.value or '')) for put in puts))
         return plan.apply(store)
 
-    def choose(self, store: Store, writes: list[Operation], reads: list[Operation]) -> '_Plan':
+    def choose(
+        self, store: Store, writes: list[Operation], reads: list[Operation], work: 'Work | None'
+    ) -> '_Plan':
         """Decide which operations will be applied, also in nested transactions.
 
         writes, reads: lists to which the chosen operations are appended, in order.
+        work: counts the comparisons; None for no limit.
         """
+        if work is not None and self.compare:
+            work.add(self.compare)
         succeeded = not self.compare or all(each.is_true(store) for each in self.compare)
         steps: list[Operation | _Plan] = []
         for step in self.success if succeeded else self.failure:
             if isinstance(step, Transaction):
-                steps.append(step.choose(store, writes, reads))
+                steps.append(step.choose(store, writes, reads, work))
             else:
                 steps.append(step)
                 (reads if isinstance(step, Range) else writes).append(step)
         return _Plan(succeeded, steps)
+
+
+class Work:
+    """Counts the data that the comparisons of a transaction visit, or its operations.
+
+    Each of the two may visit the whole store once, and `WORK_ALLOWANCE` more. So the time and the
+    memory of a transaction depend on the size of the store, but are never a multiple of it.
+    Counting ends at the limit, and so has the same bound.
+    """
+
+    __slots__ = '_is_counting', '_remaining', '_store', '_uncounted', '_written', '_written_keys'
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        self._remaining = store.size + WORK_ALLOWANCE
+        self._uncounted: list[Compare | Operation] = []
+        self._is_counting = False
+        # The sizes of the records that earlier operations write, which later ones will find.
+        self._written: dict[str, int] = {}
+        self._written_keys: SortedKeys[str] | None = None  # None until a range needs them
+
+    def add(self, steps: 'Iterable[Compare | Operation]') -> None:
+        """Count steps that are about to be carried out. Raises `TooLarge` beyond the limit."""
+        self._uncounted += steps
+        # One step is within the limit, and most transactions have only one.
+        self._is_counting |= len(self._uncounted) > 1
+        if self._is_counting:
+            steps, self._uncounted = self._uncounted, []
+            for step in steps:
+                self._count(step)
+
+    def _count(self, step: 'Compare | Operation') -> None:
+        store = self._store
+        keys = Keys(step.key) if isinstance(step, Put) else step
+        for key in keys.find(store):
+            self._spend(len(key) + len(store.records[key]) + ITEM_SIZE)
+        if not keys.end:
+            self._spend(self._written.get(keys.key, 0))
+        elif self._written:
+            self._written_keys = self._written_keys or SortedKeys(self._written)
+            for key in self._written_keys.between(*keys.limits):
+                self._spend(self._written[key])
+        if isinstance(step, Put):
+            self._remember(step)
+        elif isinstance(step, Range) and step.revision:
+            if step.end:  # a single key is found by an index
+                self._spend(
+                    SCAN_SIZE * (store.count_changes_after(step.revision) + len(self._written))
+                )
+            for change in store.changes_after(step.revision, *step.limits):
+                self._spend(len(change.key) + len(change.before or '') + ITEM_SIZE)
+
+    def _remember(self, put: Put) -> None:
+        if self._written_keys is not None and put.key not in self._written:
+            self._written_keys.add(put.key)
+        size = len(put.key) + len(put.value or '') + ITEM_SIZE
+        self._written[put.key] = max(size, self._written.get(put.key, 0))
+
+    def _spend(self, size: int) -> None:
+        self._remaining -= size
+        if self._remaining < 0:
+            raise TooLarge(
+                'the transaction was not applied, because it would visit the same keys too often: '
+                f'more than the whole store and {WORK_ALLOWANCE >> 20} MiB. Let its ranges overlap '
+                'less, or split it'
+            )
 
 
 Request = TypeVar('Request', bound=_Request)
@@ -364,6 +461,11 @@ class _Plan(Struct, frozen=True):
 
     succeeded: bool
     steps: 'list[Operation | _Plan]'
+
+    def operations(self) -> Iterator[Operation]:
+        """Yield the operations in the order in which they will be applied."""
+        for step in self.steps:
+            yield from step.operations() if isinstance(step, _Plan) else (step,)
 
     def apply(self, store: Store) -> dict[str, Any]:
         """Apply the operations, and return their results in order, each with the revision."""

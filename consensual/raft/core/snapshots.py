@@ -47,10 +47,14 @@ def is_due(state: State, applied_index: int, batched: int = 0) -> bool:
         return False
     if not _has_enough_entries(state, applied_index, batched):
         size = log.size(covered + 1, applied_index)
-        return size >= LARGE_LOG and size >= _size(last_snapshot) // 2
+        return size >= _large_log(state) and size >= _size(last_snapshot) // 2
     return (
         last_snapshot is None or log.size(covered + 1, applied_index) >= _size(last_snapshot) // 2
     )
+
+
+def _large_log(state: State) -> int:
+    return state.settings.log_limit or LARGE_LOG
 
 
 def _has_enough_entries(state: State, applied_index: int, batched: int) -> bool:
@@ -142,12 +146,13 @@ def _new_base(state: State, snapshot: Snapshot) -> int:
 
     Entries that are not durable yet are kept, so that the stored log never has a gap.
     """
-    log = state.log
+    log, tail_size = state.log, min(MAX_TAIL, state.settings.log_limit or MAX_TAIL)
     tail = max(
         log.first_index_of_last(state.settings.snapshot_every, snapshot.index) - 1,
-        log.first_index_within(snapshot.index, MAX_TAIL) - 1,
+        log.first_index_within(snapshot.index, tail_size) - 1,
     )
-    bound = log.first_index_within(snapshot.index, max(LARGE_LOG, 2 * len(snapshot.data))) - 1
+    most = max(_large_log(state), 2 * len(snapshot.data))
+    bound = log.first_index_within(snapshot.index, most) - 1
     needed = min(_needed_by_peers(state), default=tail)
     base = min(max(min(tail, needed), bound), snapshot.index, state.durability.durable_index)
     return max(base, log.base_index)

@@ -66,6 +66,7 @@ class Settings(Struct, frozen=True):
     expected_voters: the number of voters that the cluster should have; 0 if that is not known.
     remove_after: time without a reply after which the leader removes a voter; 0 for never.
     has_backup: the peers start their cluster from a backup; see `bootstrap.bootstrap_cluster`.
+    log_limit: on a node with little memory, it replaces `snapshots.LARGE_LOG`; otherwise 0.
     """
 
     heartbeat: float
@@ -91,6 +92,7 @@ class Settings(Struct, frozen=True):
     expected_voters: int = 0
     remove_after: float = 0.0
     has_backup: bool = False
+    log_limit: int = 0
 
 
 class Discovery(Struct):

@@ -3,7 +3,9 @@
 See `requests.membership` for how changes are requested from the leader.
 """
 
+from asyncio import CancelledError
 from collections.abc import Awaitable, Collection, Coroutine
+from dataclasses import replace
 from typing import Any
 
 from yarl import URL
@@ -28,7 +30,7 @@ from consensual.raft.errors import (
     OutcomeUnknown,
     UnknownMember,
 )
-from consensual.raft.handlers import forbid_in_handler
+from consensual.raft.handlers import admit, forbid_in_handler
 from consensual.raft.validation import (
     CHANGE_TIMEOUT,
     VERIFICATION_TIMEOUT,
@@ -193,6 +195,23 @@ class Operations:
         """
         run = await self._running('upgrade')
         return await run.upgrades.upgrade(check_timeout(timeout))
+
+    async def administer(self, action: str, parameters: Any, *, timeout: float = 5.0) -> Any:
+        """Apply a command like `Node.execute`, but without the `check` of its handler.
+
+        So a handler whose `check` always raises is for this process only, and not for clients.
+        """
+        run = await self._running('administer')
+        handlers = self._applier.handlers
+        if action in handlers:
+            handlers = {action: replace(handlers[action], check=None)}
+        text = admit(action, parameters, handlers, run.runtime.state.id)
+        call = run.command_requests.submit(action, text, check_timeout(timeout))
+        try:
+            return await call.future
+        except CancelledError:
+            call.abandon()
+            raise
 
     async def back_up(self, *, timeout: float = CHANGE_TIMEOUT) -> Stored:
         """Return a backup of the cluster's state, while commands go on.

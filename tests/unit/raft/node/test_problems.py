@@ -107,3 +107,13 @@ async def test_memory_limit_is_that_of_the_cgroup(
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(text)
     assert resources.measure_memory_use(tmp_path) == (4000 * page, 0.25)
+
+
+async def test_node_with_little_memory_compacts_its_log_sooner(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    little = resources.MemoryUse(1 << 20, 0.0)
+    monkeypatch.setattr('consensual.raft.node.measure_memory_use', lambda: little)
+    async with Cluster('a') as cluster:
+        await cluster['a'].execute('add', 'x' * 50_000)
+        await cluster.until(lambda: cluster['a'].status.snapshot_index)

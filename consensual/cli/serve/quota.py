@@ -1,0 +1,102 @@
+"""Chooses the quota of the key-value store, and reports a store that is nearly full.
+
+The leader writes its choice to the log; see `machines.kv.quota`.
+"""
+
+import asyncio
+from collections.abc import Iterator
+from contextlib import suppress
+
+from consensual.machines.kv.quota import SET_QUOTA
+from consensual.raft import Gauge, Node, Problem
+from consensual.raft.errors import ConsensualError
+
+RESERVE = 256 << 20
+"""Bytes that a node needs whatever it stores: for Python, the log and the history."""
+
+COPIES = 12
+"""How many times the data must fit into the rest of the memory.
+
+Beside the data, a node holds its last snapshot and the next one, in which binary values are longer,
+a log of half their size, and the response to a read of all keys."""
+
+LEAST_QUOTA = 4 << 20
+"""The automatic quota of a node with hardly more memory than `RESERVE`, in bytes."""
+
+NEARLY_FULL = 0.8
+"""The share of the quota from which it is a problem."""
+
+INTERVAL, RETRY_DELAY = 30.0, 0.2
+"""Seconds between two checks, as memory limits can change; and after a check that has failed."""
+
+
+def quota_for(memory: int) -> int:
+    """Return the automatic quota for nodes with that many bytes of memory."""
+    return max((memory - RESERVE) // COPIES, LEAST_QUOTA)
+
+
+def check_quota(node: Node) -> Iterator[Problem | Gauge]:
+    """Yield the size of the store and its problems; see `Node.add_check`."""
+    quota = node.queries['quota'](None)
+    yield Gauge('quota_used_bytes', quota['size'])
+    if quota['limit'] is None:
+        return
+    yield Gauge('quota_bytes', quota['limit'])
+    advice = 'Delete keys. Or give all nodes more memory, and raise --quota if you have set it.'
+    name = f'its quota of {quota["limit"] / (1 << 20):.1f} MiB'
+    if quota['is_exceeded']:
+        yield Problem('quota_exceeded', f'The store refuses writes beyond {name}.', advice)
+    elif quota['size'] >= NEARLY_FULL * quota['limit']:
+        yield Problem('quota', f'The store uses more than {NEARLY_FULL:.0%} of {name}.', advice)
+
+
+async def keep_quota(node: Node, setting: int | None) -> None:
+    """Set the quota whenever this node is the leader, and the log has another. Never return.
+
+    setting: bytes; None to follow the memory of the smallest voter.
+    """
+    has_changed = asyncio.Event()
+
+    async def watch() -> None:
+        async for _ in node.watch():  # a new leader, a new voter, or a new protocol version
+            has_changed.set()
+
+    async with asyncio.TaskGroup() as tasks:
+        tasks.create_task(watch())
+        while True:
+            has_changed.clear()
+            pause = INTERVAL
+            try:
+                await _update(node, setting)
+            except ConsensualError as error:
+                node.logger.debug('the quota is not set yet: %s', error)
+                pause = RETRY_DELAY
+            with suppress(TimeoutError):
+                async with asyncio.timeout(pause):
+                    await has_changed.wait()
+
+
+async def _update(node: Node, setting: int | None) -> None:
+    """Write the quota to the log if that is due. Raises `ConsensualError`."""
+    if node.status.role != 'leader':
+        return
+    present = await node.query('quota')  # afterwards, the status has the latest protocol version
+    if node.status.in_use.partition(',')[0] in ('consensual 1', 'consensual 2'):
+        return
+    limit = await _automatic_quota(node, present['requested']) if setting is None else setting
+    # With a setting, the floor of an automatic quota must go, too.
+    if limit is not None and limit != present['requested' if setting is None else 'limit']:
+        await node.operations.administer(
+            SET_QUOTA, {'limit': limit, 'is_automatic': setting is None}
+        )
+        node.logger.info('the quota is %d bytes now', node.queries['quota'](None)['limit'])
+
+
+async def _automatic_quota(node: Node, present: int | None) -> int | None:
+    """Return the quota for the smallest voter; None if no voter knows its memory."""
+    reports, voters = await node.operations.report_members(), node.status.voters
+    of_voters = [report for url, report in reports.items() if url in voters]
+    limits = [quota_for(report.memory_limit) for report in of_voters if report.memory_limit]
+    if present is not None and any(report.error for report in of_voters):
+        limits.append(present)  # the silent voter may be the smallest
+    return min(limits, default=None)

@@ -1,0 +1,56 @@
+"""The quota of a key-value store: a limit of its size, beyond which it refuses to grow.
+
+The quota is a part of the replicated state, and only a command changes it. So all nodes refuse the
+same writes, whatever memory each of them has. `consensual serve` sends that command.
+"""
+
+from typing import NamedTuple
+
+from consensual.raft.errors import ConsensualError
+
+SET_QUOTA = '@quota'
+"""The command that sets the quota. Clients cannot send it; see `Operations.administer`."""
+
+HEADROOM, LEAST_HEADROOM = 4, 1 << 20
+"""Data from before the first quota may grow by a quarter, and at least by so many bytes."""
+
+
+class QuotaExceeded(ConsensualError):
+    """A write needs more space than the quota leaves. It changed nothing.
+
+    It is the outcome of a command, so callers get it as the cause of `ProcessorFailed`.
+    """
+
+    __module__ = 'consensual.machines'
+
+
+class Quota(NamedTuple):
+    """A quota. All sizes are in the bytes of `Store.size`.
+
+    requested: the limit in the latest command.
+    floor: the least limit. It protects data from before the first quota, and never grows, or each
+        new leader would allow more.
+    refused_at: the size of the store when it last refused a write; -1 if it has not.
+    """
+
+    requested: int
+    floor: int = 0
+    refused_at: int = -1
+
+    @property
+    def limit(self) -> int:
+        """The size that no write may exceed."""
+        return max(self.requested, self.floor)
+
+    def is_exceeded(self, size: int) -> bool:
+        """Return whether a store of that size is full: no space was freed since a refusal."""
+        return size > self.limit or 0 <= self.refused_at <= size
+
+
+def next_quota(old: Quota | None, size: int, limit: int, *, is_automatic: bool) -> Quota:
+    """Return the quota after a command that requests `limit` for a store of that size.
+
+    is_automatic: the limit follows from the memory of the nodes; no operator has chosen it.
+    """
+    floor = size + max(size // HEADROOM, LEAST_HEADROOM) if is_automatic else 0
+    return Quota(limit, floor if old is None else min(floor, old.floor))

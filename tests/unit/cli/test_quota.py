@@ -1,0 +1,103 @@
+"""How `serve` chooses the quota, and how clients and operators learn that it is reached."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Any
+
+import pytest
+
+from consensual._host.resources import MemoryUse
+from consensual.cli.config import size
+from consensual.cli.serve.quota import INTERVAL, check_quota, keep_quota, quota_for
+from consensual.etcd import EtcdApi
+from consensual.etcd.errors import EXHAUSTED, NO_SPACE, error_of
+from consensual.machines import KeyValueStore, QuotaExceeded
+from consensual.raft import Problem
+from consensual.raft.driver import reports
+from consensual.raft.errors import InvalidParameters, ProcessorFailed
+from tests.support.cluster import Cluster, join
+from tests.unit.http.serving import Open
+
+pytestmark = [pytest.mark.asyncio, pytest.mark.looptime(end=900, idle_timeout=2, noop_cycles=0)]
+
+GIB = 1 << 30
+
+
+@asynccontextmanager
+async def stores(names: str, setting: int | None) -> AsyncIterator[Cluster]:
+    async with Cluster('', heartbeat=0.5) as cluster:
+        nodes = [cluster.make(name, state_machine=KeyValueStore()) for name in names]
+        await join(cluster, names)
+        tasks = [asyncio.create_task(keep_quota(node, setting)) for node in nodes]
+        try:
+            yield cluster
+        finally:
+            for task in tasks:
+                task.cancel()
+            await asyncio.wait(tasks)
+
+
+async def until_limit(cluster: Cluster, limit: int) -> None:
+    def has_it() -> bool:
+        return all(it.queries['quota'](None)['limit'] == limit for it in cluster.nodes.values())
+
+    await cluster.until(has_it, 2 * INTERVAL)
+
+
+async def test_quota_follows_the_smallest_voter_even_while_that_is_silent(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    memory, make = {'a': 8 * GIB, 'b': 4 * GIB, 'c': 2 * GIB}, reports.MemberReports.make
+
+    def make_with_own_memory(self: Any) -> reports.MemberReport:
+        limit = memory[make(self).status['id']]
+        monkeypatch.setattr(reports, 'measure_memory_use', lambda: MemoryUse(limit, 0.0))
+        return make(self)
+
+    monkeypatch.setattr(reports.MemberReports, 'make', make_with_own_memory)
+    async with stores('abc', None) as cluster:
+        await until_limit(cluster, quota_for(2 * GIB))
+        cluster.crash('c')
+        await asyncio.sleep(2 * INTERVAL)
+        await until_limit(cluster, quota_for(2 * GIB))
+        assert await cluster['a'].detach_nodes(['memory://c']) is None
+        await until_limit(cluster, quota_for(4 * GIB))
+
+
+async def test_full_store_is_an_error_a_problem_and_an_alarm() -> None:
+    async with stores('ab', 1000) as cluster:
+        await until_limit(cluster, 1000)
+        node, api = cluster['b'], EtcdApi(cluster['b'], Open())
+
+        async def signs() -> tuple[list[str], list[str]]:
+            alarms = (await api.calls['/maintenance/alarm']({})).get('alarms', [])
+            kinds = [it.kind for it in check_quota(node) if isinstance(it, Problem)]
+            return kinds, [alarm['alarm'] for alarm in alarms]
+
+        await node.execute('put', {'key': 'a', 'value': 'x' * 700})
+        assert await signs() == (['quota'], [])
+        with pytest.raises(ProcessorFailed, match='delete keys') as raised:
+            await node.execute('put', {'key': 'b', 'value': 1})
+        assert isinstance(raised.value.__cause__, QuotaExceeded)
+        assert (error_of(raised.value).code, str(error_of(raised.value))) == (EXHAUSTED, NO_SPACE)
+        assert await signs() == (['quota_exceeded'], ['NOSPACE'])
+        await node.execute('delete', {'key': 'a'})
+        assert await signs() == ([], [])
+        await api.close()
+
+
+async def test_no_caller_can_set_the_quota() -> None:
+    async with stores('a', 1000) as cluster:
+        node, text = cluster['a'], '{"limit": 1, "is_automatic": false}'
+        with pytest.raises(InvalidParameters):
+            await node.execute('@quota', {'limit': 1, 'is_automatic': False})
+        with pytest.raises(InvalidParameters):
+            node.client_sessions.execute('@quota', text, session=1, sequence=0, lowest=0, timeout=1)
+
+
+async def test_size_has_decimal_and_binary_units() -> None:
+    assert [*map(size, [7, '7', '1.5KB', '2 MiB', '1GB'])] == [7, 7, 1500, 2 << 20, 10**9]
+    for text in '0', '-1', '1G', 'much', '', '9' * 400:
+        with pytest.raises(ValueError, match='invalid size'):
+            size(text)
