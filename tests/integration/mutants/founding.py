@@ -165,4 +165,28 @@ FOUNDED = (
             'test_detached_node_does_not_join_again_until_it_is_attached',
         ),
     ),
+    Mutant(
+        'bootstraps_from_a_partial_answer',
+        Edit('core/bootstrap.py', '    if len(listed) < expected:', '    if False:'),
+        'a cluster forms only from the expected number of peers (docs/design.md §4)',
+        0,
+        killed_by=(
+            'tests/unit/simulation/test_discovery.py',
+            'test_there_is_one_cluster_and_it_loses_no_write',
+        ),
+    ),
+    Mutant(
+        'removes_an_expected_voter',
+        Edit(
+            'core/membership.py',
+            'len(configuration.voters) <= settings.expected_voters:',
+            'len(configuration.voters) < settings.expected_voters:',
+        ),
+        'a silent voter is removed only if the expected number remains (docs/design.md §4)',
+        0,
+        killed_by=(
+            'tests/unit/raft/node/test_changing_hosts.py',
+            'test_silent_voter_is_removed_only_if_the_expected_number_remains',
+        ),
+    ),
 )

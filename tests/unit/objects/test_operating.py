@@ -10,10 +10,12 @@ from aiohttp import ClientSession
 
 from consensual import Cluster, command
 from consensual.http import Client
+from consensual.raft import Problem
 from consensual.raft.errors import InvalidParameters, StorageFailed, StorageMismatch
 from consensual.storage.backup import write_backup
 from consensual.testing.free_ports import free_url
 from tests.unit.cli.served_cluster import consensual
+from tests.unit.objects.clusters import three_nodes
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.more]
 
@@ -129,3 +131,10 @@ async def test_readdressed_file_is_used_under_its_former_name(tmp_path: Path) ->
     await new.node.operations.solo()
     async with new:
         assert await new.state.add() == 2
+
+
+async def test_cluster_lists_the_problems_of_other_members_too() -> None:
+    async with three_nodes() as (first, second, _):
+        problem = Problem('own', 'It rains.', 'Wait.')
+        second.node.add_check(lambda: [problem])
+        assert await first.problems() == await second.problems() == [problem]
