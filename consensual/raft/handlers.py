@@ -209,7 +209,12 @@ def list_methods(
     processors: Mapping[str, Processor], queries: Collection[str]
 ) -> list[MethodOverview]:
     """Return the commands and queries of a state machine that has no signatures."""
-    names = [name for name, each in processors.items() if not handler_of(each).at_lease_end]
+    # Built-in machines name the commands that only nodes send with an '@'.
+    names = [
+        name
+        for name, each in processors.items()
+        if name[:1] != '@' and not handler_of(each).at_lease_end
+    ]
     commands = [MethodOverview(name, 'command') for name in sorted(names)]
     return commands + [MethodOverview(name, 'query') for name in sorted(queries)]
 

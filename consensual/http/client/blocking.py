@@ -98,9 +98,12 @@ class BlockingClient(BlockingLocks):
     @overload
     def watch(self, query: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Iterator[Any]: ...
 
-    def watch(self, *args: Any, **kwargs: Any) -> Iterator[Any]:
+    def watch(
+        self, prefix: Any = '', *args: Any, since: Any = None, **kwargs: Any
+    ) -> Iterator[Any]:
         """Watch a query of `object`, or the keys with a prefix. See `Client.watch`."""
-        yield from iterate(self._client.watch(*args, **kwargs), self._thread)
+        results = self._client.watch(prefix, *args, since=since, **kwargs)
+        yield from iterate(results, self._thread)
 
     def status(self, *, timeout: float | None = None) -> NodeStatus:
         """Return the status of the connected node. See `Client.status`."""

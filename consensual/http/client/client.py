@@ -364,25 +364,23 @@ class Client(Locks):
         self, query: Callable[P, Coroutine[Any, Any, S]], /, *args: P.args, **kwargs: P.kwargs
     ) -> AsyncIterator[S]: ...
 
-    def watch(self, *args: Any, **kwargs: Any) -> AsyncIterator[Any]:  # type: ignore[misc]
+    def watch(  # type: ignore[misc]
+        self, prefix: Any = '', *args: Any, since: Any = None, **kwargs: Any
+    ) -> AsyncIterator[Any]:
         """Watch a query of the replicated object, or keys of a `KeyValueStore`.
 
         `watch(client.object(Flags).get, 'colour')` yields the present result of a query, and then
-        each one that differs; see `Cluster.watch`.
+        each one that differs; see `Cluster.watch`. Pass an argument named `prefix` by position.
 
         `watch(prefix='', *, since=None)` yields the changes of the keys that begin with `prefix`:
         from now on, or after the change or revision `since`; see `machines.watch`. It goes on when
         the leader changes, and waits while no node can be reached. It raises `HistoryCompacted` if
         some of the changes are not available any more, and `ClientClosed`.
         """
-        if args and callable(args[0]):
-            return watch_method(self.watch_query, args[0], args[1:], kwargs)
-        return self._watch_keys(*args, **kwargs)
-
-    def _watch_keys(
-        self, prefix: str = '', *, since: KeyChange | int | None = None
-    ) -> AsyncGenerator[KeyChange, None]:
-        return watch(self.query, prefix, since=since)
+        if not callable(prefix):
+            return watch(self.query, prefix, *args, since=since, **kwargs)
+        keywords = kwargs if since is None else {**kwargs, 'since': since}
+        return watch_method(self.watch_query, prefix, args, keywords)
 
     def watch_query(
         self, name: str, parameters: Any = None, *, timeout: float | None = None

@@ -55,3 +55,4 @@ async def test_describe_lists_the_names_of_a_state_machine(capsys: Output) -> No
         assert await consensual('describe', '--json', '--node', node.url) == 0
     listed = {(each['kind'], each['name']) for each in json.loads(capsys.readouterr().out)}
     assert {('command', 'put'), ('query', 'get')} <= listed
+    assert ('command', '@quota') not in listed

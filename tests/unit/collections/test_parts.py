@@ -283,7 +283,7 @@ async def use_all(state: Shared) -> list:
 
 
 @in_virtual_time
-async def test_containers_do_what_those_of_python_do() -> None:
+async def test_containers_do_what_those_of_python_do(caplog: pytest.LogCaptureFixture) -> None:
     ann, bob = Mail('ann'), Mail('bob')
     async with three_nodes(Shared) as (a, b, _):
         assert await use_all(a.state) == [
@@ -294,6 +294,7 @@ async def test_containers_do_what_those_of_python_do() -> None:
         ]
         await b.node.take_snapshot()
         assert not (await b.verify()).differing
+    assert caplog.text == ''
 
 
 def test_all_parts_are_deterministic() -> None:

@@ -8,6 +8,7 @@ Other nodes request them, too, so that errors can name the member that lacks a c
 from asyncio import Task
 
 from consensual._host.scheduling import Timer
+from consensual.raft.built_in import AT_LEASE_END
 from consensual.raft.core.events import MemberProgram, ProgramsReported
 from consensual.raft.core.state import ConfigurationEntry
 from consensual.raft.core.upgrades import choose_version, describe
@@ -62,7 +63,9 @@ class Upgrades(Component):
     def _warn_of_missing_commands(self, active: Program | None) -> None:
         if active is None:
             return
-        missing = commands_of(active.shape).difference(self._runtime.applier.handlers)
+        missing = frozenset(
+            name.removeprefix(AT_LEASE_END) for name in commands_of(active.shape)
+        ).difference(self._runtime.applier.handlers)
         if missing - self._missing:
             self._runtime.logger.warning(
                 '%s lacks commands that its cluster has: %s. It stops if the log has one of them. '
