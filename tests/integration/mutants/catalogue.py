@@ -24,7 +24,7 @@ from tests.integration.mutants.retention import RETAINED
 from tests.integration.mutants.services import SERVICES
 from tests.integration.mutants.slow_links import SLOW_LINKS
 from tests.integration.mutants.snapshots import COMPACTED
-from tests.integration.mutants.waiting import WAITING
+from tests.integration.mutants.waiting import SCHEDULED, WAITING
 
 MUTANTS = (*ELECTIONS, *DURABLE, *LOGS, *MEMBERS, *SERVICES, *COMPACTED, *NOTICED, *WAITING)
 TESTED = (
@@ -43,4 +43,5 @@ TESTED = (
     *IN_USE,
     *RETAINED,
     *BATCHES,
+    *SCHEDULED,
 )

@@ -1,4 +1,8 @@
-"""Mutants of queues, semaphores, timers, watches and conditions, which the workshop kills."""
+"""Mutants of queues, semaphores, timers, watches and conditions.
+
+WAITING: the scenario `tests.unit.simulation.workshop` kills them.
+SCHEDULED: that scenario's faults are too short to show them often, so a test kills them.
+"""
 
 from tests.integration.mutants.mutant import Edit, Mutant
 
@@ -117,5 +121,36 @@ WAITING = (
         'a condition is checked again at its place in the log',
         100,
         breaks='condition_holds_when_applied',
+    ),
+)
+
+SCHEDULED = (
+    Mutant(
+        'holder_outlasts_its_lease',
+        Edit(
+            'lease_holder.py',
+            'return self.renewed_at + self.ttl\n',
+            'return self.renewed_at + 2 * self.ttl\n',
+        ),
+        "the holder's deadline passes before the cluster's",
+        0,
+        killed_by=(
+            'tests/unit/raft/schedule/test_leases.py',
+            'test_holder_that_is_cut_off_is_cancelled_before_the_cluster_ends_its_lease',
+        ),
+    ),
+    Mutant(
+        'timers_are_not_restored',
+        Edit(
+            'schedule/state.py',
+            'case StoredTimer(time, serial, key, action, parameters):',
+            'case StoredTimer(time, serial, key, action, parameters) if False:',
+        ),
+        'a snapshot restores all timers',
+        0,
+        killed_by=(
+            'tests/unit/raft/schedule/test_timers.py',
+            'test_snapshot_keeps_timers_with_their_keys_and_their_order',
+        ),
     ),
 )
