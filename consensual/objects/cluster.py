@@ -348,7 +348,7 @@ class Cluster(Locks, Generic[S]):
         `async for colour in cluster.watch(cluster.state.flags.get, 'colour'):`
 
         States may be skipped, but the newest one never is. The query runs again whenever this node
-        has applied commands, so it should be quick. Watching writes nothing, and polls nothing.
+        has applied commands, so it should be quick. Watching writes nothing to the log.
 
         query: a method of `state` or of a part, with `@query`. Its arguments follow.
 

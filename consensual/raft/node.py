@@ -590,7 +590,7 @@ class Node:
         """Yield the present result of a query, and then each one that differs from the last.
 
         States may be skipped, but the newest one never is. The query runs again whenever this node
-        has applied entries, so it should be quick. Watching writes nothing, and polls nothing.
+        has applied entries, so it should be quick. Watching writes nothing to the log.
 
         name: the name of a query that is not async. Its parameters and results are copied as JSON.
         timeout: seconds for which this node may be without a leader. Then the iteration raises
