@@ -21,7 +21,6 @@ from benchmarks.durable import describe_runs, file_system
 from benchmarks.network import Figures, Target, format_values
 from benchmarks.waiting_systems import Clusters, ZooKeeper, run_jobs, run_together
 from consensual.raft.built_in import RENEW_LEASES
-from consensual.raft.driver.background.divergence import OUTCOMES
 
 PARTS = ('idle', 'latency', 'cost', 'locks', 'jobs')
 
@@ -45,7 +44,7 @@ ON_LEADER, ON_FOLLOWER = 'a change on the leader, p50 ms', 'a change on a follow
 COMMANDS, ENTRIES = 'commands per job', 'entries per job'
 BY_CLUSTER, BY_CLIENT = 'turns of a lock by Cluster, /s', 'turns of a lock by Client, /s'
 IDLE = f'{IDLE_WORKERS} waiting workers'
-OTHERS = 'commands other than renewals and checksums'
+OTHERS = 'other commands'
 
 
 def jobs_row(workers: int) -> str:
@@ -133,24 +132,21 @@ class Measure:
         self.figures: Figures = defaultdict(list)
 
     def idle(self, seconds: float) -> None:
-        """Count what is written while workers wait, and there is no job.
-
-        The leader adds checksums of the results of all commands, and so also of renewals.
-        """
+        """Count what is written while workers wait, and there is no job."""
         leader = self.clusters.leader()
         with self.clusters.waiting_workers(IDLE_WORKERS, jobs=0):
+            # For a few seconds, the nodes compare the results of the commands that opened leases.
+            time.sleep(seconds)
             leader.call('written')
             begin = time.monotonic()
             time.sleep(seconds)
             written = leader.call('written')
             elapsed = time.monotonic() - begin
         renewals = written['commands'].pop(RENEW_LEASES, 0)
-        checksums = written['commands'].pop(OUTCOMES, 0)
         if written['commands']:
             print(f'the idle cluster also wrote: {written["commands"]}')
         self.figures[IDLE, 'entries, /s'].append(written['entries'] / elapsed)
         self.figures[IDLE, 'renewals, /s'].append(renewals / elapsed)
-        self.figures[IDLE, 'checksums, /s'].append(checksums / elapsed)
         self.figures[IDLE, OTHERS].append(sum(written['commands'].values()))
 
     def latency(self) -> None:

@@ -53,11 +53,11 @@ async def hold(
                 taken = await claim(lease, find_remaining())
                 has_begun = True
                 yield lease, taken
-        except (LeaseLost, OutcomeUnknown) as error:
+        except (LeaseLost, OutcomeUnknown, TimeoutError) as error:
             if has_begun:
                 raise
-            if find_remaining() == 0:
-                raise TimeoutError(f'nothing was taken within {timeout:g} s: {error}') from error
+            if isinstance(error, TimeoutError) or find_remaining() == 0:
+                raise TimeoutError(f'nothing was taken within {timeout:g} s') from error
 
 
 async def insist(call: Callable[[], Awaitable[T]]) -> T:

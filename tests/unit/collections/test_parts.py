@@ -71,7 +71,7 @@ async def test_jobs_are_delivered_by_priority_and_then_in_order() -> None:
             await a.state.put(Mail(name), priority=priority)
         assert [(await take_one(b.state)).to for _ in range(4)] == [*'cadb']
         assert await a.state.sizes() == QueueSizes(0, 0, 0, 0)
-        with pytest.raises(TimeoutError):
+        with pytest.raises(TimeoutError, match='nothing was taken within 60 s'):
             await take_one(b.state, timeout=60)
 
 

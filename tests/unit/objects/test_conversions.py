@@ -116,7 +116,7 @@ register_type(Stack, convert_stack)
         (Fraction, Fraction(1, 3)),
         (Stack[Fraction], Stack([Fraction(1, 3)])),
     ],
-    ids=str,
+    ids=lambda it: str(it) if hasattr(it, '__origin__') else None,
 )
 def test_value_stays_as_it_is(type_: Any, value: Any) -> None:
     check_all_ways(type_, value)
@@ -208,7 +208,7 @@ def test_item_of_a_large_state_that_does_not_fit_is_named() -> None:
         (Stamped, '{"marks":{"items":[1,2,3]}}', 'value: too many'),
         (Annotated[list[Path], Meta(max_length=1)], '["a","b"]', 'length <= 1'),
     ],
-    ids=str,
+    ids=lambda it: str(it) if hasattr(it, '__origin__') else None,
 )
 def test_text_that_a_node_could_not_read_does_not_enter_the_log(
     type_: Any, value: str, message: str

@@ -91,7 +91,7 @@ def test_number_in_the_state_keeps_its_type(type_: Any, make: Any, count: int) -
         (int, 1.0, 3),
         (float, Money(1.5), 3),
     ],
-    ids=str,
+    ids=lambda it: str(it) if hasattr(it, '__origin__') else None,
 )
 def test_number_that_would_be_read_as_another_one_is_refused(
     type_: Any, value: Any, protocol: int, count: int

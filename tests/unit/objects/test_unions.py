@@ -139,7 +139,7 @@ def renamed(cls: Any, name: str) -> Any:
         (dict[tuple[int, int], Transfer], dict[tuple[int, int], Payment]),
         (Transfer, Payment),
     ],
-    ids=str,
+    ids=lambda it: str(it) if hasattr(it, '__origin__') else None,
 )
 def test_upgrade_that_reads_all_old_values_as_before_is_accepted(old: Any, new: Any) -> None:
     assert find_missing(Replica(new).machine.shape, Replica(old).active) == ''
@@ -159,7 +159,7 @@ def test_upgrade_that_reads_all_old_values_as_before_is_accepted(old: Any, new: 
         (dict[str, int], Counter[str]),
         (list[tuple[float, int]], dict[float, int]),
     ],
-    ids=str,
+    ids=lambda it: str(it) if hasattr(it, '__origin__') else None,
 )
 def test_upgrade_that_would_read_an_old_value_as_another_is_refused(old: Any, new: Any) -> None:
     assert find_missing(Replica(new).machine.shape, Replica(old).active)
