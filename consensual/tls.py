@@ -101,6 +101,14 @@ class Reloading:
             return
         # While a CA is replaced, the file has several. Only that of this node's chain counts.
         issuers = [each for each in authorities if each.subject == own[-1].issuer]
+        if own[0].start > time.time() or (
+            authorities and not issuers and own[-1] not in authorities
+        ):
+            text = (
+                f'The certificate of {name} is not valid yet, or is not from a CA that it trusts.'
+            )
+            advice = 'Replace it, or add its CA. Other nodes cannot open new connections to it.'
+            yield raft.Problem('certificate', text, advice)
         chain = own + sorted(issuers, key=lambda each: each.end)[-1:]
         first = min(chain, key=lambda each: each.end)
         yield raft.Gauge('certificate_expiry_seconds', first.end)

@@ -43,6 +43,9 @@ OPERATOR_TOKEN_VARIABLE = 'CONSENSUAL_OPERATOR_TOKEN'  # noqa: S105 - the name o
 UNITS = {'': 1, 's': 1, 'm': 60, 'h': 3600, 'd': 86_400}
 """Seconds in each unit of a duration, such as the 'm' of '15m'."""
 
+WRAPPED_LENGTHS = 64, 76
+"""The lengths at which `openssl` and `base64` wrap their lines."""
+
 DATABASE_NAME = 'node.db'
 """Name of the database file in the data directory."""
 
@@ -478,13 +481,23 @@ def read_tokens(path: Path | None, variable: str) -> Tokens:
     if character is not None:
         line = text.count('\n', 0, text.index(character)) + 1
         raise ConfigError(f'{source}, line {line}: the token contains {advice_on(character)}')
-    tokens = tuple(line.strip() for line in text.strip().split('\n'))
+    tokens = tuple(line.strip() for line in text.split('\n') if line.strip()) or ('',)
     if len(tokens) > 2 or not all(re.fullmatch(rf'[!-~]{{1,{TOKEN_LIMIT}}}', it) for it in tokens):
         raise ConfigError(
             f'{source}: a token must be 1 to {TOKEN_LIMIT} printable ASCII characters, without '
             'spaces. While you replace it, a second one can be in the next line'
         )
-    return tokens if len(tokens) > 1 else tokens[0]
+    if len(tokens) == 1:
+        return tokens[0]
+    # Either mistake would let anybody in who guesses a few characters.
+    if len(tokens[0]) in WRAPPED_LENGTHS and len(tokens[1]) in (4, 8, 12):
+        raise ConfigError(
+            f'{source}: this looks like one token in base64 that is wrapped, but each line would '
+            'be a token of its own. Join the lines'
+        )
+    if any(token.startswith('#') for token in tokens):
+        raise ConfigError(f'{source}: a line that begins with # would be a token, too. Remove it')
+    return tokens
 
 
 SETTINGS = {item.name.replace('_', '-'): item for item in fields(Config)}

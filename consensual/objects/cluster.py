@@ -165,7 +165,9 @@ class Cluster(Locks, Generic[S]):
                 url,
                 sender=sender,
                 state_machine=self._machine,
-                storage=None if data is None else _storage(_directory(data), url, addresses),
+                storage=None
+                if data is None
+                else _storage(_directory(data), url, addresses, restore),
                 peers=addresses if peers_dns is None else _peers_in_dns(peers_dns, url),
                 heartbeat=heartbeat,
                 changes=changes,
@@ -472,14 +474,14 @@ async def _load_backup(path: Path) -> 'raft.Stored':
     return await get_running_loop().run_in_executor(own_threads, read_backup, path)
 
 
-def _storage(directory: Path, url: URL, peers: Collection[URL]) -> Any:
+def _storage(directory: Path, url: URL, peers: Collection[URL], backup: str | Path | None) -> Any:
     """Return the storage of a node. Its file is named after the node's address.
 
     Raises `StorageMismatch` if that file is missing, but there are files of nodes that are not
-    peers, and none of them was assigned to this node.
+    peers, and none of them was readdressed to this node, or is the `backup` to restore.
     """
     from consensual.storage import SQLiteStorage  # noqa: PLC0415 - not needed without files
-    from consensual.storage.directory import file_name, find_assigned  # noqa: PLC0415
+    from consensual.storage.directory import adopt_readdressed, file_name  # noqa: PLC0415
 
     try:
         directory.mkdir(parents=True, exist_ok=True)
@@ -489,9 +491,10 @@ def _storage(directory: Path, url: URL, peers: Collection[URL]) -> Any:
         ) from error
     file = directory / file_name(url)
     strangers = {each.name for each in directory.glob('*.db')} - {file_name(peer) for peer in peers}
-    if strangers and not file.exists():
-        if assigned := find_assigned((directory / name for name in strangers), url):
-            return SQLiteStorage(assigned)
+    if backup is not None and Path(backup).resolve().parent == directory.resolve():
+        strangers.discard(Path(backup).name)
+    others = [directory / name for name in strangers]
+    if others and not file.exists() and not adopt_readdressed(others, url, file):
         raise StorageMismatch(
             f'{directory} has data of other nodes ({", ".join(sorted(strangers))}), but not of '
             f'{url}. If the address of this node has changed, use the former one. If the node is '

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable
 from contextlib import closing, suppress
+from os.path import lexists
 from pathlib import Path
 
 from yarl import URL
@@ -15,23 +16,37 @@ def file_name(url: URL) -> str:
     return url.authority.replace(':', '-').replace('[', '').replace(']', '') + '.db'
 
 
-def find_assigned(files: Iterable[Path], url: URL) -> Path | None:
-    """Return the file that belongs to a node although it has another name; None if none does.
+def adopt_readdressed(files: Iterable[Path], url: URL, path: Path) -> bool:
+    """Move the file that `consensual storage readdress` has given to a node to its `path`.
 
-    Such a file was assigned to the node by `consensual storage readdress`, or made by `serve`.
-    A backup does not count: it must stay as it is.
+    Returns whether one of the files was such a one. It is detached, so it has no vote. The file of
+    a member does not count: under another name it is an old copy, which lacks acknowledged writes.
+    Nor does a backup, which must stay as it is.
     """
-    from consensual.storage.sqlite.reader import Reader, open_read_only  # noqa: PLC0415 - needs SQLite
+    from consensual.storage.sqlite.files import wal_of  # noqa: PLC0415 - needs SQLite
+    from consensual.storage.sqlite.reader import sync_directory  # noqa: PLC0415
 
     for file in sorted(files):
         # A file that is in use or damaged, or is that of another application, is skipped.
-        with suppress(StorageError, OSError), closing(open_read_only(file)) as connection:
-            reader = Reader(connection, file)
-            hard_state, first_index = reader.node() or (None, 1)
-            if (
-                hard_state is not None
-                and hard_state.node_id == id_of(url)
-                and (hard_state.is_attached or next(reader.entries(first_index), None) is not None)
-            ):
-                return file
-    return None
+        with suppress(StorageError, OSError):
+            # A write-ahead log would be lost by the move, or be applied to the wrong file.
+            has_wal = any(lexists(wal_of(each)) for each in (file, path))
+            if not has_wal and not lexists(path) and _is_readdressed(file, url):
+                file.rename(path)
+                sync_directory(path.parent)
+                return True
+    return lexists(path)
+
+
+def _is_readdressed(file: Path, url: URL) -> bool:
+    from consensual.storage.sqlite.reader import Reader, open_read_only  # noqa: PLC0415 - as above
+
+    with closing(open_read_only(file)) as connection:
+        reader = Reader(connection, file)
+        hard_state, first_index = reader.node() or (None, 1)
+        return (
+            hard_state is not None
+            and hard_state.node_id == id_of(url)
+            and not (hard_state.is_attached or hard_state.awaits_readmission)
+            and next(reader.entries(first_index), None) is not None
+        )

@@ -52,7 +52,7 @@ from consensual.raft import Node, Sender
 from consensual.raft.errors import ConsensualError, StorageError
 from consensual.raft.problem_log import log_problems
 from consensual.raft.regular_verification import verify_regularly
-from consensual.storage.directory import file_name, find_assigned
+from consensual.storage.directory import adopt_readdressed, file_name
 
 
 def load_state_machine(name: str) -> Any:
@@ -190,14 +190,16 @@ def find_database(config: Config) -> Path:
     """Return the path of the node's database file.
 
     An application that ran a `Cluster` with this URL and directory has named its file after the
-    URL, or after its former one. If only such a file exists, `serve` continues with it.
+    URL. If only that file exists, `serve` continues with it. A readdressed file is renamed.
     """
     file, embedded_file = config.data_dir / DATABASE_NAME, config.data_dir / file_name(config.url)
     # A link counts even without its target, whose disk may not be mounted.
     if existing := [each for each in (file, embedded_file) if lexists(each)]:
         return existing[0]
     others = [*config.data_dir.glob('*.db')] if os.access(config.data_dir, os.R_OK) else []
-    return (find_assigned(others, config.url) if others else None) or file
+    if others:
+        adopt_readdressed(others, config.url, file)
+    return file
 
 
 def run(options: argparse.Namespace) -> int:
@@ -285,7 +287,7 @@ async def serve(config: Config, secrets: Secrets, machine: Any) -> int:
         insecure=config.insecure,
     )
     if has_quota := SET_QUOTA in node.processors and 'quota' in node.queries:
-        node.add_check(lambda: check_quota(node))
+        node.add_check(lambda: check_quota(node, config.quota))
     elif config.quota is not None:
         raise ConfigError(
             f'quota needs the key-value store, but state-machine is {config.state_machine}: remove '

@@ -35,15 +35,23 @@ def quota_for(memory: int) -> int:
     return max((memory - RESERVE) // COPIES, LEAST_QUOTA)
 
 
-def check_quota(node: Node) -> Iterator[Problem | Gauge]:
-    """Yield the size of the store and its problems; see `Node.add_check`."""
+def check_quota(node: Node, setting: int | None = None) -> Iterator[Problem | Gauge]:
+    """Yield the size of the store and its problems; see `Node.add_check`.
+
+    setting: the quota in the configuration of this node, if it has one.
+    """
     quota = node.queries['quota'](None)
     yield Gauge('quota_used_bytes', quota['size'])
     if quota['limit'] is None:
         return
     yield Gauge('quota_bytes', quota['limit'])
     advice = 'Delete keys. Or give all nodes more memory, and raise --quota if you have set it.'
-    name = f'its quota of {quota["limit"] / (1 << 20):.1f} MiB'
+    name = f'its quota of {quota["limit"]:,} bytes'
+    if setting not in (None, quota['limit']):
+        text = f'{node.status.id} is configured for {setting:,} bytes, but the store has {name}.'
+        yield Problem(
+            'quota', text, "The leader's setting counts: give all nodes the same --quota."
+        )
     if quota['is_exceeded']:
         yield Problem('quota_exceeded', f'The store refuses writes beyond {name}.', advice)
     elif quota['size'] >= NEARLY_FULL * quota['limit']:

@@ -43,8 +43,11 @@ class Quota(NamedTuple):
         return max(self.requested, self.floor)
 
     def is_exceeded(self, size: int) -> bool:
-        """Return whether a store of that size is full: no space was freed since a refusal."""
-        return size > self.limit or 0 <= self.refused_at <= size
+        """Return whether a store of that size is full: no space was freed since a refusal.
+
+        A write that is too large for a store that is half empty does not make it full.
+        """
+        return size > self.limit or self.limit // 2 <= self.refused_at <= size
 
 
 def next_quota(old: Quota | None, size: int, limit: int, *, is_automatic: bool) -> Quota:

@@ -130,6 +130,13 @@ def _check_peers(status: NodeStatus, settings: Settings) -> Iterator[Problem]:
     if not settings.peers:
         return
     listed = {address.id for address in settings.peers}
+    if listed == {status.id} and len(status.voters) > 1 and not settings.finds_peers:
+        yield Problem(
+            'peers',
+            f'{status.id} has no peer but itself. Without its data, it starts a second cluster.',
+            'Add the other members to its peers.',
+        )
+        return
     for url in sorted(status.voters, key=id_of):
         if id_of(url) not in listed:
             yield Problem(

@@ -8,10 +8,11 @@ file first.
 import os
 import sqlite3
 from contextlib import closing, suppress
+from glob import escape
 from pathlib import Path
 from secrets import token_hex
 
-from consensual.raft.errors import StorageFailed
+from consensual.raft.errors import StorageFailed, StorageMismatch
 from consensual.storage.sqlite.files import create_private, wal_of
 from consensual.storage.sqlite.reader import checkpoint, sync_directory
 
@@ -22,17 +23,15 @@ class OpenFiles:
     def __init__(self, path: Path) -> None:
         self._path, self._wal = path, wal_of(path)
         self._inodes = {file: _inode_of(file) for file in (self._path, self._wal)}
+        self._needed = {**self._inodes}  # the files that have the data
 
     def _is_lost(self, file: Path) -> bool:
-        try:
-            return _inode_of(file) != self._inodes[file]
-        except OSError:  # such as a directory without access: the file may well be there
-            return False
+        return _has_changed(file, self._inodes[file])
 
     @property
     def are_lost(self) -> bool:
         """Whether a path leads to no file any more, or to another one."""
-        return self._is_lost(self._path) or self._is_lost(self._wal)
+        return any(_has_changed(file, inode) for file, inode in self._needed.items())
 
     def rescue(self, connection: sqlite3.Connection) -> StorageFailed:
         """Save the data of lost files. Return the error that says where it is now."""
@@ -42,7 +41,9 @@ class OpenFiles:
             # Once more, so that the main file is complete without a log; see `checkpoint`.
             connection.execute('PRAGMA wal_checkpoint(PASSIVE)').fetchone()
             saved = self._copy(connection) if self._is_lost(self._path) else self._path
+            self._needed = {saved: _inode_of(saved)}  # what has removed the files may do so again
         except (OSError, sqlite3.Error) as error:
+            self._needed = {}
             return StorageFailed(
                 f'{text}, and their data could not be saved ({error}). If a majority of the '
                 'members still has its files, start the node again. If not, see "Disaster '
@@ -71,6 +72,24 @@ class OpenFiles:
                 copy = self._path
         sync_directory(self._path.parent)
         return copy
+
+
+def reject_saved_copy(path: Path) -> None:
+    """Raise `StorageMismatch` if a rescue has left the data of a node beside its path."""
+    with suppress(OSError):  # opening the database reports a directory that cannot be used
+        if saved := sorted(path.parent.glob(f'{escape(path.name)}.*.saved')):
+            raise StorageMismatch(
+                f'{path} was replaced while it was in use, and its data was saved in {saved[0]}. '
+                'To go on with that data, move the other files aside, and give it their name. To '
+                'go on without it, move it to another directory'
+            )
+
+
+def _has_changed(file: Path, inode: tuple[int, int] | None) -> bool:
+    try:
+        return _inode_of(file) != inode
+    except OSError:  # such as a directory without access: the file may well be there
+        return False
 
 
 def _inode_of(file: Path) -> tuple[int, int] | None:

@@ -31,7 +31,7 @@ from consensual.storage.sqlite.reader import (
     open_exclusive,
     preallocate_wal,
 )
-from consensual.storage.sqlite.rescue import OpenFiles
+from consensual.storage.sqlite.rescue import OpenFiles, reject_saved_copy
 from consensual.storage.sqlite.schema import FORMAT, Row
 from consensual.storage.sqlite.wal import clear_torn_end
 
@@ -113,6 +113,7 @@ class Database:
         self.check_process()
         # Follow a link only once: if it is changed later, it leads to the files of another storage.
         self._path = target_of(self._path)
+        reject_saved_copy(self._path)
         # `close` would have removed the log. `Path.exists` would raise for a directory without
         # access.
         was_killed = os.path.exists(wal_of(self._path))  # noqa: PTH110
@@ -205,7 +206,7 @@ class Database:
         files, connection = self._files, self._connection
         if files is None or connection is None or not files.are_lost:
             return None
-        self._files, self.failure = None, files.rescue(connection)
+        self.failure = files.rescue(connection)
         # No write may follow, which would report it.
         logging.getLogger('consensual').error('%s', self.failure)
         return self.failure

@@ -84,6 +84,11 @@ async def test_full_store_is_an_error_a_problem_and_an_alarm() -> None:
         assert await signs() == (['quota_exceeded'], ['NOSPACE'])
         await node.execute('delete', {'key': 'a'})
         assert await signs() == ([], [])
+        with pytest.raises(ProcessorFailed):  # one large write does not make an empty store full
+            await node.execute('put', {'key': 'b', 'value': 'x' * 2000})
+        assert await signs() == ([], [])
+        (differing,) = (it for it in check_quota(node, 5000) if isinstance(it, Problem))
+        assert 'configured for 5,000 bytes' in differing.text
         await api.close()
 
 

@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 
+from consensual.cli.config import ConfigError, read_tokens
 from tests.unit.cli.served_cluster import Output, run
 
 SERVE = 'serve --url http://127.0.0.1:1 --data-dir data'
@@ -50,3 +51,14 @@ def test_abbreviation_of_an_option_for_a_token_file_still_works(
     Path('client').write_text('a token with spaces')
     assert run(*SERVE.split(), '--token', 'client') == 2
     assert 'client: a token must be 1 to 4096 printable ASCII characters' in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ('text', 'reason'), [(f'{"a" * 64}\nnw==\n', 'is wrapped'), ('#old\nnew\n', 'begins with #')]
+)
+def test_second_line_that_is_not_meant_as_a_token_is_refused(text, reason, tmp_path) -> None:
+    (file := tmp_path / 'token').write_text(text)
+    with pytest.raises(ConfigError, match=reason):
+        read_tokens(file, 'UNUSED')
+    file.write_text('old\n\nnew\n')
+    assert read_tokens(file, 'UNUSED') == ('old', 'new')

@@ -80,6 +80,19 @@ async def test_certificate_is_a_problem_only_after_its_renewal_was_due(
         assert [text in problem.text for problem in node.problems()] == [True] * bool(text)
 
 
+@pytest.mark.parametrize('is_early', [False, True])
+async def test_certificate_that_other_nodes_would_reject_is_a_problem(
+    is_early: bool, tmp_path: Path
+) -> None:
+    authority = trustme.CA()
+    start = datetime.now(UTC) + timedelta(days=1 if is_early else -1)
+    tls = issue(tmp_path, authority, not_before=start)
+    (authority if is_early else trustme.CA()).cert_pem.write_to_path(str(tls.authority))
+    async with node_with(tls) as node:
+        await node.operations.solo()
+        assert ['not valid yet, or' in problem.text for problem in node.problems()] == [True]
+
+
 async def test_authority_that_expires_first_counts(tmp_path: Path) -> None:
     """Trustme makes a CA that is valid until the year 3000."""
     tls = issue(tmp_path, trustme.CA(), not_after=datetime(4000, 1, 1, tzinfo=UTC))

@@ -7,8 +7,11 @@ from typing import Any
 
 import pytest
 from aiohttp import ClientSession
+from yarl import URL
 
 from consensual import Cluster, command
+from consensual.cli.config import Config
+from consensual.cli.serve.main import find_database
 from consensual.http import Client
 from consensual.raft import Problem
 from consensual.raft.errors import InvalidParameters, StorageFailed, StorageMismatch
@@ -120,7 +123,7 @@ async def test_missing_backup_is_an_error_and_not_an_empty_cluster(tmp_path: Pat
             pass
 
 
-async def test_readdressed_file_is_used_under_its_former_name(tmp_path: Path) -> None:
+async def test_readdressed_file_is_found_under_its_former_name(tmp_path: Path) -> None:
     async with alone('memory://old', tmp_path) as old:
         await old.state.add()
     with pytest.raises(StorageMismatch):
@@ -131,6 +134,25 @@ async def test_readdressed_file_is_used_under_its_former_name(tmp_path: Path) ->
     await new.node.operations.solo()
     async with new:
         assert await new.state.add() == 2
+    async with alone('memory://new', tmp_path) as again:
+        assert await again.state.add() == 3
+
+
+async def test_old_copy_of_a_member_is_not_taken_for_its_file(tmp_path: Path) -> None:
+    """It lacks writes that the member has acknowledged, so it must not vote."""
+    async with alone('memory://a', tmp_path) as node:
+        await node.state.add()
+    (tmp_path / 'a.db').rename(tmp_path / 'before-upgrade.db')
+    with pytest.raises(StorageMismatch):
+        alone('memory://a', tmp_path)
+    assert find_database(Config(URL('memory://a'), tmp_path)) == tmp_path / 'node.db'
+    assert not (tmp_path / 'node.db').exists()
+
+
+async def test_backup_to_restore_may_be_in_the_data_directory(tmp_path: Path) -> None:
+    (tmp_path / 'backup.db').touch()
+    node = alone('memory://a', tmp_path, restore=tmp_path / 'backup.db')
+    assert node.node.status.role == 'detached'
 
 
 async def test_cluster_lists_the_problems_of_other_members_too() -> None:

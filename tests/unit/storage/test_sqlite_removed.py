@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from consensual.raft.errors import StorageFailed
+from consensual.raft.errors import StorageFailed, StorageMismatch
 from consensual.raft.interfaces import result_of
 from consensual.storage import SQLiteStorage
 from consensual.storage.sqlite import storage as storage_module
@@ -84,6 +84,18 @@ async def test_file_that_has_taken_the_name_is_not_replaced(tmp_path: Path) -> N
     assert storage.path.read_text() == 'another file'
     (saved,) = storage.path.parent.glob('*.saved')
     await check_has_three_entries(saved)
+    with pytest.raises(StorageMismatch, match='its data was saved in'):
+        await SQLiteStorage(storage.path).load()
+
+
+async def test_files_that_are_removed_twice_are_saved_twice(tmp_path: Path) -> None:
+    storage = await storage_with_three_entries(tmp_path)
+    shutil.rmtree(storage.path.parent)
+    with pytest.raises(StorageFailed, match='were removed'):
+        await storage.write(append(4))
+    shutil.rmtree(storage.path.parent)
+    await result_of(storage.close())
+    await check_has_three_entries(storage.path)
 
 
 async def test_error_names_a_read_only_file_system(
