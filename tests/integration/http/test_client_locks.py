@@ -142,9 +142,12 @@ async def test_waiting_client_does_not_poll(make_machine: Callable[[], Any]) -> 
         async with client.lock('x', ttl=60):
             waiting = asyncio.create_task(client.run_exclusively('x', get_token, ttl=60))
             await until(lambda: cluster.leader.node.client_sessions.watch_count)
-            polls = client.polls
             await asyncio.wait([waiting], timeout=4 * POLL_INTERVAL)
-            assert (client.polls, waiting.done()) == (polls, False)
+            # In a key-value store, the client reads the queue once after the watch has begun.
+            assert (client.polls <= (make_machine is KeyValueStore), waiting.done()) == (
+                True,
+                False,
+            )
         await waiting
 
 
