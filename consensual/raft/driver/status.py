@@ -18,6 +18,8 @@ from consensual.raft.driver.apply.snapshot_codec import read_batched
 if TYPE_CHECKING:
     from consensual.raft.driver.apply.applier import Applier
 
+CHECK_MAJORITY = 'check that a majority of the voters runs, and that they reach each other'
+
 SUSPECT = 'the state of this node has differed from that of a majority, and is being compared again'
 """Why a node does not serve requests; see `Applier.is_suspect`."""
 

@@ -21,6 +21,7 @@ from consensual.raft.driver.apply.entries import AppliedCommands
 from consensual.raft.driver.requests.admission import CommandCheck
 from consensual.raft.driver.requests.base import LeaderCall, LeaderRequests
 from consensual.raft.driver.runtime import RaftRuntime
+from consensual.raft.driver.status import CHECK_MAJORITY
 from consensual.raft.errors import (
     ConsensualError,
     InvalidParameters,
@@ -443,7 +444,8 @@ class CommandRequests(LeaderRequests[PendingCommand]):
             return error
         if self._runtime.find_leader() is None:
             return NoLeader(
-                f'{call.action!r} was not applied: no leader was found within {call.timeout:g} s'
+                f'{call.action!r} was not applied: no leader was found within {call.timeout:g} s; '
+                f'{CHECK_MAJORITY}'
             )
         return Overloaded(
             f'{call.action!r} timed out after {call.timeout:g} s: this node is overloaded or '

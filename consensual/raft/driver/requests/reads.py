@@ -16,7 +16,7 @@ from consensual.raft.core.configuration import Member
 from consensual.raft.core.messages import ReadIndex, ReadIndexReply, Reply
 from consensual.raft.driver.requests.base import LeaderCall, LeaderRequests
 from consensual.raft.driver.runtime import RaftRuntime
-from consensual.raft.driver.status import SUSPECT
+from consensual.raft.driver.status import CHECK_MAJORITY, SUSPECT
 from consensual.raft.errors import (
     ConsensualError,
     LeadershipLost,
@@ -154,7 +154,7 @@ class ReadRequests(LeaderRequests[_Read]):
         if error := self._not_open_error(f'timed out after {seconds}'):
             return error
         if self._runtime.find_leader() is None:
-            return NoLeader(f'timed out: no leader was found within {seconds}')
+            return NoLeader(f'timed out: no leader was found within {seconds}; {CHECK_MAJORITY}')
         return LeadershipLost(
             f'timed out: no leader confirmed within {seconds} that it is still the leader, so the '
             'state of this node could be out of date; retry later'
