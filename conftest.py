@@ -5,7 +5,7 @@ from importlib.metadata import entry_points
 
 from hypothesis import HealthCheck, settings
 
-# Many tests fork, and no child uses gRPC. See `consensual.cli.serve.listeners`.
+# Many tests fork, and no child uses grpcio, which would stop and restart its threads each time.
 os.environ.setdefault('GRPC_ENABLE_FORK_SUPPORT', '0')
 
 is_installed = bool(entry_points(group='pytest11', name='consensual'))

@@ -8,6 +8,9 @@ from setuptools import find_packages, setup
 here = Path(__file__).parent
 version = re.search(r"__version__ = '([^']+)'", (here / 'consensual/__init__.py').read_text())
 
+http = ['aiohttp>=3.14.4', 'prometheus-client>=0.20']
+grpc = [*http, 'h2>=4.3.0', 'protobuf>=5.26.1']
+
 
 def description() -> str:
     """Return the README without its relative links, which lead nowhere on a package index."""
@@ -50,13 +53,10 @@ setup(
     python_requires='>=3.11',
     install_requires=(here / 'requirements.txt').read_text().split(),
     extras_require={
-        'http': ['aiohttp>=3.14.4', 'prometheus-client>=0.20'],
-        'grpc': [
-            'aiohttp>=3.14.4',
-            'prometheus-client>=0.20',
-            'grpcio>=1.71.0',
-            'protobuf>=5.26.1',
-        ],
+        'http': http,
+        'grpc': grpc,
+        # Not in `http`: uvicorn would use uvloop as soon as it is installed.
+        'serve': [*grpc, 'uvloop>=0.21; sys_platform != "win32"'],
         'demo': ['aiohttp>=3.14.4', 'rich>=13'],
     },
 )

@@ -22,10 +22,7 @@ class Member:
         self.receiver = receiver
 
     async def serve_grpc(self, port: int) -> None:
-        from consensual.etcd.grpc import GrpcServer  # noqa: PLC0415 - the other loads need no grpcio
-
-        self.grpc = GrpcServer(self.node, self.receiver.etcd, '127.0.0.1', port)
-        await self.grpc.start()
+        await self.receiver.listen_for_etcd('127.0.0.1', port)
 
     async def create_cluster(self, urls: list[str]) -> list[str | None]:
         others = [URL(url) for url in urls]
@@ -64,7 +61,7 @@ async def main(url: URL, path: str) -> None:
     node = Node.from_url(
         url, sender=Sender(url), storage=SQLiteStorage(path), state_machine=KeyValueStore()
     )
-    async with Receiver(node) as receiver, node:
+    async with Receiver(node, grpc=True) as receiver, node:
         await worker_loop.serve(Member(node, receiver))
 
 

@@ -8,17 +8,30 @@ nothing.
 So a connection counts as unauthorised until a request on it succeeds, other than one that needs no
 token, such as `GET /health`. If there are too many unauthorised connections, the listener closes
 the oldest.
+
+A listener can have several addresses, and two protocols (see `ProtocolSwitch`). All of them share
+its TLS settings and its limits.
 """
 
-import os
 import ssl
-from asyncio import BaseProtocol, Task, gather, get_running_loop, sleep
+from asyncio import (
+    BaseProtocol,
+    BaseTransport,
+    Protocol,
+    Task,
+    Transport,
+    gather,
+    get_running_loop,
+    sleep,
+)
 from collections import OrderedDict
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from errno import EADDRINUSE, EADDRNOTAVAIL, EAFNOSUPPORT
+from functools import partial
 from socket import AI_PASSIVE, SHUT_RDWR, create_server, socket
 from traceback import clear_frames
+from typing import cast
 from weakref import WeakValueDictionary
 
 from aiohttp import web
@@ -58,6 +71,9 @@ ACCEPT_PAUSE = 0.05
 
 HANDSHAKE_TIMEOUT = 10.0
 """Timeout of the TLS handshake, in seconds."""
+
+HTTP_2 = b'PRI '
+"""The first bytes of a client of HTTP/2 (RFC 9113 §3.4). No method of HTTP/1.1 has this name."""
 
 _listeners: 'WeakValueDictionary[int, socket]' = WeakValueDictionary()
 """The latest listening socket of this process for each port. It may be closed."""
@@ -130,18 +146,24 @@ class Port:
         """Add the middleware that classifies connections. The application must not run yet."""
         app.middlewares.insert(0, self._classify)
 
-    async def open(self, make_protocol: Callable[[], BaseProtocol]) -> None:
+    async def open(
+        self, make_protocol: Callable[[], BaseProtocol], address: tuple[str, int] | None = None
+    ) -> None:
         """Start listening. If another process uses the address, wait until the address is free.
 
         make_protocol: returns the protocol for a new connection.
+        address: a further host and port to listen on, in place of those of the constructor.
 
         Raises `OSError`. Its `errno` is `EADDRINUSE` if the address is used by this process, or by
         another one for longer than `takeover.TAKEOVER_TIMEOUT`.
         """
         loop = get_running_loop()
-        listeners = await take_over(self._listen, self._is_used_by_another_process)
+        host, port = address or (self._host, self._port)
+        listeners = await take_over(
+            partial(_listen, host, port), partial(_is_used_by_another_process, port)
+        )
         _listeners.update({listener.getsockname()[1]: listener for listener in listeners})
-        self._accepting = {
+        self._accepting |= {
             listener: loop.create_task(self._accept(listener, make_protocol))
             for listener in listeners
         }
@@ -161,52 +183,18 @@ class Port:
         await sleep(0)  # a task that is cancelled before it starts would leave its socket open
         await _cancel(self._starting)
 
-    async def _listen(self) -> list[socket]:
-        """Return a listening socket for each address of the host that this machine has."""
-        addresses = await find_addresses(self._host or None, self._port, flags=AI_PASSIVE)
-        listeners: list[socket] = []
-        unavailable: OSError | None = None
-        for family, _, _, _, address in dict.fromkeys(addresses):
-            try:
-                listener = create_server(address, family=family, backlog=BACKLOG)
-            except OSError as error:
-                if error.errno in (EADDRNOTAVAIL, EAFNOSUPPORT):
-                    unavailable = error  # for example an IPv6 address, on a machine without IPv6
-                    continue
-                for listener in listeners:
-                    listener.close()
-                if error.errno == EADDRINUSE:
-                    raise self._in_use_error() from error
-                raise
-            close_in_children(listener)
-            listener.setblocking(False)
-            listeners.append(listener)
-        if unavailable is not None and not listeners:
-            raise unavailable
-        return listeners
+    def replace(self, old: BaseProtocol, new: BaseProtocol) -> None:
+        """Note that a connection has another protocol now. It must not be authorised yet."""
+        if (connection := self._unauthorised.pop(old, None)) is not None:
+            self._unauthorised[new] = connection
 
-    @property
-    def _is_used_by_this_process(self) -> bool:
-        listener = _listeners.get(self._port)
-        return listener is not None and listener.fileno() >= 0
-
-    def _is_used_by_another_process(self, error: Exception) -> bool:
-        is_in_use = isinstance(error, OSError) and error.errno == EADDRINUSE
-        return is_in_use and not self._is_used_by_this_process
-
-    def _in_use_error(self) -> OSError:
-        text = (
-            'another process uses it, such as another worker of the web server, the parent process '
-            'of a debug reloader, or another node. End that process first, and run only one '
-            'process for each node'
-        )
-        if self._is_used_by_this_process:
-            text = (
-                'another node of this process uses it, perhaps from an earlier cell of the '
-                'notebook. Stop that node first (await its stop())'
-            )
-        problem = os.strerror(EADDRINUSE)
-        return OSError(EADDRINUSE, f'{problem}: port {self._port} of {self._host or "all"}: {text}')
+    def authorise(self, protocol: BaseProtocol) -> str | None:
+        """Count a connection as that of a client. If there are too many, return the error text."""
+        if self._clients.is_full():
+            return self._log_rejection()
+        if (connection := self._unauthorised.pop(protocol, None)) is not None:  # else it is closed
+            self._clients[protocol] = connection
+        return None
 
     async def _accept(self, listener: socket, make_protocol: Callable[[], BaseProtocol]) -> None:
         """Accept connections until this task is cancelled."""
@@ -299,6 +287,114 @@ class Port:
         )
         self._warnings.log(f'port {self._port}: {text}')
         return text
+
+
+class ProtocolSwitch:
+    """Gives each connection of a `Port` to HTTP/1.1 or to HTTP/2, by its first bytes.
+
+    Without TLS there is no ALPN, and clients of gRPC speak HTTP/2 whatever its result was.
+
+    for_http_1, for_http_2: return the protocol for a connection; None closes the connection.
+    timeout: seconds after which a connection is closed that has sent too little to choose.
+    """
+
+    def __init__(
+        self,
+        port: Port,
+        for_http_1: Callable[[], Protocol | None],
+        for_http_2: Callable[[], Protocol | None],
+        timeout: float,
+    ) -> None:
+        self.port = port
+        self.makers = {False: for_http_1, True: for_http_2}
+        self.timeout = timeout
+        self.undecided: set[Transport] = set()
+
+    def __call__(self) -> Protocol:
+        """Return the first protocol of a new connection; for `Port.open`."""
+        return _Undecided(self)
+
+    def close(self) -> None:
+        """Close the connections that have no protocol yet."""
+        for transport in [*self.undecided]:
+            transport.abort()
+
+
+class _Undecided(Protocol):
+    def __init__(self, switch: ProtocolSwitch) -> None:
+        self._switch = switch
+        self._start = b''
+
+    def connection_made(self, transport: BaseTransport) -> None:
+        self._transport = cast('Transport', transport)
+        self._timer = get_running_loop().call_later(self._switch.timeout, self._transport.abort)
+        self._switch.undecided.add(self._transport)
+
+    def data_received(self, data: bytes) -> None:
+        self._start += data
+        if len(self._start) < len(HTTP_2) and HTTP_2.startswith(self._start):
+            return
+        protocol = self._switch.makers[self._start.startswith(HTTP_2)]()
+        if protocol is None:
+            return self._transport.abort()
+        self.connection_lost(None)
+        self._switch.port.replace(self, protocol)
+        self._transport.set_protocol(protocol)
+        protocol.connection_made(self._transport)
+        protocol.data_received(self._start)
+
+    def connection_lost(self, _: Exception | None) -> None:
+        self._timer.cancel()
+        self._switch.undecided.discard(self._transport)
+
+
+async def _listen(host: str, port: int) -> list[socket]:
+    """Return a listening socket for each address of the host that this machine has."""
+    addresses = await find_addresses(host or None, port, flags=AI_PASSIVE)
+    listeners: list[socket] = []
+    unavailable: OSError | None = None
+    for family, _, _, _, address in dict.fromkeys(addresses):
+        try:
+            listener = create_server(address, family=family, backlog=BACKLOG)
+        except OSError as error:
+            if error.errno in (EADDRNOTAVAIL, EAFNOSUPPORT):
+                unavailable = error  # for example an IPv6 address, on a machine without IPv6
+                continue
+            for listener in listeners:
+                listener.close()
+            if error.errno == EADDRINUSE:
+                raise _in_use_error(host, port) from error
+            raise
+        close_in_children(listener)
+        listener.setblocking(False)
+        listeners.append(listener)
+    if unavailable is not None and not listeners:
+        raise unavailable
+    return listeners
+
+
+def _is_used_by_this_process(port: int) -> bool:
+    listener = _listeners.get(port)
+    return listener is not None and listener.fileno() >= 0
+
+
+def _is_used_by_another_process(port: int, error: Exception) -> bool:
+    is_in_use = isinstance(error, OSError) and error.errno == EADDRINUSE
+    return is_in_use and not _is_used_by_this_process(port)
+
+
+def _in_use_error(host: str, port: int) -> OSError:
+    text = (
+        'another process uses it, such as another worker of the web server, the parent process '
+        'of a debug reloader, or another node. End that process first, and run only one '
+        'process for each node'
+    )
+    if _is_used_by_this_process(port):
+        text = (
+            'another node of this process uses it, perhaps from an earlier cell of the '
+            'notebook. Stop that node first (await its stop())'
+        )
+    return OSError(EADDRINUSE, f'Address already in use: port {port} of {host or "all"}: {text}')
 
 
 async def _cancel(tasks: Iterable[Task[None]]) -> None:

@@ -231,8 +231,8 @@ class Config:
     )
     grpc: str | None = setting(
         TEXT,
-        "also serve etcd's gRPC API at this address, with the same tokens and TLS. Needs the extra "
-        '`grpc`',
+        "a further address for etcd's API, by gRPC and HTTP, with the same tokens and TLS. The "
+        "node's own port serves it, too. gRPC needs the extra `grpc` or `serve`",
         'HOST:PORT',
         default=None,
     )

@@ -10,7 +10,7 @@ from consensual.raft.errors import ConsensualError
 
 UNKNOWN, INVALID, NOT_FOUND, EXHAUSTED, FAILED_PRECONDITION = 2, 3, 5, 8, 9
 OUT_OF_RANGE, UNIMPLEMENTED, INTERNAL, UNAVAILABLE = 11, 12, 13, 14
-PERMISSION_DENIED, UNAUTHENTICATED = 7, 16
+CANCELLED, DEADLINE_EXCEEDED, PERMISSION_DENIED, UNAUTHENTICATED = 1, 4, 7, 16
 """Status codes of gRPC. etcd uses them in its JSON errors, too."""
 
 NO_LEADER, STOPPED = 'etcdserver: no leader', 'etcdserver: server stopped'

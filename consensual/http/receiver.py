@@ -23,7 +23,7 @@ from consensual._net.backpressure import Backpressure
 from consensual._net.connections import AcceptedConnections
 from consensual._net.fast_path import FastPathProtocol, use_fast_path
 from consensual._net.limits import CLOSE_DELAY, Tokens, host_and_port
-from consensual._net.listener import Port
+from consensual._net.listener import Port, ProtocolSwitch
 from consensual._net.messages import Handler, error_response
 from consensual.http.client.server import ClientServer
 from consensual.http.peer.handshake import HandshakeServer
@@ -35,10 +35,11 @@ from consensual.raft import Receiver as _Receiver
 from consensual.raft.errors import InvalidParameters, NodeStopped
 from consensual.raft.interfaces import Endpoint
 from consensual.raft.validation import id_of
-from consensual.tls import TLS, Reloading, current_context
+from consensual.tls import TLS, AnyContext, Reloading, current_context
 
 if TYPE_CHECKING:
     from consensual.etcd import EtcdApi
+    from consensual.etcd.grpc import GrpcServer
 
 
 SHUTDOWN_TIMEOUT = 2.0
@@ -47,6 +48,12 @@ SHUTDOWN_TIMEOUT = 2.0
 IDLE_TIMEOUT = 30.0
 """Seconds without a request after which a connection is closed, also if it has never made one.
 Connections of nodes and of `Client`s stay open."""
+
+ALPN = 'http/1.1', 'h2'
+"""In the order of preference: browsers offer both, and only gRPC is served by HTTP/2."""
+
+ETCD_PATHS = frozenset({'v3', 'v3beta', 'version', 'health', 'livez', 'readyz', 'metrics'})
+"""How the paths begin that etcd serves to its clients."""
 
 
 class Receiver(_Receiver):
@@ -65,6 +72,8 @@ class Receiver(_Receiver):
     allowed_hosts: further host names that requests may use. They are checked only if there is
         neither a client or operator token, nor mutual TLS; see `Access`.
     insecure: allow network access without tokens or certificates.
+    grpc: let `start` also serve etcd's gRPC API on the port, if the state machine is a
+        `KeyValueStore`. Needs the extra `grpc`, and sets the ALPN protocols of `ssl`.
 
     Each token can be a pair, while one replaces the other. Both are accepted then.
 
@@ -87,6 +96,7 @@ class Receiver(_Receiver):
         operator_token: Tokens = None,
         allowed_hosts: Collection[str] = (),
         insecure: bool = False,
+        grpc: bool = False,
     ) -> None:
         url = node.url
         if (url.scheme == 'https') != (ssl is not None):
@@ -96,7 +106,9 @@ class Receiver(_Receiver):
         self._node = node
         self._host = host if host is not None else (url.host or '')
         self._handshake = HandshakeServer(url, peer_token)
-        context = Reloading(ssl, ssl.server_context) if isinstance(ssl, TLS) else ssl
+        self._ssl = ssl
+        self._has_grpc = grpc
+        context = _context_of(ssl, has_grpc=grpc)
         is_mutual = needs_certificate(current_context(context))
         hosts = None
         if not is_mutual:
@@ -113,7 +125,9 @@ class Receiver(_Receiver):
                 'client_token, or an SSLContext that requires certificates. Only if the network is '
                 'protected in another way, set insecure=True'
             )
-        self.etcd: EtcdApi | None = None  # set by `install`; the gRPC listener shares it
+        self.etcd: EtcdApi | None = None  # set by `install`
+        self._grpc: GrpcServer | None = None
+        self._switch: ProtocolSwitch | None = None  # while gRPC is served
         self._runner: web.AppRunner | None = None
         self._own_app: web.Application | None = None  # of `start`; it logs to `server_logger`
         self._listener = Port(self._host, port if port is not None else (url.port or 0), context)
@@ -179,6 +193,8 @@ class Receiver(_Receiver):
         self._listener.install(app)  # to limit the number of connections
         connections = AcceptedConnections()
         connections.install(app)
+        if self._has_grpc:
+            app.middlewares.insert(1, self._restrict_further_address)
         app.middlewares.insert(0, fast_path)
         self._runner = runner = web.AppRunner(
             app, handler_cancellation=True, shutdown_timeout=SHUTDOWN_TIMEOUT
@@ -194,10 +210,50 @@ class Receiver(_Receiver):
                 access_log=None,
                 keepalive_timeout=IDLE_TIMEOUT,
             )
-            await self._listener.open(make_protocol)
+            if self._has_grpc and self.etcd is not None:
+                connect = self._start_grpc(self.etcd).connect
+                self._switch = ProtocolSwitch(self._listener, make_protocol, connect, IDLE_TIMEOUT)
+            await self._listener.open(self._switch or make_protocol)
         except BaseException:
             await self.stop()
             raise
+
+    def _start_grpc(self, etcd: 'EtcdApi') -> 'GrpcServer':
+        from consensual.etcd.grpc import GrpcServer  # noqa: PLC0415 - needs an extra
+
+        assert isinstance(self._node, raft.Node)  # noqa: S101 - others have no `etcd`
+        tls = self._ssl
+        outgoing = Reloading(tls, tls.client_context) if isinstance(tls, TLS) else None
+        self._grpc = server = GrpcServer(self._node, etcd, self._listener.authorise, outgoing)
+        server.start()
+        self._drains.append(server.drain)
+        return server
+
+    async def listen_for_etcd(self, host: str, port: int) -> None:
+        """Serve etcd's API, by gRPC and by HTTP, at a further address until the receiver stops.
+
+        TLS, tokens and limits are those of the first address, and the port must differ from its
+        port. Other nodes, `Client`s and REST are not served there, so it needs no peer token.
+
+        Raises `RuntimeError` unless the receiver runs and serves gRPC, and `OSError` as `start`.
+        """
+        if self._switch is None or self.etcd is None:
+            raise RuntimeError(
+                f'{self!r} serves no gRPC: give it a KeyValueStore and grpc=True, and start it'
+            )
+        self.etcd.grpc_port = port
+        await self._listener.open(self._switch, (host, port))
+
+    @web.middleware
+    async def _restrict_further_address(
+        self, request: web.Request, handler: Handler
+    ) -> web.StreamResponse:
+        further_port = self.etcd and self.etcd.grpc_port
+        if further_port and request.path[1:].partition('/')[0] not in ETCD_PATHS:
+            local = request.transport and request.transport.get_extra_info('sockname')
+            if not local or local[1] == further_port:
+                return error_response(404, "this address has only etcd's API: use the node's URL")
+        return await handler(request)
 
     async def drain(self, timeout: float) -> None:
         """Reject new requests, finish those in progress, then accept no more connections.
@@ -218,8 +274,12 @@ class Receiver(_Receiver):
         runner, self._runner = self._runner, None
         if runner is not None:
             self._drains.clear()
+            (grpc, self._grpc), (switch, self._switch) = (self._grpc, None), (self._switch, None)
             try:
                 await self._listener.close()
+                if grpc is not None and switch is not None:
+                    switch.close()
+                    await grpc.stop()
             finally:
                 await runner.cleanup()
 
@@ -229,6 +289,17 @@ class Receiver(_Receiver):
 
     async def __aexit__(self, *_: object) -> None:
         await self.stop()
+
+
+def _context_of(tls: ssl.SSLContext | TLS | None, *, has_grpc: bool) -> AnyContext:
+    def prepare(context: ssl.SSLContext) -> ssl.SSLContext:
+        if has_grpc:  # its clients require ALPN
+            context.set_alpn_protocols(ALPN)
+        return context
+
+    if isinstance(tls, TLS):
+        return Reloading(tls, lambda: prepare(tls.server_context()))
+    return tls and prepare(tls)
 
 
 class RequestsInFlight:

@@ -1,50 +1,49 @@
-"""The listeners of `serve`: one for HTTP, and one for gRPC if the setting `grpc` is given."""
+"""The addresses of `serve`: that of the node, and a further one if the setting `grpc` is given."""
 
 import errno
-import os
-from asyncio import gather
 from collections.abc import Awaitable
 from importlib import import_module
 from typing import TYPE_CHECKING
 
 from consensual.cli.config import Config, ConfigError, Secrets
 from consensual.cli.rest_client import reason
+from consensual.machines import KeyValueStore
 from consensual.raft import Node
 
 if TYPE_CHECKING:
-    from consensual.etcd.grpc import GrpcServer
     from consensual.http import Receiver
 
 
-def load_grpc() -> None:
-    """Import what the setting `grpc` needs. Raises `ConfigError` if a package is missing."""
-    # A node forks to capture a large state. By default, grpcio would stop its threads for each
-    # fork, start them again in the child, and write warnings. The child needs no gRPC.
-    os.environ.setdefault('GRPC_ENABLE_FORK_SUPPORT', '0')
-    os.environ.setdefault('GRPC_VERBOSITY', 'ERROR')
+def load_grpc(config: Config, machine: object) -> bool:
+    """Return whether the node serves gRPC: with the key-value store, if the extra is installed.
+
+    Raises `ConfigError` if a package is missing, and the setting `grpc` is given.
+    """
+    if config.grpc is None and not isinstance(machine, KeyValueStore):
+        return False
     try:
         import_module('consensual.etcd.grpc')
     except ImportError as error:
+        if config.grpc is None:
+            return False
         raise ConfigError(
-            f'{error}, which --grpc needs: pip install aiohttp prometheus-client grpcio protobuf'
+            f'{error}, which --grpc needs: pip install aiohttp prometheus-client h2 protobuf'
         ) from error
+    return True
 
 
 class Listeners:
-    """The servers of one node.
+    """Opens the addresses of a receiver, and explains what prevents that.
 
-    receiver: the server for HTTP.
-
-    If the setting `grpc` is given, call `load_grpc` first. The constructor then raises
-    `ConfigError` in two cases: the state machine is not the key-value store; or other hosts could
-    use the gRPC port without a token or mutual TLS, and `insecure` is not set.
+    If the setting `grpc` is given, the constructor raises `ConfigError` in two cases: the state
+    machine is not the key-value store; or other hosts could use that address without a token or
+    mutual TLS, and `insecure` is not set.
     """
 
     def __init__(self, node: Node, receiver: 'Receiver', config: Config, secrets: Secrets) -> None:
         self._node = node
         self._receiver = receiver
         self._config = config
-        self._grpc: GrpcServer | None = None
         if (address := config.grpc_address()) is not None:
             self._check_grpc(address[0], secrets)
 
@@ -71,27 +70,12 @@ class Listeners:
         await _listen(self._receiver.start(), 'bind', config.address(), advice)
         if (address := config.grpc_address()) is None:
             return
-        # A running receiver has `etcd` if `EtcdApi.is_possible`, which the constructor has checked.
-        assert self._receiver.etcd is not None  # noqa: S101
-        from consensual.etcd.grpc import GrpcServer  # noqa: PLC0415 - needs grpcio
-
         try:
-            self._grpc = GrpcServer(
-                self._node, self._receiver.etcd, *address, ssl=config.tls, outgoing_ssl=config.tls
-            )
             advice = 'stop the process that uses this port, or set grpc to another port'
-            await _listen(self._grpc.start(), 'grpc', address, advice)
+            await _listen(self._receiver.listen_for_etcd(*address), 'grpc', address, advice)
         except BaseException:
             await self._receiver.stop()
             raise
-
-    async def drain(self, timeout: float) -> None:
-        """Reject new requests, and wait up to `timeout` seconds for those in progress."""
-        await gather(*(each.drain(timeout) for each in (self._receiver, self._grpc) if each))
-
-    async def close(self) -> None:
-        """Close all connections."""
-        await gather(*(each.stop() for each in (self._receiver, self._grpc) if each))
 
 
 def describe_insecure(host: str, setting_names: str) -> str:

@@ -22,7 +22,7 @@ from collections.abc import Coroutine
 from contextlib import suppress
 from os.path import lexists
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from yarl import URL
 
@@ -53,6 +53,9 @@ from consensual.raft.errors import ConsensualError, StorageError
 from consensual.raft.problem_log import log_problems
 from consensual.raft.regular_verification import verify_regularly
 from consensual.storage.directory import adopt_readdressed, file_name
+
+if TYPE_CHECKING:
+    from consensual.http import Receiver
 
 
 def load_state_machine(name: str) -> Any:
@@ -209,8 +212,6 @@ def run(options: argparse.Namespace) -> int:
         if not find_database(config).exists():
             config.check_urls()
         secrets = config.secrets()
-        if config.grpc is not None:
-            load_grpc()  # before the state machine, which may import grpcio, too
         protect_streams()  # before the state machine, which may keep a reference to them
         machine = load_state_machine(config.state_machine)
     except ConfigError as error:
@@ -285,6 +286,7 @@ async def serve(config: Config, secrets: Secrets, machine: Any) -> int:
         operator_token=secrets.operator,
         allowed_hosts=config.allow_host,
         insecure=config.insecure,
+        grpc=(has_grpc := load_grpc(config, machine)),
     )
     if has_quota := SET_QUOTA in node.processors and 'quota' in node.queries:
         node.add_check(lambda: check_quota(node, config.quota))
@@ -305,8 +307,9 @@ async def serve(config: Config, secrets: Secrets, machine: Any) -> int:
         await listeners.open()
         is_started.set()
         logger.info('serving %s on %s:%s, data in %s', config.url, host, port, config.data_dir)
-        if config.grpc is not None:
-            logger.info("serving etcd's gRPC API on %s", config.grpc)
+        if has_grpc:
+            further = f', and on {config.grpc}' if config.grpc else ''
+            logger.info("serving etcd's gRPC API on the same port%s", further)
         work = {
             'joining a cluster': join_or_create_cluster(node, config, secrets, context, backup),
             'comparing the states': verify_regularly(node, config.verify_every),
@@ -325,7 +328,7 @@ async def serve(config: Config, secrets: Secrets, machine: Any) -> int:
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
-            await _shut_down(node, listeners)
+            await _shut_down(node, receiver)
     failure = node.status.failure
     if failure is not None:
         logger.error('%s has failed: %s', config.url, failure)
@@ -374,7 +377,7 @@ async def _wait_until_stopped(node: Node) -> None:
         pass
 
 
-async def _shut_down(node: Node, listeners: Listeners) -> None:
+async def _shut_down(node: Node, receiver: 'Receiver') -> None:
     """Transfer leadership, finish the requests in progress, then stop the node.
 
     With a new leader, requests in progress can still succeed.
@@ -383,8 +386,8 @@ async def _shut_down(node: Node, listeners: Listeners) -> None:
     end, status = loop.time() + DRAIN_TIMEOUT, node.status
     if status.role == 'leader' and len(status.voters) > 1:
         await node.transfer_leadership()  # if it fails, `stop` tries again and logs the reason
-    await listeners.drain(max(end - loop.time(), MIN_DRAIN_TIMEOUT))
+    await receiver.drain(max(end - loop.time(), MIN_DRAIN_TIMEOUT))
     await node.stop()
     with suppress(TimeoutError):  # the end of the process closes the rest
         async with asyncio.timeout(CLOSE_TIMEOUT):
-            await listeners.close()
+            await receiver.stop()

@@ -1,8 +1,14 @@
-"""etcd's gRPC API, for `consensual serve --grpc`. Needs the extra `grpc`.
+"""etcd's gRPC API, on the port of a node and in its event loop. Needs the extra `grpc`.
 
-`consensual.etcd` handles the requests. This package only converts between protobuf and the
-JSON form of the messages, and protects the listener. See docs/operations/etcd.md for what is
-supported.
+`consensual.etcd` handles the requests, with the same rules as in JSON. From the socket inwards:
+
+    http2        HTTP/2 without I/O, by the library h2
+    connection   gRPC's calls on one connection: messages, flow control, deadlines, status
+    server       tokens and limits; passes each call to `EtcdApi`
+    messages     converts between protobuf and the JSON form of the messages
+    services     what only the gRPC API has
+
+See docs/operations/etcd.md for what is supported.
 """
 
 from consensual.etcd.grpc.server import GrpcServer

@@ -106,10 +106,10 @@ class _Version(msgspec.Struct):
 
 
 class Members:
-    """Lists the members with their gRPC addresses, for `etcdctl member list` and other clients.
+    """Lists the members with their further addresses (`serve --grpc`), if this node has one.
 
-    The configuration of the cluster has only the URL of each node. So a node requests the gRPC
-    ports of the others, which `GET /version` reports.
+    Its clients may be unable to reach the URLs of the nodes. The configuration of the cluster has
+    only these, so a node requests the further ports of the others, which `GET /version` reports.
 
     context: the TLS settings for connections to other nodes, or None.
     """
@@ -128,8 +128,10 @@ class Members:
             await gather(self._requesting, return_exceptions=True)
 
     async def list(self, value: Any) -> dict[str, Any]:
-        """Return the response to `MemberList`. A member without a known port has no client URL."""
+        """Return the response to `MemberList`. A member without a known port keeps its URL."""
         fields = await self._api.calls['/cluster/member/list'](value)
+        if self._api.grpc_port is None:
+            return fields
         urls = [URL(member['peerURLs'][0]) for member in fields['members']]
         if (
             self._requesting is None or self._requesting.done()
@@ -138,11 +140,9 @@ class Members:
             self._requesting = create_task(self._request_ports())
         await shield(self._requesting)
         for member, url in zip(fields['members'], urls, strict=True):
-            port = self._ports.get(url)
-            # `str` of a URL would leave out the ports 80 and 443, which clients of etcd need.
-            member['clientURLs'] = (
-                [f'{url.scheme}://{url.host_subcomponent}:{port}'] if port else []
-            )
+            if port := self._ports.get(url):
+                # `str` of a URL would leave out the ports 80 and 443, which clients of etcd need.
+                member['clientURLs'] = [f'{url.scheme}://{url.host_subcomponent}:{port}']
         return fields
 
     async def _request_ports(self) -> None:

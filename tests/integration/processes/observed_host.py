@@ -22,7 +22,7 @@ from typing import Any
 import aiohttp.web  # noqa: F401
 import msgspec  # noqa: F401
 
-FOREIGN_LOGGERS = '', 'asyncio', 'aiohttp.server', 'aiohttp.web', 'grpc._cython.cygrpc'
+FOREIGN_LOGGERS = '', 'asyncio', 'aiohttp.server', 'aiohttp.web', 'hpack.hpack'
 TOKEN = 'token-of-the-observed-host'  # noqa: S105
 
 forks: list[None] = []

@@ -14,7 +14,7 @@ import pytest
 from aiohttp import ClientSession
 from grpc import aio
 
-from consensual.etcd.grpc import calls
+from consensual.etcd.grpc import messages
 from consensual.etcd.requests import TOTAL_LIMIT
 from consensual.http import Client
 from consensual.raft.errors import ConsensualError, ProcessorFailed
@@ -118,7 +118,9 @@ async def test_each_request_takes_less_than_a_second(tmp_path: Path) -> None:
         async def by_grpc(name: str, fields: dict[str, Any]) -> bool:
             path = f'/etcdserverpb.KV/{name}'
             try:
-                await channel.unary_unary(path)(calls.encode(calls.METHODS[path].request, fields))
+                await channel.unary_unary(path)(
+                    messages.encode(messages.METHODS[path].request, fields)
+                )
             except aio.AioRpcError:
                 return False
             return True

@@ -14,7 +14,7 @@ from google.protobuf.json_format import MessageToDict, ParseDict
 from grpc import aio
 
 from consensual.etcd.errors import STATUSES
-from consensual.etcd.grpc.calls import METHODS, class_of
+from consensual.etcd.grpc.messages import METHODS, class_of
 from consensual.etcd.grpc.server import PATHS
 from tests.system.etcd.connection import Answer
 

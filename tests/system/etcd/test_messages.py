@@ -11,7 +11,7 @@ from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSe
 from google.protobuf.json_format import ParseDict
 
 from consensual.etcd.errors import EtcdError
-from consensual.etcd.grpc import calls
+from consensual.etcd.grpc import messages
 from consensual.etcd.grpc.server import PATHS
 from tests.system.etcd.nodes import ROOT
 
@@ -20,7 +20,9 @@ def test_descriptors_are_those_of_the_proto_files(tmp_path: Path) -> None:
     """If this fails, run `python .ci/descriptors.py`."""
     pytest.importorskip('grpc_tools')
     subprocess.run([sys.executable, ROOT / '.ci/descriptors.py', tmp_path / 'new'], check=True)
-    assert [*FileDescriptorSet.FromString((tmp_path / 'new').read_bytes()).file] == [*calls.FILES]
+    assert [*FileDescriptorSet.FromString((tmp_path / 'new').read_bytes()).file] == [
+        *messages.FILES
+    ]
 
 
 def facts_of(file: FileDescriptorProto) -> set[tuple[Any, ...]]:
@@ -53,13 +55,13 @@ def facts_of(file: FileDescriptorProto) -> set[tuple[Any, ...]]:
 def test_names_and_numbers_are_those_of_a_client_library_in_the_same_process(module: Any) -> None:
     """The library has registered the same names with protobuf."""
     theirs = FileDescriptorProto.FromString(module.DESCRIPTOR.serialized_pb)
-    (ours,) = (file for file in calls.FILES if file.package == theirs.package)
+    (ours,) = (file for file in messages.FILES if file.package == theirs.package)
     assert len(facts_of(ours)) > 10
     assert facts_of(ours) - facts_of(theirs) == set()
 
 
 def test_each_method_has_a_function() -> None:
-    assert PATHS.keys() == calls.METHODS.keys()
+    assert PATHS.keys() == messages.METHODS.keys()
 
 
 def test_response_is_encoded_as_by_the_mapping_of_protobuf() -> None:
@@ -70,8 +72,8 @@ def test_response_is_encoded_as_by_the_mapping_of_protobuf() -> None:
         'created': True,
         'events': [{'type': 'DELETE', 'kv': {'key': 'AP8='}, 'prev_kv': {}}, {}],
     }
-    expected = ParseDict(value, calls.class_of(name)()).SerializeToString()
-    assert calls.encode(name, value) == expected
+    expected = ParseDict(value, messages.class_of(name)()).SerializeToString()
+    assert messages.encode(name, value) == expected
 
 
 def test_request_keeps_fields_that_are_present_but_empty() -> None:
@@ -79,7 +81,7 @@ def test_request_keeps_fields_that_are_present_but_empty() -> None:
         compare=[{'key': b'\0\xff', 'target': 'MOD', 'mod_revision': 0}],
         failure=[{'request_txn': {}}],
     )
-    assert calls.decode('.etcdserverpb.TxnRequest', request.SerializeToString()) == {
+    assert messages.decode('.etcdserverpb.TxnRequest', request.SerializeToString()) == {
         'compare': [{'key': 'AP8=', 'target': 2, 'mod_revision': 0}],
         'failure': [{'request_txn': {}}],
     }
@@ -87,7 +89,7 @@ def test_request_keeps_fields_that_are_present_but_empty() -> None:
 
 def test_long_list_of_operations_is_refused_before_it_is_converted() -> None:
     with pytest.raises(EtcdError, match='too many operations'):
-        calls.decode('.etcdserverpb.TxnRequest', b'\x12\x00' * 500_000)
+        messages.decode('.etcdserverpb.TxnRequest', b'\x12\x00' * 500_000)
 
 
 @pytest.mark.more

@@ -1,6 +1,6 @@
 """Serves the gRPC API of a node in this process."""
 
-import ssl
+import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any, NamedTuple
@@ -9,6 +9,7 @@ from grpc import aio
 
 from consensual._net.access import Access
 from consensual._net.backpressure import Backpressure
+from consensual._net.listener import Port, ProtocolSwitch
 from consensual.etcd import EtcdApi
 from consensual.etcd.grpc import GrpcServer
 from consensual.raft import Node
@@ -24,6 +25,11 @@ class Served(NamedTuple):
     server: GrpcServer
     port: int
     client: GrpcClient
+    api: EtcdApi
+
+    async def drain(self, timeout: float) -> None:
+        """Begin the shutdown, as a receiver does."""
+        await asyncio.gather(self.server.drain(timeout), self.api.drain(timeout))
 
     def connect(self, *options: tuple[str, int]) -> aio.Channel:
         """Return another channel to the server."""
@@ -35,18 +41,20 @@ async def served(
     node: Node,
     access: Access | None = None,
     *,
-    context: ssl.SSLContext | None = None,
     unread: Backpressure | None = None,
 ) -> AsyncIterator[Served]:
     """Serve the API of a node on a free port."""
     port = free_url().port or 0
     api = EtcdApi(node, access or Open(), unread=unread)
-    server = GrpcServer(node, api, '127.0.0.1', port, ssl=context)
-    await server.start()
+    listener = Port('127.0.0.1', port, None)
+    server = GrpcServer(node, api, listener.authorise)
+    server.start()
     try:
+        await listener.open(ProtocolSwitch(listener, lambda: None, server.connect, 60))
         async with aio.insecure_channel(f'127.0.0.1:{port}', OPTIONS) as channel:
-            yield Served(server, port, GrpcClient(channel))
+            yield Served(server, port, GrpcClient(channel), api)
     finally:
+        await listener.close()
         await server.stop()
         await api.close()
 

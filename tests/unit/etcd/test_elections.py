@@ -89,7 +89,7 @@ async def test_request_that_ends_does_not_delete_the_key_of_a_later_one() -> Non
         watch = await watch_queue(a.client)
         await (await enter(a.client, watch, 1))
         earlier, later = await enter(b.client, watch, 2), await enter(a.client, watch, 2)
-        await b.server.drain(60)
+        await b.drain(60)
         assert await outcome_of(earlier) == ('UNAVAILABLE', 'etcdserver: server stopped')
         await a.client.ask('lock/unlock', {'key': key_of(1)})
         assert await outcome_of(later) == {'key': key_of(2)}
@@ -101,7 +101,7 @@ async def test_node_that_shuts_down_takes_its_clients_out_of_the_queue() -> None
         watch = await watch_queue(a.client)
         await (await enter(a.client, watch, 1))
         waiting = await enter(b.client, watch, 2)
-        await b.server.drain(60)
+        await b.drain(60)
         assert await outcome_of(waiting) == ('UNAVAILABLE', 'etcdserver: server stopped')
         assert await a.client.ask('kv/range', {'key': key_of(2)}) == {}
 

@@ -1,27 +1,20 @@
-"""The gRPC port: tokens, TLS, limits, health checks and shutdown."""
+"""gRPC with a real client: tokens, limits, health checks and shutdown."""
 
 import asyncio
 import logging
-import socket
 from base64 import b64encode
 from contextlib import suppress
 from itertools import count
-from pathlib import Path
-from typing import Any
 
 import grpc
-import psutil
 import pytest
-import trustme
-from grpc import aio
 
 from consensual._net.access import Access
 from consensual._net.backpressure import Backpressure
-from consensual.etcd.grpc.relay import GOAWAY, Frames
+from consensual.etcd.grpc.http2 import GOAWAY
 from consensual.machines.parameters import REQUEST_LIMIT
-from consensual.tls import TLS
 from tests.support.waiting import until
-from tests.system.etcd.grpc_connection import NAMES, OPTIONS, GrpcClient, outcome_of
+from tests.system.etcd.grpc_connection import NAMES, GrpcClient, outcome_of
 from tests.unit.etcd.json_api.test_etcd_api import A, B, Stores
 from tests.unit.etcd.served import served, served_store
 from tests.unit.http.serving import Guarded
@@ -74,10 +67,13 @@ async def test_backup_needs_the_operator_token() -> None:
         assert parts[0]['blob'].startswith(b64encode(b'SQLite').decode())
 
 
-async def test_server_removes_its_filter_from_the_logger_of_grpcio() -> None:
-    async with served_store():
-        pass
-    assert logging.getLogger('grpc._cython.cygrpc').filters == []
+async def test_token_is_not_in_the_debug_log(caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level(logging.DEBUG, 'hpack')
+    async with served_store(Guarded()) as port:
+        client = GrpcClient(port.client.channel, token='sesame')  # noqa: S106
+        assert await client.ask('kv/put', {'key': A}) == {}
+    assert 'sesame' not in caplog.text
+    assert logging.getLogger('hpack.hpack').filters == []
 
 
 async def test_web_page_is_refused() -> None:
@@ -86,43 +82,15 @@ async def test_web_page_is_refused() -> None:
         assert (await page.ask('kv/put', {'key': A}))[0] == 'PERMISSION_DENIED'
 
 
-def listening_ports() -> set[int]:
-    return {each.laddr.port for each in psutil.Process().net_connections() if not each.raddr}
-
-
-async def test_mutual_tls_cannot_be_avoided(tmp_path: Path) -> None:
-    """Neither without a certificate, nor at the port on which grpcio listens for the node."""
-    authority = trustme.CA()
-    pem = authority.issue_cert('127.0.0.1').private_key_and_cert_chain_pem
-    authority.cert_pem.write_to_path(tmp_path / 'ca')
-    pem.write_to_path(tmp_path / 'pem')
-    context = TLS(tmp_path / 'pem', tmp_path / 'pem', tmp_path / 'ca').server_context()
-
-    async def put(port: int, *identity: bytes) -> Any:
-        credentials = grpc.ssl_channel_credentials(authority.cert_pem.bytes(), *identity)
-        async with aio.secure_channel(f'127.0.0.1:{port}', credentials, OPTIONS) as channel:
-            return await GrpcClient(channel).ask('kv/put', {'key': A, 'value': B})
-
-    before = listening_ports()
-    async with served_store(context=context) as port:
-        assert await put(port.port, pem.bytes(), pem.bytes()) == {}
-        assert (await put(port.port))[0] == 'UNAVAILABLE'
-        assert (await port.client.ask('kv/put', {'key': A}))[0] == 'UNAVAILABLE'
-        (inner,) = listening_ports() - before - {port.port}
-        async with aio.insecure_channel(f'127.0.0.1:{inner}', OPTIONS) as channel:
-            assert await GrpcClient(channel).ask('kv/put', {'key': A}) == (
-                'UNAVAILABLE',
-                f'etcdserver: connect to port {port.port} instead',
-            )
-
-
 async def test_size_of_a_request_is_limited() -> None:
     async with served_store() as port:
         too_large = 'INVALID_ARGUMENT', 'etcdserver: request is too large'
         ask = port.client.ask
         assert await ask('kv/put', {'key': A, 'value': zeros(REQUEST_LIMIT)}) == too_large
-        code, _ = await ask('kv/put', {'key': A, 'value': zeros(3 << 20)})
-        assert code != 'OK'
+        assert await ask('kv/put', {'key': A, 'value': zeros(3 << 20)}) == (
+            'RESOURCE_EXHAUSTED',
+            'grpc: received message larger than max (3145736 vs. 2097152)',
+        )
         assert await ask('auth/authenticate', {'password': 'x' * 20_000}) == too_large
         assert await ask('kv/range', {'key': A}) == {}
 
@@ -147,7 +115,7 @@ async def test_invalid_and_unknown_calls_get_errors() -> None:
 
 
 async def test_request_must_arrive_in_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr('consensual.etcd.grpc.calls.BODY_TIMEOUT', 0.01)
+    monkeypatch.setattr('consensual.etcd.grpc.server.BODY_TIMEOUT', 0.01)
     async with served_store() as port:
         stream = await port.client.open('kv/put')
         assert await outcome_of(stream.read()) == (
@@ -179,9 +147,9 @@ async def test_number_of_open_calls_is_limited(monkeypatch: pytest.MonkeyPatch) 
 
 async def test_connections_without_a_token_make_room(monkeypatch: pytest.MonkeyPatch) -> None:
     """The oldest of them is closed. Connections of clients stay open, and have a limit."""
-    monkeypatch.setattr('consensual.etcd.grpc.relay.UNAUTHORISED_LIMIT', 2)
-    monkeypatch.setattr('consensual.etcd.grpc.relay.count_descriptors', lambda: 96)
-    monkeypatch.setattr('consensual.etcd.grpc.relay.CLIENT_SHARE', 1 / 96)
+    monkeypatch.setattr('consensual._net.listener.UNAUTHORISED_LIMIT', 2)
+    monkeypatch.setattr('consensual._net.listener.count_descriptors', lambda: 96)
+    monkeypatch.setattr('consensual._net.listener.CLIENT_SHARE', 1 / 96)
     async with served_store() as port:
         watch = await port.client.open('watch', WATCH)
         await watch.read()
@@ -197,20 +165,17 @@ async def test_connections_without_a_token_make_room(monkeypatch: pytest.MonkeyP
             writer.close()
 
 
-async def test_connection_that_sends_much_without_a_token_is_closed(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+async def test_connection_that_sends_much_without_a_token_is_closed() -> None:
     """The frames are valid, and of a type that HTTP/2 ignores."""
-    monkeypatch.setattr('consensual.etcd.grpc.relay.AUTHORISATION_TIMEOUT', 0.01)
     async with served_store(Guarded()) as port:
         reader, writer = await asyncio.open_connection('127.0.0.1', port.port)
-        writer.write(PREFACE + (b'\0\x10\0\xf0\0\0\0\0\0' + bytes(4096)) * 20)
+        writer.write(PREFACE + (b'\0\x10\0\xf0\0\0\0\0\0' + bytes(4096)) * 40)
         await until_closed(reader)
         writer.close()
 
 
 async def test_health_checks_do_not_add_up_to_that_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr('consensual.etcd.grpc.relay.UNAUTHORISED_BYTES', 2000)
+    monkeypatch.setattr('consensual.etcd.grpc.connection.UNAUTHORISED_BYTES', 2000)
     async with served_store(Guarded()) as port:
         for _ in range(100):
             assert await port.client.ask('health/check') == {'status': 'SERVING'}
@@ -230,7 +195,7 @@ async def test_client_that_does_not_read_its_watch_is_disconnected(
     async with served_store() as port, port.connect(SMALL_WINDOW) as channel:
         watch = await GrpcClient(channel).open('watch', WATCH)
         await watch.read()
-        monkeypatch.setattr('consensual.etcd.grpc.calls.SEND_TIMEOUT', 0.01)
+        monkeypatch.setattr('consensual.etcd.grpc.server.SEND_TIMEOUT', 0.01)
         await port.client.ask('kv/put', {'key': A, 'value': b64encode(b'x' * 900_000).decode()})
         async with asyncio.timeout(60):
             assert await watch.code() == grpc.StatusCode.UNAVAILABLE
@@ -260,8 +225,8 @@ async def test_response_with_many_keys_is_complete(monkeypatch: pytest.MonkeyPat
             await port.client.ask('kv/put', {'key': key})
         request = {'key': A, 'range_end': 'AA=='}
         answer = await port.client.start('kv/range', request)
-        monkeypatch.setattr('consensual.etcd.grpc.calls.HEAVY_RESPONSE', 1)
-        monkeypatch.setattr('consensual.etcd.grpc.calls.PIECE', 1)
+        monkeypatch.setattr('consensual.etcd.grpc.messages.HEAVY_RESPONSE', 1)
+        monkeypatch.setattr('consensual.etcd.grpc.messages.PIECE', 1)
         assert await port.client.start('kv/range', request) == answer
 
 
@@ -309,31 +274,21 @@ async def test_shutdown_ends_streams_with_an_error_that_lets_clients_change_the_
         ]
         for stream in streams:
             await stream.read()
-        await port.server.drain(60)
+        await port.drain(60)
         for stream in streams:
             assert await outcome_of(stream.read()) == ('UNAVAILABLE', 'etcdserver: server stopped')
-        socket.create_server(('127.0.0.1', port.port)).close()
+        async with port.connect() as channel:
+            assert (await GrpcClient(channel).ask('kv/put', {'key': A}))[0] == 'UNAVAILABLE'
 
 
 @pytest.mark.more
 async def test_shutdown_finishes_the_calls_that_a_client_has_begun() -> None:
-    """Most of them still wait in grpcio, which passes them on one by one."""
     async with served_store() as port:
         await port.client.ask('kv/put', {'key': A})
         calls = [port.client.start('kv/put', {'key': A}) for _ in range(50)]
         await asyncio.wait(map(asyncio.ensure_future, calls), return_when=asyncio.FIRST_COMPLETED)
-        await port.server.drain(60)
+        await port.drain(60)
         assert [await outcome_of(call) for call in calls] == [{}] * 50
-
-
-async def test_client_is_sent_away_between_two_frames() -> None:
-    data = b'\0\0\0\4\0\0\0\0\0' + b'\0\0\2\0\0\0\0\0\1ab'
-    assert not Frames().is_at_frame_boundary
-    for size in range(1, len(data) + 1):
-        frames = Frames()
-        for start in range(0, len(data), size):
-            frames.feed(data[start : start + size])
-            assert frames.is_at_frame_boundary is (min(start + size, len(data)) in (9, 20))
 
 
 @pytest.mark.more
@@ -342,8 +297,8 @@ async def test_silent_connection_does_not_delay_the_shutdown() -> None:
         reader, writer = await asyncio.open_connection('127.0.0.1', port.port)
         writer.write(PREFACE)
         await reader.read(1)
-        async with asyncio.timeout(15):  # grpcio itself would wait for 20 s
-            await port.server.drain(60)
+        async with asyncio.timeout(15):
+            await port.drain(60)
             await reader.readuntil(GOAWAY)
             await port.server.stop()
         await until_closed(reader)

@@ -99,6 +99,7 @@ async def test_list_of_the_grpc_addresses_does_not_look_up_names_by_the_event_lo
     node = Node.from_url('memory://a', sender=communication.Sender([], {}))
     api = EtcdApi(node, Open())
     api.calls = {'/cluster/member/list': list_members}
+    api.grpc_port = 2379
     members = Members(node, api, None)
     listing = asyncio.create_task(members.list({}))
     await until(lambda: names_of_loop or name_server.names)

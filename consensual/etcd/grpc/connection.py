@@ -1,0 +1,483 @@
+"""gRPC on one connection: each stream of HTTP/2 is a `Call`, with messages and a status.
+
+The protocol is doc/PROTOCOL-HTTP2.md in the repository of gRPC. Nothing here knows protobuf.
+
+Connections work only when `Turns` lets them. So a flood of frames, also on many connections, delays
+the heartbeats of the node by `TURN_TIME` for each iteration of the event loop, and no flood has to
+be told from the thousands of resets that correct clients send when a leader fails.
+"""
+
+import re
+import socket
+import typing
+from asyncio import BaseTransport, Future, Protocol, Task, TimerHandle, Transport, get_running_loop
+from contextlib import suppress
+from itertools import islice
+from struct import Struct
+from time import perf_counter
+from urllib.parse import quote
+
+from consensual._net.connections import detect_loss
+from consensual._net.framing import READ_SIZE, limit_reads
+from consensual.etcd.errors import (
+    CANCELLED,
+    DEADLINE_EXCEEDED,
+    EXHAUSTED,
+    INTERNAL,
+    UNIMPLEMENTED,
+    EtcdError,
+    invalid,
+)
+from consensual.etcd.grpc.http2 import STREAM_WINDOW, Headers, Http2
+from consensual.machines.kv.transactions import TOO_LARGE
+from consensual.machines.parameters import REQUEST_LIMIT
+
+TURN_TIME = 0.005
+"""Seconds after which the connections of a node stop handling frames, until the next iteration of
+the event loop."""
+
+WRITE_SIZE = 1 << 18
+"""Bytes of messages that a connection sends in one turn."""
+
+UNAUTHORISED_BYTES = 1 << 17
+"""Bytes after which a connection is closed, unless a call on it was authorised. That is more than
+the window of a stream, so a client learns why a large request was rejected."""
+
+LARGE_REQUESTS = 2
+"""Number of messages above `STREAM_WINDOW` that a connection receives at the same time. The others
+wait in the client. It would otherwise send a part of each, and the node would hold all of them."""
+
+RECEIVE_LIMIT = REQUEST_LIMIT + (1 << 19)
+"""As in etcd: a request that is a little too large gets etcd's error, a larger one that of gRPC."""
+
+TEXT_LIMIT = 1000
+"""Largest number of bytes in the text of a status, before they are escaped."""
+
+PREFIX = Struct('>BI')
+"""What precedes a message: whether it is compressed, and its size."""
+
+_HEAD: Headers = (b':status', b'200'), (b'content-type', b'application/grpc')
+_OK: Headers = ((b'grpc-status', b'0'),)
+_NOT_GRPC: Headers = (
+    (b':status', b'415'),
+    (b'grpc-status', b'%d' % INTERNAL),
+    (b'grpc-message', b'this port has HTTP/2 only for gRPC: use HTTP/1.1'),
+)
+_PRINTABLE = bytes(range(0x20, 0x7F)).replace(b'%', b'')
+_TIMEOUT = re.compile(rb'([0-9]{1,8})([HMSmun])')
+_UNITS = {b'H': 3600, b'M': 60, b'S': 1, b'm': 1e-3, b'u': 1e-6, b'n': 1e-9}
+_NOTHING = memoryview(b'')
+
+
+class Service(typing.Protocol):
+    """Carries out the calls of connections."""
+
+    def begin(self, call: 'Call', headers: dict[bytes, bytes]) -> None:
+        """Set `call.task`, which must finish the call. Raise `EtcdError` to reject the call."""
+
+    def end(self, call: 'Call') -> None:
+        """Forget a call that `begin` has accepted."""
+
+    def remove(self, connection: 'Connection') -> None:
+        """Forget a connection that is closed."""
+
+
+class Turns:
+    """Lets the connections of a node work one after the other, for a limited time."""
+
+    def __init__(self) -> None:
+        self._waiting: dict[Connection, None] = {}  # an ordered set
+        self._is_scheduled = False
+
+    def add(self, connection: 'Connection') -> None:
+        """Call `work` of the connection soon."""
+        self._waiting[connection] = None
+        self._schedule()
+
+    def _schedule(self) -> None:
+        if self._waiting and not self._is_scheduled:
+            self._is_scheduled = True
+            get_running_loop().call_soon(self._run)
+
+    def _run(self) -> None:
+        end = perf_counter() + TURN_TIME
+        try:
+            for connection in [*self._waiting]:
+                try:
+                    has_more = connection.work(end)
+                except BaseException:  # a bug must not stop the other connections
+                    connection.abort()
+                    raise
+                finally:
+                    del self._waiting[connection]
+                if has_more:
+                    self._waiting[connection] = None
+                if perf_counter() >= end:
+                    break
+        finally:
+            self._is_scheduled = False
+            self._schedule()
+
+
+class Connection(Protocol):
+    """The connection of one client.
+
+    calls: the open calls, by the id of their stream.
+    is_authorised: set by the service, to lift the limit `UNAUTHORISED_BYTES`.
+    """
+
+    _transport: Transport
+
+    def __init__(self, service: Service, turns: Turns) -> None:
+        self.calls: dict[int, Call] = {}
+        self.is_authorised = False
+        self.http2 = Http2(self)
+        self._service = service
+        self._turns = turns
+        self._forgiven = 0  # the bytes that do not count for `UNAUTHORISED_BYTES`
+        self._allowance = WRITE_SIZE  # what is left of it in this turn
+        self._is_reading = self._is_writing = True
+        self._blocked: dict[Call, None] = {}  # calls with unsent data, in the order of their turns
+        self._may_send = False  # whether a blocked call may have got room
+        self._large: dict[Call, None] = {}  # calls that wait for the rest of a large message
+
+    def __repr__(self) -> str:
+        return f'Connection(calls={len(self.calls)})'
+
+    def abort(self) -> None:
+        """Close the connection immediately, and cancel its calls."""
+        self._transport.abort()
+        self._cancel_calls()
+
+    def send_away(self) -> None:
+        """Tell the client to make new calls elsewhere. Those that it has begun are finished."""
+        self.http2.send_away()
+        self._turns.add(self)
+
+    def work(self, end: float) -> bool:
+        """Handle frames until `perf_counter` is at `end`, and write. Return whether to go on."""
+        transport, http2 = self._transport, self.http2
+        if transport.is_closing():
+            return False
+        has_more = False
+        # While the client does not read, its frames wait: most of them need a response.
+        while self._is_writing and not has_more and http2.handle_frame():
+            if not self.is_authorised and http2.handled - self._forgiven > UNAUTHORISED_BYTES:
+                self.abort()
+                return False
+            has_more = perf_counter() >= end
+        if self._may_send and self._is_writing and not http2.is_closed:
+            self._send_blocked()
+        self._allowance = WRITE_SIZE
+        if output := http2.take_output():
+            transport.write(output)
+        if http2.is_closed:
+            self.abort()
+            return False
+        if not self._is_reading and http2.unhandled <= READ_SIZE and not transport.is_closing():
+            self._is_reading = True
+            transport.resume_reading()
+        return self._is_writing and (has_more or self._may_send)
+
+    def _send_blocked(self) -> None:
+        self._may_send = False
+        for call in [*self._blocked]:
+            if self._allowance <= 0:
+                self._may_send = True
+                return
+            del self._blocked[call]
+            call.send_rest()
+
+    def _cancel_calls(self) -> None:
+        self._large.clear()
+        for call in [*self.calls.values()]:
+            call.cancel()
+
+    # For `Call`.
+
+    def send(self, call: 'Call', data: memoryview) -> memoryview:
+        """Send as much as fits. If there is a rest, return it, and call `send_rest` later."""
+        while data and self._is_writing and self._allowance > 0:
+            if (size := min(self.http2.room(call.stream), len(data))) <= 0:
+                break
+            self.http2.send_data(call.stream, data[:size])
+            self._allowance -= size
+            data = data[size:]
+        if data:
+            self._blocked[call] = None
+            self._may_send |= self._allowance <= 0
+        self._turns.add(self)
+        return data or _NOTHING  # an empty slice would keep the whole message in memory
+
+    def allow(self, call: 'Call', size: int, received: int) -> None:
+        """Let the client go on with a message of `size` bytes, at once or when it is its turn."""
+        if size > STREAM_WINDOW:
+            self._large[call] = None
+            if call not in islice(self._large, LARGE_REQUESTS):
+                return
+        self.http2.allow(call.stream, max(size, STREAM_WINDOW) - received)
+        self._turns.add(self)
+
+    def end_message(self, call: 'Call') -> None:
+        """Let the next large message arrive, if the call has received one or waited for one."""
+        if call in self._large:
+            del self._large[call]
+            for other in islice(self._large, LARGE_REQUESTS):
+                other.wake_reader()
+
+    def forget(self, call: 'Call') -> None:
+        """Remove a call that has ended, and write its last frames."""
+        del self.calls[call.stream]
+        self._blocked.pop(call, None)
+        self.end_message(call)
+        self._turns.add(self)
+        if call.task is not None:
+            self._service.end(call)
+            if not self.calls:  # health checks need no token, and must not add up to the limit
+                self._forgiven = self.http2.handled
+
+    # `http2.Events`
+
+    def stream_opened(self, stream: int, headers: dict[bytes, bytes]) -> None:
+        """Begin a call."""
+        if not headers.get(b'content-type', b'').startswith(b'application/grpc'):
+            self.http2.send_headers(stream, _NOT_GRPC, is_end=True)
+            self.http2.close_stream(stream)
+            return
+        call = self.calls[stream] = Call(self, stream)
+        try:
+            if (timeout := headers.get(b'grpc-timeout')) is not None:
+                call.set_deadline(timeout)
+            self._service.begin(call, headers)
+        except EtcdError as error:
+            call.finish(error.code, str(error))
+
+    def stream_data(self, stream: int, data: bytes) -> None:
+        """Pass the data to its call."""
+        if call := self.calls.get(stream):
+            call.receive(data)
+
+    def stream_ended(self, stream: int) -> None:
+        """Tell the call that it has got all requests."""
+        if call := self.calls.get(stream):
+            call.receive_end()
+
+    def stream_reset(self, stream: int) -> None:
+        """Cancel the call."""
+        if call := self.calls.get(stream):
+            call.cancel()
+
+    def window_opened(self) -> None:
+        """Go on with the blocked calls, once for all frames of this turn."""
+        self._may_send = True
+
+    # `asyncio.Protocol`
+
+    def connection_made(self, transport: BaseTransport) -> None:
+        """Set the options of the socket."""
+        self._transport = typing.cast('Transport', transport)
+        detect_loss(transport)
+        limit_reads(transport)
+        # Otherwise Nagle's algorithm delays a frame until the previous one is acknowledged: 40 ms.
+        with suppress(OSError):  # the connection is closed
+            transport.get_extra_info('socket').setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+
+    def data_received(self, data: bytes) -> None:
+        """Keep the data for the next turn. Read no more while much of it waits."""
+        self.http2.feed(data)
+        self._turns.add(self)
+        if self._is_reading and self.http2.unhandled > READ_SIZE:
+            self._is_reading = False
+            self._transport.pause_reading()
+
+    def pause_writing(self) -> None:
+        """Stop working until the client has read."""
+        self._is_writing = False
+
+    def resume_writing(self) -> None:
+        """Work again."""
+        self._is_writing = self._may_send = True
+        self._turns.add(self)
+
+    def connection_lost(self, _: Exception | None) -> None:
+        """Cancel the calls."""
+        self._cancel_calls()
+        self._service.remove(self)
+
+
+class Call:
+    """One call: its requests, its responses and its status. It is a `backpressure.Reader`.
+
+    task: carries out the call. It is cancelled if the client cancels the call, disconnects, or has
+        set a deadline that has passed. After that, `send` and `finish` do nothing.
+    code: the status; None until it is decided.
+    """
+
+    __slots__ = (
+        '__weakref__',
+        '_deadline',
+        '_has_all_requests',
+        '_has_responded',
+        '_input',
+        '_output',
+        '_readable',
+        '_sent',
+        '_trailers',
+        'code',
+        'connection',
+        'stream',
+        'task',
+    )
+
+    def __init__(self, connection: Connection, stream: int) -> None:
+        self.connection = connection
+        self.stream = stream
+        self.task: Task[None] | None = None
+        self.code: int | None = None
+        self._deadline: TimerHandle | None = None
+        self._input = bytearray()
+        self._has_all_requests = self._has_responded = False
+        self._readable: Future[None] | None = None
+        self._output = _NOTHING  # the unsent part of the latest response
+        self._sent: Future[None] | None = None
+        self._trailers: Headers = ()
+
+    def set_deadline(self, timeout: bytes) -> None:
+        """End the call after the time in the header `grpc-timeout`. Raises `EtcdError`."""
+        if (match := _TIMEOUT.fullmatch(timeout)) is None:
+            raise EtcdError(INTERNAL, 'malformed grpc-timeout')
+        seconds = int(match[1]) * _UNITS[match[2]]
+        self._deadline = get_running_loop().call_later(seconds, self._expire)
+
+    def _expire(self) -> None:
+        if self._output:  # a status cannot follow a part of a message
+            self.connection.http2.close_stream(self.stream, is_cancelled=True)
+            self.cancel(DEADLINE_EXCEEDED)
+        elif self.task is not None:
+            self.finish(DEADLINE_EXCEEDED, 'context deadline exceeded')
+            self.task.cancel()
+
+    def abort(self) -> None:
+        """Disconnect the client. After a reset of the stream, it would not use another member."""
+        self.connection.abort()
+
+    def cancel(self, code: int = CANCELLED) -> None:
+        """End the call without a status for the client."""
+        self.code = code
+        self._close()
+        if self.task is not None:
+            self.task.cancel()
+
+    def _close(self) -> None:
+        self._output = _NOTHING
+        if self._deadline is not None:
+            self._deadline.cancel()
+        self.connection.forget(self)
+
+    # Requests.
+
+    def receive(self, data: bytes) -> None:
+        """Keep the next bytes of the requests."""
+        self._input += data
+        self.wake_reader()
+
+    def receive_end(self) -> None:
+        """Note that the client sends no more."""
+        self._has_all_requests = True
+        self.wake_reader()
+
+    def wake_reader(self) -> None:
+        """Let `read` look at the input again."""
+        if self._readable is not None and not self._readable.done():
+            self._readable.set_result(None)
+
+    def take(self, limit: int) -> bytes | None:
+        """Return the next request if all of it has arrived. See `read`."""
+        data = self._input
+        if len(data) < PREFIX.size:
+            return None
+        is_compressed, size = PREFIX.unpack_from(data)
+        if is_compressed:
+            raise EtcdError(UNIMPLEMENTED, 'grpc: compression is not supported')
+        if size > RECEIVE_LIMIT:
+            text = f'grpc: received message larger than max ({size} vs. {RECEIVE_LIMIT})'
+            raise EtcdError(EXHAUSTED, text)
+        if size > limit:
+            raise invalid(TOO_LARGE)
+        if len(data) < (end := PREFIX.size + size):
+            return None
+        message = bytes(data[PREFIX.size : end])
+        del data[:end]
+        self.connection.end_message(self)
+        return message
+
+    async def read(self, limit: int) -> bytes | None:
+        """Return the next request; None after the last one. Raises `EtcdError`.
+
+        limit: its largest size, in bytes.
+
+        The client's window grows only here, so it cannot send much more than has been read.
+        """
+        data = self._input
+        while (message := self.take(limit)) is None and self.code is None:
+            if self._has_all_requests:
+                if data:
+                    raise EtcdError(INTERNAL, 'grpc: the request ends in the middle of a message')
+                break
+            size = PREFIX.unpack_from(data)[1] if len(data) >= PREFIX.size else 0
+            self.connection.allow(self, PREFIX.size + size, len(data))
+            self._readable = get_running_loop().create_future()
+            await self._readable
+        return message
+
+    # Responses.
+
+    @property
+    def unsent(self) -> int:
+        """The number of bytes of the latest response that wait for the client."""
+        return len(self._output)
+
+    def send(self, message: bytes) -> None:
+        """Begin to send a response. `unsent` must be 0."""
+        if self.code is not None:
+            return
+        if not self._has_responded:
+            self._has_responded = True
+            self.connection.http2.send_headers(self.stream, _HEAD)
+        self._output = memoryview(PREFIX.pack(0, len(message)) + message)
+        self.send_rest()
+
+    def send_rest(self) -> None:
+        """Send as much as the client takes."""
+        self._output = self.connection.send(self, self._output)
+        if self._output:
+            return
+        if self._sent is not None and not self._sent.done():
+            self._sent.set_result(None)
+        if self._trailers:
+            self._send_status()
+
+    async def until_sent(self) -> None:
+        """Wait until `unsent` is 0."""
+        if self._output:
+            self._sent = get_running_loop().create_future()
+            await self._sent
+
+    def finish(self, code: int = 0, text: str = '') -> None:
+        """End the call with a status, which follows the latest response."""
+        if self.code is not None:
+            return
+        self.code, self._trailers = code, _OK
+        if code:
+            escaped = quote(text.encode(errors='replace')[:TEXT_LIMIT], _PRINTABLE).encode()
+            self._trailers = (b'grpc-status', b'%d' % code), (b'grpc-message', escaped)
+        if not self._output:
+            self._send_status()
+
+    def _send_status(self) -> None:
+        http2 = self.connection.http2
+        headers = self._trailers if self._has_responded else _HEAD + self._trailers
+        http2.send_headers(self.stream, headers, is_end=True)
+        if not self._has_all_requests:
+            http2.close_stream(self.stream)
+        self._close()
