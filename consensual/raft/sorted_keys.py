@@ -80,6 +80,16 @@ class SortedKeys(Generic[Key]):
         if not block and position:  # the first block stays, even if it is empty
             del self._blocks[position], self._lower_bounds[position]
 
+    def count(self, low: Any, high: Key | None = None) -> int:
+        """Return how many keys `between` yields. It visits the blocks, and not the keys."""
+        if high is not None and high <= low:
+            return 0
+        first = bisect_right(self._lower_bounds, low) - 1
+        last = len(self._blocks) if high is None else bisect_left(self._lower_bounds, high)
+        blocks = self._blocks[first:last]
+        above = 0 if high is None else len(blocks[-1]) - bisect_left(blocks[-1], high)
+        return sum(map(len, blocks)) - bisect_left(blocks[0], low) - above
+
     def between(self, low: Any, high: Key | None = None) -> Iterator[Key]:
         """Yield the keys from `low` up to, but not including, `high`, in order; None for no end.
 

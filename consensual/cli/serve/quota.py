@@ -40,6 +40,11 @@ def check_quota(node: Node, setting: int | None = None) -> Iterator[Problem | Ga
 
     setting: the quota in the configuration of this node, if it has one.
     """
+    for alarm in node.queries['alarms'](None)['alarms']:
+        if alarm['member'] is not None:
+            text = f'The store refuses requests, because the alarm {alarm["alarm"]} is active.'
+            yield Problem('alarm', text, 'Remove its cause, then run `etcdctl alarm disarm`.')
+            break
     quota = node.queries['quota'](None)
     yield Gauge('quota_used_bytes', quota['size'])
     if quota['limit'] is None:

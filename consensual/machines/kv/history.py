@@ -1,14 +1,62 @@
 """The latest changes of a key-value store, for watches and for reads of earlier revisions.
 
 See `store` for the terms "revision" and "record".
+
+The history is replicated state, so all nodes trim it alike. From protocol version 3 on, these rules
+decide what it keeps, the strongest first:
+
+1. With a quota, it has at most `HISTORY_SIZE` more than the space that the data leaves free. So it
+   gives way to the data, and a deletion, which frees as much as it adds, pushes nothing out.
+2. It keeps the changes of the last `GRACE` seconds, in up to `HISTORY_LENGTH` revisions. So a
+   watcher that is up to date gets a revision of any size.
+3. It keeps what its `Retention` says.
+
+The numbers in this module decide outcomes of commands. A change needs a new protocol version.
 """
 
 from bisect import bisect_left, bisect_right
+from collections import Counter, deque
 from collections.abc import Mapping
 from itertools import islice
+from math import inf
 from typing import Any, NamedTuple
 
+from consensual.machines.kv.quota import ITEM_SIZE
 from consensual.raft.sorted_keys import SortedKeys
+
+SET_RETENTION = '@retention'
+"""The command that sets the `Retention`. It needs `Operations.administer`."""
+
+HISTORY_LENGTH, HISTORY_SIZE = 10_000, 1 << 24
+"""By default, the history keeps `HISTORY_LENGTH` changes, or fewer if they exceed `HISTORY_SIZE`.
+
+The size is the number of characters of the changed keys and of their previous records.
+"""
+
+SIZE_WITH_QUOTA = 1 << 28
+"""Replaces `HISTORY_SIZE` as the default in a store with a quota, which protects the memory."""
+
+LONGEST = 500_000
+"""Changes that the history keeps at most, whatever its `Retention`. A scan takes about 50 ms."""
+
+GRACE = 10.0
+"""Seconds that a watcher has to fetch a change before any limit but the quota drops it."""
+
+TRIMMED, TRIMMED_SIZE, TRIM_INTERVAL = 1000, 1 << 20, 1.0
+"""The history is trimmed again after so many changes, characters or seconds."""
+
+STEP = 20_000
+"""Maximum number of changes that one command frees, or that one search indexes."""
+
+FEW = 100
+"""Up to this many changes are scanned one by one. More are looked up in `ChangeNumbers`."""
+
+
+class Retention(NamedTuple):
+    """How much history an operator wants: revisions or seconds. With neither, the default."""
+
+    revisions: int = 0
+    seconds: float = 0.0
 
 
 class ChangeNumbers:
@@ -36,15 +84,19 @@ class ChangeNumbers:
         first: the position from which on the changes are wanted.
         low, high: the keys, as for `SortedKeys.between`.
 
-        Returns None if the range has so many keys that a scan of the history is at least as quick.
+        Returns None if the range has so many keys that a scan of the history is at least as quick,
+        or if the index needs further calls to catch up.
         """
-        for key in history[self._end - self._first :]:  # the changes since the last call
+        indexed = self._end - self._first
+        for key in history[indexed : indexed + STEP]:  # the changes since the last call
             if key in self._numbers:
                 self._numbers[key].append(self._end)
             else:
                 self._numbers[key] = [self._end]
                 self._keys.add(key)
             self._end += 1
+        if indexed + STEP < len(history):
+            return None
         limit = len(history) - first
         keys = [*islice(self._keys.between(low, high), limit)]
         if len(keys) == limit:
@@ -58,27 +110,14 @@ class ChangeNumbers:
 
     def drop(self, keys: list[str]) -> None:
         """Forget the oldest changes. `keys` has the key of each change that the history drops."""
-        for key in keys[: self._end - self._first]:
+        for key, count in Counter(keys[: self._end - self._first]).items():
             numbers = self._numbers[key]
-            del numbers[0]
+            del numbers[:count]
             if not numbers:
                 del self._numbers[key]
                 self._keys.remove(key)
         self._first += len(keys)
         self._end = max(self._end, self._first)
-
-
-HISTORY_LENGTH, HISTORY_SIZE = 10_000, 1 << 24
-"""The history keeps the latest `HISTORY_LENGTH` changes, or fewer if they exceed `HISTORY_SIZE`.
-
-The size is the number of characters of the changed keys and of their previous records.
-"""
-
-TRIMMED = 1000
-"""Number of changes that are dropped together when there are too many."""
-
-FEW = 100
-"""Up to this many changes are scanned one by one. More are looked up in `ChangeNumbers`."""
 
 
 class Change(NamedTuple):
@@ -96,10 +135,20 @@ class ChangeHistory:
     Each change has an item in each of three lists. With one list of tuples, snapshots would take
     five times as long, and writes under load would take a third longer.
 
-    compacted_revision: changes before this revision were dropped; 0 if none were.
+    compacted_revision: changes before this revision were dropped; 0 if none were. The lists can
+        begin with some of them, until `free` has removed all.
     """
 
-    __slots__ = '_befores', '_keys', '_numbers', '_revisions', '_size', 'compacted_revision'
+    __slots__ = (
+        '_befores',
+        '_due',
+        '_keys',
+        '_marks',
+        '_numbers',
+        '_revisions',
+        '_size',
+        'compacted_revision',
+    )
 
     def __init__(self, compacted_revision: int = 0) -> None:
         self.compacted_revision = compacted_revision
@@ -110,6 +159,9 @@ class ChangeHistory:
         self._befores: list[str | None] = []
         self._size = 0
         self._numbers = ChangeNumbers()  # not in snapshots: each node makes its own
+        # Times of the cluster, each with the revision that the store had reached by then.
+        self._marks: deque[tuple[float, int]] = deque()
+        self._due = 0.0, 0, 0  # the time, length and size from which `trim` has work
 
     def add(self, revision: int, key: str, before: str | None) -> None:
         """Add a change of a key, with the record that it had before."""
@@ -119,44 +171,140 @@ class ChangeHistory:
         self._size += len(key) + len(before or '')
 
     @property
-    def is_too_long(self) -> bool:
-        """Whether `trim` has something to do."""
-        return len(self._keys) > HISTORY_LENGTH + TRIMMED or self._size > HISTORY_SIZE
+    def size(self) -> int:
+        """About how many bytes of memory it needs, in the measure of `Store.size`."""
+        return self._size + ITEM_SIZE * len(self._keys)
 
-    def trim(self) -> None:
-        """Drop the oldest changes if there are too many. A revision is dropped as a whole."""
+    def trim_as_protocol_2(self) -> None:
+        """Drop the oldest revisions beyond the default limits, however recent they are."""
+        if len(self._keys) <= HISTORY_LENGTH + TRIMMED and self._size <= HISTORY_SIZE:
+            return
         if len(self._keys) > HISTORY_LENGTH:
             self.compact(self._revisions[-HISTORY_LENGTH - 1] + 1)
+            self.free()
         while self._size > HISTORY_SIZE:
             self.compact(self._revisions[0] + 1)
+            self.free()
+
+    def needs_trim(self, time: float) -> bool:
+        """Return whether a command at that time must call `trim`."""
+        due_time, length, size = self._due
+        return time >= due_time or len(self._keys) > length or self._size > size
+
+    def trim(self, time: float, revision: int, retention: Retention, room: int | None) -> None:
+        """Drop the oldest revisions by the rules in the module's docstring.
+
+        time, revision: those of the store.
+        room: the bytes that the quota leaves free; None without a quota.
+        """
+        aged = self._mark(time, revision, max(GRACE, retention.seconds))
+        if not self.has_leftovers:  # otherwise the size is that of dropped changes, too
+            oldest = self._oldest_wanted(revision, aged, retention, has_quota=room is not None)
+            if room is not None:
+                excess = self.size - HISTORY_SIZE - max(0, room)
+                oldest = max(oldest, self._oldest_without(excess, ITEM_SIZE))
+            if self._revisions and oldest > self._revisions[0]:
+                self.compact(oldest)
+        self.free(STEP)
+        self._due = time + TRIM_INTERVAL, len(self._keys) + TRIMMED, self._size + TRIMMED_SIZE
+        if self.has_leftovers:
+            self._due = 0.0, 0, 0
+
+    def _mark(self, time: float, revision: int, seconds: float) -> int:
+        """Record the present revision. Return one that was reached `seconds` ago; 0 if unknown."""
+        marks = self._marks
+        if not marks or marks[-1][1] < revision:
+            marks.append((time, revision))
+        while len(marks) > 1 and marks[1][0] <= time - seconds:
+            marks.popleft()
+        return marks[0][1] if marks[0][0] <= time - seconds else 0
+
+    def _oldest_wanted(
+        self, revision: int, aged: int, retention: Retention, *, has_quota: bool
+    ) -> int:
+        """Return the oldest revision to keep by the rules 2 and 3. `aged` is from `_mark`."""
+        length = LONGEST
+        if retention.seconds:
+            oldest = aged
+        elif retention.revisions:
+            oldest = revision - retention.revisions
+        else:
+            length, size = HISTORY_LENGTH, SIZE_WITH_QUOTA if has_quota else HISTORY_SIZE
+            oldest = self._oldest_without(self._size - size, 0)
+        if len(self._keys) > length:
+            oldest = max(oldest, self._revisions[-length - 1] + 1)
+        return min(oldest, max(aged, revision - HISTORY_LENGTH) + 1)
+
+    def _oldest_without(self, excess: int, item_size: int) -> int:
+        """Return the revision of a compaction that frees `excess`, or at least `STEP` changes.
+
+        item_size: what each change counts in addition to its characters.
+        """
+        oldest = 0
+        for revision, key, before in islice(
+            zip(self._revisions, self._keys, self._befores, strict=True), STEP
+        ):
+            if excess <= 0:
+                break
+            excess -= len(key) + len(before or '') + item_size
+            oldest = revision + 1
+        return oldest
 
     def compact(self, revision: int) -> None:
-        """Drop the changes before that revision."""
-        self.compacted_revision = revision
-        dropped = bisect_left(self._revisions, revision)
+        """Drop the changes before that revision. `trim` or `free` must follow."""
+        self.compacted_revision, self._due = revision, (0.0, 0, 0)
+
+    @property
+    def has_leftovers(self) -> bool:
+        """Whether changes that were dropped still take memory."""
+        return bool(self._revisions) and self._revisions[0] < self.compacted_revision
+
+    def free(self, limit: int | None = None) -> None:
+        """Remove up to `limit` of the changes that were dropped from the lists; None for all."""
+        dropped = bisect_left(self._revisions, self.compacted_revision)
+        dropped = dropped if limit is None else min(dropped, limit)
         self._size -= _total_size(self._keys[:dropped], self._befores[:dropped])
         self._numbers.drop(self._keys[:dropped])
         del self._revisions[:dropped], self._keys[:dropped], self._befores[:dropped]
 
     def changes_after(
-        self, revision: int, records: Mapping[str, str], low: str = '', high: str | None = None
+        self,
+        revision: int,
+        records: Mapping[str, str],
+        low: str = '',
+        high: str | None = None,
+        limit: float = inf,
     ) -> list[Change]:
         """Return the changes of a range of keys after a revision, in order.
 
         revision: the history must still have all changes after this revision.
         records: the present records.
         low, high: the range, as for `Store.keys`.
+        limit: the result ends with the revision in which it reaches so many changes.
         """
-        changes = []
+        positions = self._find(bisect_right(self._revisions, revision), low, high)
         later: dict[str, str | None] = {}  # the record before the next change of each key
-        first = bisect_right(self._revisions, revision)
-        for position in reversed(self._find(first, low, high)):
+        if len(positions) > limit:
+            last = self._revisions[positions[int(limit) - 1]]
+            end = bisect_right(positions, last, key=self._revisions.__getitem__)
+            positions, later = positions[:end], self._first_befores(positions[end:])
+        changes = []
+        for position in reversed(positions):
             key, before = self._keys[position], self._befores[position]
             after = later[key] if key in later else records.get(key)
             changes.append(Change(self._revisions[position], key, before, after))
             later[key] = before
         changes.reverse()
         return changes
+
+    def replaced_since(self, revision: int, low: str, high: str | None) -> dict[str, str | None]:
+        """Return what the keys of a range were at a revision, if they have changed since."""
+        first = bisect_right(self._revisions, revision)
+        return self._first_befores(self._find(first, low, high))
+
+    def _first_befores(self, positions: list[int]) -> dict[str, str | None]:
+        """Return the record before the first of these changes, for each of their keys."""
+        return {self._keys[position]: self._befores[position] for position in reversed(positions)}
 
     def count_after(self, revision: int) -> int:
         """Return the number of all changes after a revision."""
@@ -177,14 +325,18 @@ class ChangeHistory:
 
     def snapshot(self) -> list[Any]:
         """Return a copy as JSON types."""
-        return [self.compacted_revision, [*self._revisions], [*self._keys], [*self._befores]]
+        changes = [self.compacted_revision, [*self._revisions], [*self._keys], [*self._befores]]
+        # Only `trim` sets marks. Without them, the value is as earlier protocol versions have it.
+        return [*changes, [*self._due], [*map(list, self._marks)]] if self._marks else changes
 
     @classmethod
     def restore(cls, value: Any) -> 'ChangeHistory':
         """Return the history of a snapshot."""
         history = cls(value[0])
-        history._revisions, history._keys, history._befores = map(list, value[1:])
+        history._revisions, history._keys, history._befores = map(list, value[1:4])
         history._size = _total_size(history._keys, history._befores)
+        if len(value) > 4:
+            history._due, history._marks = tuple(value[4]), deque(map(tuple, value[5]))
         return history
 
 

@@ -6,18 +6,22 @@ data through `consensual.etcd`. `consensual 2` is how protocol version 2 is stor
 `Context.changes` once that version is active.
 """
 
+from asyncio import sleep
 from collections.abc import Generator, Mapping
 from copy import copy
+from itertools import islice
 from math import inf
 from typing import Annotated, Any
+from zlib import crc32
 
 import msgspec
 from msgspec import UNSET, Meta, Raw, Struct, UnsetType
 
 from consensual._host.scheduling import finish
-from consensual.machines.kv.quota import SET_QUOTA, QuotaExceeded, next_quota
+from consensual.machines.kv.alarms import ALARM_LIMIT, SET_ALARM, Alarm, Kind, check_alarms
+from consensual.machines.kv.history import SET_RETENTION, Retention
+from consensual.machines.kv.quota import ITEM_SIZE, SET_QUOTA, QuotaExceeded, next_quota
 from consensual.machines.kv.store import (
-    ITEM_SIZE,
     Record,
     Store,
     from_latin,
@@ -28,6 +32,7 @@ from consensual.machines.kv.transactions import (
     COMPACTED,
     FUTURE,
     NO_LEASE,
+    Range,
     Transaction,
     TransactionFailed,
     decode_value,
@@ -69,6 +74,9 @@ LEASE_LIMIT = 9e9
 
 FIRST_LEASE = 1 << 62
 """The ids of leases start here if the caller does not choose them."""
+
+HASH_STEP, HASH_STEP_SIZE = 500, 1 << 20
+"""Keys and characters after which `hash` lets the event loop run."""
 
 LEASE_EXISTS = 'lease already exists'
 
@@ -145,8 +153,28 @@ class _SetQuota(Struct, forbid_unknown_fields=True):
     is_automatic: bool
 
 
-def _reject_caller() -> None:
-    raise InvalidParameters('only the nodes set the quota: use `consensual serve --quota`')
+class _SetRetention(Struct, forbid_unknown_fields=True):
+    revisions: Annotated[int, Meta(ge=0)] = 0
+    seconds: Annotated[float, Meta(ge=0)] = 0.0
+
+
+class _SetAlarm(Struct, forbid_unknown_fields=True):
+    member: Annotated[int, Meta(ge=0)]
+    alarm: Kind
+    is_active: bool
+
+
+class _Hash(Struct, forbid_unknown_fields=True):
+    revision: Annotated[int, Meta(ge=0)] = 0  # 0: the present one
+
+
+def _for_nodes(function: Processor, advice: str) -> CommandHandler:
+    """Return the handler of a command that only `Operations.administer` can send."""
+
+    def reject_caller() -> None:
+        raise InvalidParameters(f'only the nodes send this command: use {advice}')
+
+    return CommandHandler(function, check=reject_caller, release=3)
 
 
 _put_decoder, _cas_decoder = msgspec.json.Decoder(_Put), msgspec.json.Decoder(_Cas)
@@ -166,7 +194,8 @@ class KeyValueStore:
         get {key}: {value, version}, or None.
         range {prefix, after?, limit?}: {items: [{key, value, version}], more}.
 
-    The other commands and queries are for transactions, leases, the history, watches and the quota.
+    The other commands and queries are for transactions, leases, the history, watches, the quota,
+    alarms and hashes.
 
     A key is a str of 1 to 1024 bytes of UTF-8. A value is any JSON value. A version is the
     revision of the command that wrote the value. A `cas` that did not succeed returns the present
@@ -202,7 +231,9 @@ class KeyValueStore:
             'base64_transaction': CommandHandler(
                 self._base64_transaction, decode=Raw, release=2, size_limit=ENCODED_LIMIT
             ),
-            SET_QUOTA: CommandHandler(self._set_quota, check=_reject_caller, release=3),
+            SET_QUOTA: _for_nodes(self._set_quota, '`consensual serve --quota`'),
+            SET_RETENTION: _for_nodes(self._set_retention, '`consensual serve --history`'),
+            SET_ALARM: _for_nodes(self._set_alarm, "etcd's API for alarms"),
         }
         self.queries: Mapping[str, Processor] = {
             'get': self._get,
@@ -213,6 +244,9 @@ class KeyValueStore:
             'changes': self._changes,
             'events': self._events,
             'quota': self._quota,
+            'retention': self._retention,
+            'alarms': self._alarms,
+            'hash': self._hash,
         }
 
     def __repr__(self) -> str:
@@ -261,12 +295,14 @@ class KeyValueStore:
     def _delete(self, parameters: Any, *, context: Context) -> Any:
         request = decode('delete', parameters, _Key)
         self._store.start_command(context, counts_revisions=False)
+        self._check_alarms()
         self._store.expire_key(key := to_latin(request.key), context)
         return {'deleted': self._store.delete(key)}
 
     def _cas(self, parameters: Any, *, context: Context) -> Any:
         request = decode_text('cas', parameters, _cas_decoder)
         self._store.start_command(context, counts_revisions=False)
+        self._check_alarms(adds_data=True)
         self._store.expire_key(key := to_latin(request.key), context)
         record = self._store.find(key)
         if not _is_as_expected(record, request):
@@ -279,10 +315,16 @@ class KeyValueStore:
 
     def _write_value(self, key: str, value: str, ttl: float | None = None) -> int:
         store, quota = self._store, self._store.quota
+        if store.alarms:
+            check_alarms(store.alarms, adds_data=True)
         # Far from the limit, the present value need not be looked up.
         if quota is not None and store.size + len(key) + len(value) + ITEM_SIZE > quota.limit:
             self._check_room(store.growth_by(key, len(value)))
         return store.write(key, value, ttl=ttl)
+
+    def _check_alarms(self, *, adds_data: bool = False) -> None:
+        if self._store.alarms:
+            check_alarms(self._store.alarms, adds_data=adds_data)
 
     def _check_room(self, growth: int) -> None:
         """Raise `QuotaExceeded` if the store may not grow by that many bytes."""
@@ -299,7 +341,7 @@ class KeyValueStore:
         request = decode_text('transaction', parameters, _transaction_decoder)
         self._store.start_command(context)
         limit = RESULT_LIMIT if PROTOCOL_2 in context.changes else OLD_RESULT_LIMIT
-        return self._run(request, limit, limits_work=PROTOCOL_3 in context.changes)
+        return self._run(request, limit, is_protocol_3=PROTOCOL_3 in context.changes)
 
     def _base64_put(self, parameters: Any, *, context: Context) -> int:
         """Do the same as a `base64_transaction` with one plain put. Return only the revision."""
@@ -317,11 +359,12 @@ class KeyValueStore:
                 f'base64_transaction takes all keys and values as base64: {error}'
             ) from error
         self._store.start_command(context)
-        return self._run(request, RESULT_LIMIT, limits_work=PROTOCOL_3 in context.changes)
+        return self._run(request, RESULT_LIMIT, is_protocol_3=PROTOCOL_3 in context.changes)
 
     def _grant(self, parameters: Any, *, context: Context) -> Any:
         request = decode('grant', parameters, _Grant)
         self._store.start_command(context)
+        self._check_alarms(adds_data=True)
         lease = request.id or FIRST_LEASE + first_number(context) + context.index
         if self._store.lease(str(lease)) is not None:
             return {'error': LEASE_EXISTS}
@@ -340,6 +383,7 @@ class KeyValueStore:
     def _revoke(self, parameters: Any, *, context: Context) -> Any:
         lease = str(decode('revoke', parameters, _LeaseId).id)
         self._store.start_command(context)
+        self._check_alarms()
         if self._store.lease(lease) is None:
             return {'error': NO_LEASE}
         self._store.revoke(lease)
@@ -349,12 +393,16 @@ class KeyValueStore:
         revision = decode('compact', parameters, _Compact).revision
         store = self._store
         store.start_command(context)
+        self._check_alarms()
         if revision > store.revision:
             return {'error': FUTURE}
-        if store.compacted_revision and revision <= store.compacted_revision:
+        # A client cannot know what the store has dropped by itself, so that is no error.
+        is_protocol_3 = PROTOCOL_3 in context.changes
+        latest = store.requested_compaction if is_protocol_3 else store.compacted_revision
+        if latest and revision <= latest:
             return {'error': COMPACTED}
         self._watches.wake()
-        store.compact(revision)
+        store.compact(revision, context)
         return {'revision': store.revision}
 
     def _set_quota(self, parameters: Any, *, context: Context) -> None:
@@ -364,6 +412,30 @@ class KeyValueStore:
             store.quota, store.size, request.limit, is_automatic=request.is_automatic
         )
 
+    def _set_retention(self, parameters: Any, *, context: Context) -> None:
+        request = decode(SET_RETENTION, parameters, _SetRetention)
+        self._store.start_command(context)
+        self._store.retention = Retention(request.revisions, request.seconds)
+
+    def _set_alarm(self, parameters: Any, *, context: Context) -> Any:
+        """Activate or disarm an alarm. The result lists it, unless there was none to disarm."""
+        request, store = decode(SET_ALARM, parameters, _SetAlarm), self._store
+        store.start_command(context)
+        alarm = Alarm(request.member, request.alarm)
+        was_active = alarm in store.alarms
+        if request.is_active and not was_active:
+            if len(store.alarms) >= ALARM_LIMIT:
+                raise InvalidParameters(f'{ALARM_LIMIT} alarms are active already: disarm some')
+            store.alarms.append(alarm)
+        elif not request.is_active:
+            if was_active:
+                store.alarms.remove(alarm)
+            if alarm.kind == 'NOSPACE' and store.quota is not None:
+                was_active |= store.quota.is_exceeded(store.size)
+                store.quota = store.quota._replace(refused_at=-1)
+        listed = [{'member': alarm.member, 'alarm': alarm.kind}]
+        return {'alarms': listed * (request.is_active or was_active), 'revision': store.revision}
+
     def _expire(self, _: Any, *, context: Context) -> None:
         """Delete what has expired. Every other command does the same before its own work."""
         self._store.start_command(context)
@@ -371,11 +443,13 @@ class KeyValueStore:
     # queries
 
     def _get(self, parameters: Any) -> Any:
+        self._check_alarms()
         record = self._store.find(to_latin(decode('get', parameters, _Key).key))
         return None if record is None else _view(record)
 
     def _range(self, parameters: Any) -> Any:
         request = decode('range', parameters, _Range)
+        self._check_alarms()
         prefix = to_latin(request.prefix)
         # The smallest key that is greater than `after`; '' if `after` was not given.
         just_after = request.after and to_latin(request.after) + '\0'
@@ -399,13 +473,15 @@ class KeyValueStore:
         request = decode('read', parameters, Transaction)
         if not request.is_read_only:
             raise InvalidParameters('`read` cannot write: use the action `transaction`')
-        return self._run(request, limits_work=True)
+        return self._run(request, is_protocol_3=True)
 
-    def _run(self, request: Transaction, result_limit: float = inf, *, limits_work: bool) -> Any:
+    def _run(self, request: Transaction, result_limit: float = inf, *, is_protocol_3: bool) -> Any:
+        if self._store.alarms:
+            check_alarms(self._store.alarms, adds_data=request.has_put)
         check_room = None if self._store.quota is None else self._check_room
         try:
             result = request.run(
-                self._store, result_limit, limits_work=limits_work, check_room=check_room
+                self._store, result_limit, is_protocol_3=is_protocol_3, check_room=check_room
             )
         except TransactionFailed as error:
             result = {'error': str(error)}
@@ -426,12 +502,50 @@ class KeyValueStore:
         return {'leases': leases, 'revision': self._store.revision}
 
     def _quota(self, _: Any) -> Any:
-        """Return the size of the store, and its quota: None if there is none."""
+        """Return the sizes of the data and the history, and the quota: None if there is none."""
         size, quota = self._store.size, self._store.quota
+        sizes = {'size': size, 'history_size': self._store.history_size}
         if quota is None:
-            return {'size': size, 'limit': None, 'requested': None, 'is_exceeded': False}
+            return {**sizes, 'limit': None, 'requested': None, 'is_exceeded': False}
         limits = {'limit': quota.limit, 'requested': quota.requested}
-        return {'size': size, **limits, 'is_exceeded': quota.is_exceeded(size)}
+        return {**sizes, **limits, 'is_exceeded': quota.is_exceeded(size)}
+
+    def _retention(self, _: Any) -> Any:
+        return self._store.retention._asdict()
+
+    def _alarms(self, _: Any) -> Any:
+        """Return the active alarms. That of a store which is full has no member."""
+        store = self._store
+        alarms: list[Any] = [{'member': member, 'alarm': kind} for member, kind in store.alarms]
+        if store.quota is not None and store.quota.is_exceeded(store.size):
+            alarms.append({'member': None, 'alarm': 'NOSPACE'})
+        return {'alarms': alarms, 'revision': store.revision}
+
+    async def _hash(self, parameters: Any) -> Any:
+        """Return a CRC-32 of all keys and records at a revision. Commands go on meanwhile."""
+        store = self._store
+        revision = decode('hash', parameters, _Hash).revision or store.revision
+        checksum, size = 0, 0
+        low: str | None = ''
+        while low is not None:
+            try:
+                Range('\0', revision=revision).check(store)
+            except TransactionFailed as error:
+                return {'error': str(error), 'revision': store.revision}
+            high = next(islice(store.keys(low), HASH_STEP, None), None)
+            for key, text in [*store.records_at(revision, low, high)[1]]:
+                checksum = crc32(f'{len(key)} {len(text)} {key}{text}'.encode(), checksum)
+                if (size := size + len(key) + len(text)) > HASH_STEP_SIZE:
+                    size = 0
+                    await sleep(0)
+            low = high
+            await sleep(0)
+        return {
+            'hash': checksum,
+            'hash_revision': revision,
+            'revision': store.revision,
+            'compacted_revision': store.compacted_revision,
+        }
 
     # watches
 

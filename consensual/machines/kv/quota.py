@@ -11,6 +11,11 @@ from consensual.raft.errors import ConsensualError
 SET_QUOTA = '@quota'
 """The command that sets the quota. Clients cannot send it; see `Operations.administer`."""
 
+ITEM_SIZE = 150
+"""Bytes that a key, an expiry time or a lease needs in addition to its text; see `Store.size`.
+
+Outcomes of commands depend on it, so it must never change."""
+
 HEADROOM, LEAST_HEADROOM = 4, 1 << 20
 """Data from before the first quota may grow by a quarter, and at least by so many bytes."""
 

@@ -21,11 +21,16 @@ the garbage collector would have to visit it. A command splits the text only if 
 
 from collections.abc import Callable, Generator, Iterator
 from copy import copy
+from heapq import merge
+from math import inf
 from typing import Any, NamedTuple
 
+from msgspec import Struct, ValidationError, convert
+
 from consensual.machines.expiry_times import ExpiryTimes
-from consensual.machines.kv.history import Change, ChangeHistory
-from consensual.machines.kv.quota import Quota
+from consensual.machines.kv.alarms import Alarm
+from consensual.machines.kv.history import Change, ChangeHistory, Retention
+from consensual.machines.kv.quota import ITEM_SIZE, Quota
 from consensual.machines.lock import is_table_snapshot
 from consensual.machines.parameters import first_number
 from consensual.raft.errors import InvalidParameters
@@ -41,11 +46,6 @@ EXPIRY_LIMIT = 100
 
 STEP = 1000
 """Records that are read in one step of restoring."""
-
-ITEM_SIZE = 150
-"""Bytes that a key, an expiry time or a lease needs in addition to its text; see `Store.size`.
-
-Outcomes of commands depend on it, so it must never change."""
 
 
 class Record(NamedTuple):
@@ -92,6 +92,10 @@ class Store:
     revision: the revision of the latest change.
     records: the record of each key as text, see `parse_record`. Change it only with the methods.
     quota: the limit of `size`; None without one. `KeyValueStore` checks and replaces it.
+    alarms: the active alarms, the oldest first. `KeyValueStore` checks and changes them.
+    retention: how much history to keep.
+    requested_compaction: the revision of the latest compaction by a client; 0 if there was none,
+        and before protocol version 3.
     on_change: called when a command starts to change something, and when a snapshot was restored.
 
     Call `start_command` at the start of each command.
@@ -117,6 +121,9 @@ class Store:
         self.records: dict[str, str] = {}
         self._characters = 0  # of all keys and records
         self.quota: Quota | None = None
+        self.alarms: list[Alarm] = []
+        self.retention = Retention()
+        self.requested_compaction = 0
         self._order = SortedKeys[str]()
         self._key_ends = ExpiryTimes()  # when keys with a `ttl` of their own expire
         self._leases: dict[str, float] = {}  # the time to live of each lease
@@ -129,7 +136,7 @@ class Store:
 
     @property
     def size(self) -> int:
-        """About how many bytes of memory the data needs, without the history, which has a limit.
+        """About how many bytes of memory the data needs, without the history.
 
         It follows from the snapshot alone, so it is the same on every node.
         """
@@ -160,8 +167,12 @@ class Store:
             else:
                 self._delete_all_expired()
         self._is_changed = False
-        if self._history.is_too_long:
-            self._history.trim()  # not while a command runs, as it may read the history
+        # Trim now, and not while a command runs, as it may read the history.
+        if PROTOCOL_3 not in context.changes:
+            self._history.trim_as_protocol_2()
+        elif self._history.needs_trim(time):
+            room = None if self.quota is None else self.quota.limit - self.size
+            self._history.trim(time, self.revision, self.retention, room)
 
     def expire_key(self, key: str, context: Context) -> None:
         """Delete a key ahead of the other expired ones if its `ttl` is over.
@@ -225,6 +236,8 @@ class Store:
         """The time at which something expires; None for never."""
         if not self._counts_revisions:
             return 0.0  # due now: the leader's command `expire` then starts the counting
+        if self._history.has_leftovers:
+            return 0.0  # each command frees some
         ends = [end for end in (self._key_ends.earliest, self._lease_ends.earliest) if end]
         return min(ends, default=None)
 
@@ -309,34 +322,48 @@ class Store:
         """The revision before which changes were dropped from the history; 0 if none were."""
         return self._history.compacted_revision
 
-    def compact(self, revision: int) -> None:
-        """Drop the changes before that revision from the history."""
-        self._history.compact(revision)
+    @property
+    def history_size(self) -> int:
+        """About how many bytes of memory the history needs."""
+        return self._history.size
 
-    def changes_after(self, revision: int, low: str = '', high: str | None = None) -> list[Change]:
+    def compact(self, revision: int, context: Context) -> None:
+        """Drop the changes before that revision from the history, if it still has them."""
+        self._history.compact(max(revision, self.compacted_revision))
+        if PROTOCOL_3 in context.changes:
+            self.requested_compaction = revision
+        else:
+            self._history.free()
+
+    def changes_after(
+        self, revision: int, low: str = '', high: str | None = None, limit: float = inf
+    ) -> list[Change]:
         """Return the changes of a range of keys after a revision, in order.
 
         revision: the history must still have all changes after this revision.
         low, high: the range, as for `keys`.
+        limit: the result ends with the revision in which it reaches so many changes.
         """
-        return self._history.changes_after(revision, self.records, low, high)
+        return self._history.changes_after(revision, self.records, low, high, limit)
 
     def count_changes_after(self, revision: int) -> int:
         """Return the number of changes of all keys after a revision."""
         return self._history.count_after(revision)
 
-    def records_at(self, revision: int, low: str, high: str | None) -> dict[str, str]:
-        """Return the records from `low` to `high` as text, as they were at a revision, in order.
+    def records_at(
+        self, revision: int, low: str, high: str | None
+    ) -> tuple[int, Iterator[tuple[str, str]]]:
+        """Return how many keys a range had at a revision, and those keys with their records.
 
-        The revision must be in the history.
+        They are in order, and each is looked up only when the iterator reaches it. Do not change
+        the store while iterating. The revision must be the present one, or in the history.
         """
-        records = {key: self.records[key] for key in self.keys(low, high)}
-        for change in reversed(self.changes_after(revision, low, high)):
-            if change.before is None:
-                del records[change.key]
-            else:
-                records[change.key] = change.before
-        return dict(sorted(records.items()))
+        records, count = self.records, self._order.count(low, high)
+        replaced = self._history.replaced_since(revision, low, high)
+        kept = ((key, records[key]) for key in self.keys(low, high) if key not in replaced)
+        earlier = sorted((key, text) for key, text in replaced.items() if text is not None)
+        count += len(earlier) - sum(key in records for key in replaced)
+        return count, merge(kept, earlier) if earlier else kept
 
     # leases
 
@@ -386,8 +413,13 @@ class Store:
 
     def lend_state(self) -> dict[str, Any]:
         """Return the state as JSON types. Later commands change its dicts."""
-        # Only protocol version 3 has a quota. Without one, the state is as earlier ones have it.
-        quota = {} if self.quota is None else {'quota': [*self.quota]}
+        # Only protocol version 3 sets these. Without them, the state is as earlier ones have it.
+        added = {
+            'quota': self.quota and [*self.quota],
+            'alarms': [[*alarm] for alarm in self.alarms],
+            'retention': any(self.retention) and [*self.retention],
+            'requested_compaction': self.requested_compaction,
+        }
         return {
             'format': FORMAT,
             'time': self.time,
@@ -398,7 +430,7 @@ class Store:
             'leases': self._leases,
             'lease_ends': self._lease_ends.instants,
             'history': self._history.snapshot(),
-            **quota,
+            **{name: item for name, item in added.items() if item},
         }
 
     def restore(self, value: Any) -> Generator[None, None, None]:
@@ -409,7 +441,7 @@ class Store:
         Raises `InvalidParameters`, and changes nothing, if the value is not a snapshot.
         """
         value = _from_old_snapshot(value)
-        if not _is_snapshot(value):
+        if not _is_snapshot(value) or (added := _read_additions(value)) is None:
             raise InvalidParameters(
                 'invalid snapshot: expected one of a KeyValueStore of this version or an earlier '
                 'one; restore it with the class of state machine that made it'
@@ -432,7 +464,8 @@ class Store:
         self._counts_revisions = value['is_numbering']
         self.records, self._order = records, order
         self._characters = characters
-        self.quota = Quota(*value['quota']) if 'quota' in value else None
+        self.quota, self.alarms, self.retention = added.quota, added.alarms, added.retention
+        self.requested_compaction = added.requested_compaction
         self._key_ends = key_ends
         self._leases, self._lease_keys = value['leases'], lease_keys
         self._lease_ends = lease_ends
@@ -456,6 +489,25 @@ def _from_old_snapshot(value: Any) -> Any:
     }
 
 
+class _Additions(Struct):
+    """The parts of a snapshot that protocol version 3 has added."""
+
+    history: tuple[int, Any, Any, Any, tuple[float, int, int], list[tuple[float, int]]] | None
+    quota: Quota | None = None
+    alarms: list[Alarm] = []
+    retention: Retention = Retention()
+    requested_compaction: int = 0
+
+
+def _read_additions(value: dict[str, Any]) -> _Additions | None:
+    """Return those parts of a snapshot; None if they are not valid."""
+    history = value['history'] if len(value['history']) > 4 else None
+    try:
+        return convert(value | {'history': history}, _Additions)
+    except ValidationError:
+        return None
+
+
 def _is_snapshot(value: Any) -> bool:
     """Return whether the value is a snapshot in the present format."""
     match value:
@@ -468,10 +520,8 @@ def _is_snapshot(value: Any) -> bool:
             'key_ends': dict(key_ends),
             'leases': dict(leases),
             'lease_ends': dict(lease_ends),
-            'history': [int(), list(revisions), list(changed), list(before)],
+            'history': [int(), list(revisions), list(changed), list(before), *_],
         } if number == FORMAT and len(revisions) == len(changed) == len(before):
-            if [*map(type, value.get('quota', [0, 0, 0]))] != [int, int, int]:
-                return False
             numbers = [*key_ends.values(), *leases.values(), *lease_ends.values()]
             return {*map(type, records.values())} <= {str} and {*map(type, numbers)} <= {float}
     return False

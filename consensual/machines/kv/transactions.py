@@ -13,6 +13,8 @@ such a character, so a command can also have them as base64; see `to_base64`.
 import operator
 from base64 import b64encode
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from heapq import nlargest
+from itertools import islice
 from math import inf
 from typing import Annotated, Any, Literal, TypeVar
 
@@ -20,7 +22,8 @@ import msgspec
 from msgspec import Meta, Struct, convert, to_builtins
 from msgspec.structs import replace
 
-from consensual.machines.kv.store import ITEM_SIZE, Record, Store, from_latin, parse_record
+from consensual.machines.kv.quota import ITEM_SIZE
+from consensual.machines.kv.store import Record, Store, from_latin, parse_record
 from consensual.machines.parameters import ENCODED_LIMIT
 from consensual.raft.errors import TooLarge
 from consensual.raft.parameters import DEPTH_LIMIT
@@ -146,35 +149,50 @@ class Range(Keys, frozen=True, tag_field='op', tag='range'):
         if self.revision and self.revision < min(store.compacted_revision, store.revision):
             raise TransactionFailed(COMPACTED)
 
+    def read(self, store: Store) -> tuple[int, Iterable[tuple[str, str]]]:
+        """Return the number of all keys in the range, and the keys in order with their records."""
+        revision = self.revision or store.revision
+        if self.end or revision != store.revision:
+            return store.records_at(revision, *self.limits)
+        text = store.records.get(self.key)
+        return (0, ()) if text is None else (1, [(self.key, text)])
+
     def apply(self, store: Store) -> dict[str, Any]:
         """Return the keys with their records as text, and the number of all keys in the range."""
-        if self.revision in (0, store.revision):
-            texts, keys = store.records, [*self.find(store)]
-        else:
-            texts = store.records_at(self.revision, *self.limits)
-            keys = [*texts]
-        count = len(keys)
+        count, items = self.read(store)
         if self.is_count:
             return {'count': count}
         if self._has_limits:
-            keys = [key for key in keys if self._is_within_limits(parse_record(texts[key]))]
+            items = (item for item in items if self._is_within_limits(parse_record(item[1])))
         if self.sort_by != 'key':  # equal ones stay in the order of their keys
             convert = str if self.sort_by == 'value' else int
-            keys.sort(
-                key=lambda key: convert(getattr(parse_record(texts[key]), self.sort_by)),
+            items = sorted(
+                items,
+                key=lambda item: convert(getattr(parse_record(item[1]), self.sort_by)),
                 reverse=self.is_descending,
             )
         elif self.is_descending:
-            keys.reverse()
-        limit = self.limit if self.limit > 0 else len(keys)
-        return {
-            'records': {
-                key: texts[key] if self.has_values else without_value(texts[key])
-                for key in keys[:limit]
-            },
-            'more': len(keys) > limit,
-            'count': count,
-        }
+            items = reversed([*items])
+        rest = iter(items)
+        records = dict(islice(rest, self.limit) if 0 < self.limit < count else rest)
+        if not self.has_values:
+            records = {key: without_value(text) for key, text in records.items()}
+        return {'records': records, 'more': next(rest, None) is not None, 'count': count}
+
+    def result_size(self, store: Store, written: tuple[str, str | None]) -> int:
+        """Return the characters of the present records that `apply` may return.
+
+        written: the range of keys that the transaction may change before.
+        """
+        if self.is_count:
+            return 0
+        low, high = self.limits
+        if any(end is not None and end <= max(low, written[0]) for end in (high, written[1])):
+            return sum(len(key) + len(text) for key, text in self.apply(store)['records'].items())
+        # A write can move any other record into the result, so count the largest ones.
+        count, items = self.read(store)
+        sizes = (len(key) + len(it if self.has_values else without_value(it)) for key, it in items)
+        return sum(nlargest(self.limit, sizes) if 0 < self.limit < count else sizes)
 
     @property
     def _has_limits(self) -> bool:
@@ -268,15 +286,24 @@ class Delete(Keys, frozen=True, tag_field='op', tag='delete'):
 Operation = Range | Put | Delete
 
 
-def _records_read_by(operation: Operation, store: Store) -> Iterable[tuple[str, str]]:
-    """Return the keys that an operation would return now, with their records."""
+def _keys_of(step: Compare | Operation) -> Keys:
+    return Keys(step.key) if isinstance(step, Put) else step
+
+
+def _span_of(operations: list[Operation]) -> tuple[str, str | None]:
+    """Return the smallest range, as for `Store.keys`, that has the keys of all operations."""
+    limits = [_keys_of(operation).limits for operation in operations]
+    highs = [high for _, high in limits if high is not None]
+    low = min((low for low, _ in limits), default='')
+    return low, max(highs, default='') if len(highs) == len(limits) else None
+
+
+def _size_read_by(operation: Operation, store: Store) -> int:
+    """Return the characters of all keys and records that an operation would read now."""
     if isinstance(operation, Range):
-        if operation.revision not in (0, store.revision):
-            return store.records_at(operation.revision, *operation.limits).items()
-    elif not operation.has_previous:
-        return ()
-    keys = Keys(operation.key) if isinstance(operation, Put) else operation
-    return ((key, store.records[key]) for key in keys.find(store))
+        return sum(len(key) + len(text) for key, text in operation.read(store)[1])
+    keys = _keys_of(operation).find(store) if operation.has_previous else ()
+    return sum(len(key) + len(store.records[key]) for key in keys)
 
 
 class Transaction(_Request, frozen=True, tag_field='op', tag='transaction'):
@@ -294,36 +321,49 @@ class Transaction(_Request, frozen=True, tag_field='op', tag='transaction'):
             for step in (*self.success, *self.failure)
         )
 
+    @property
+    def has_put(self) -> bool:
+        """Whether it has a put, in any branch."""
+        return any(
+            isinstance(step, Put) or (isinstance(step, Transaction) and step.has_put)
+            for step in (*self.success, *self.failure)
+        )
+
     def run(
         self,
         store: Store,
         result_limit: float = inf,
         *,
-        limits_work: bool = False,
+        is_protocol_3: bool = False,
         check_room: Callable[[int], None] | None = None,
     ) -> dict[str, Any]:
         """Apply the transaction. Raises `TransactionFailed` if an operation is not possible.
 
-        result_limit: maximum size of all records that are read, in characters.
-        limits_work: raise `TooLarge` if it would visit too much data; see `Work`.
+        result_limit: maximum size of all records that are returned, in characters.
+        is_protocol_3: raise `TooLarge` if it would visit too much data; see `Work`. Without it, a
+            range counts all its records towards `result_limit`, also those that it leaves out.
         check_room: gets the bytes by which the store may grow, and raises if that is too much.
 
         Nothing is changed if it raises.
         """
         writes: list[Operation] = []
         reads: list[Operation] = []
-        plan = self.choose(store, writes, reads, Work(store) if limits_work else None)
-        if limits_work and len(writes) + len(reads) > 1:
+        plan = self.choose(store, writes, reads, Work(store) if is_protocol_3 else None)
+        if is_protocol_3 and len(writes) + len(reads) > 1:
             Work(store).add(plan.operations())
+        written = _span_of(writes if reads else [])
         # Check writes before reads, as etcd does. Otherwise the caller could get another error.
         for operation in writes + reads:
             if not isinstance(operation, Delete):  # a deletion is always possible
                 operation.check(store)
-            if result_limit < inf:
-                for key, text in _records_read_by(operation, store):
-                    result_limit -= len(key) + len(text)
-                    if result_limit < 0:
-                        raise TransactionFailed(TOO_LARGE)
+            if result_limit == inf:
+                continue
+            if is_protocol_3 and isinstance(operation, Range):
+                result_limit -= operation.result_size(store, written)
+            else:
+                result_limit -= _size_read_by(operation, store)
+            if result_limit < 0:
+                raise TransactionFailed(TOO_LARGE)
         if check_room is not None:
             puts = (it for it in writes if isinstance(it, Put) and it.value is not None)
             check_room(sum(store.growth_by(put.key, len(put.value or '')) for put in puts))
@@ -381,7 +421,7 @@ class Work:
 
     def _count(self, step: 'Compare | Operation') -> None:
         store = self._store
-        keys = Keys(step.key) if isinstance(step, Put) else step
+        keys = _keys_of(step)
         for key in keys.find(store):
             self._spend(len(key) + len(store.records[key]) + ITEM_SIZE)
         if not keys.end:

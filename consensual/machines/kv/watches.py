@@ -116,8 +116,8 @@ This finds out whether its node is cut off from the others.
 """
 
 
-CHUNK_SIZE = 1 << 20
-"""Characters of changes after which a result ends. The next call returns the rest."""
+CHUNK_SIZE, CHUNK_LENGTH = 1 << 20, 20_000
+"""Characters and number of changes after which a result ends. The next call returns the rest."""
 
 BATCH_SIZE = 100
 """Maximum number of calls of `Watches.find` that resume in one loop iteration."""
@@ -248,7 +248,9 @@ class Watches:
             self._continue_soon([call])
             await call.future
         while call.revision + 1 >= self._store.compacted_revision:
-            changes = self._store.changes_after(call.revision, low, high)
+            changes = self._store.changes_after(call.revision, low, high, CHUNK_LENGTH)
+            if len(changes) >= CHUNK_LENGTH:
+                return _first_chunk(changes, changes[-1].revision)
             remaining = end - get_running_loop().time()
             if changes or remaining <= 0 or self._store.revision >= call.stale_at:
                 return _first_chunk(changes, max(since, self._store.revision))
@@ -316,7 +318,7 @@ class Watches:
             call = self._due.popleft()
             call.go_on()
             if self._is_far_behind(call) and call.revision + 1 >= self._store.compacted_revision:
-                changes = self._store.changes_after(call.revision, call.low, call.high)
+                changes = self._store.changes_after(call.revision, call.low, call.high, FAR + 1)
                 call.revision = changes[0].revision - 1 if changes else self._store.revision
                 if (found := found + len(changes)) > FAR:
                     break

@@ -3,7 +3,9 @@
 import json
 from typing import Any
 
+from consensual.machines import KeyValueStore
 from consensual.raft import Context
+from consensual.raft.records import PROTOCOL_2, PROTOCOL_3
 
 
 class DrivenMachine:
@@ -48,3 +50,11 @@ class DrivenMachine:
         other = DrivenMachine(machine)
         other.index, other.time, other.in_use = self.index, self.time, self.in_use
         return other
+
+
+def present_store() -> DrivenMachine:
+    """Return an empty store that counts revisions, with the latest protocol version active."""
+    store = DrivenMachine(KeyValueStore())
+    store.in_use = frozenset([PROTOCOL_2, PROTOCOL_3])
+    store.expire()
+    return store

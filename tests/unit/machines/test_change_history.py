@@ -25,6 +25,7 @@ def test_changes_of_a_range_are_those_of_all_keys_in_that_range(seed: int) -> No
         if random.random() < 0.02:
             oldest = random.randrange(history.compacted_revision, revision + 1)
             history.compact(oldest)
+            history.free(random.choice([None, 5]))
             changes = [change for change in changes if change.revision >= oldest]
         if random.random() < 0.005:
             history = ChangeHistory.restore(history.snapshot())
@@ -34,6 +35,8 @@ def test_changes_of_a_range_are_those_of_all_keys_in_that_range(seed: int) -> No
             assert history.changes_after(since, records, low, high) == [
                 change for change in changes if change.revision > since and low <= change.key < high
             ]
-            assert history.changes_after(since, records) == [
-                change for change in changes if change.revision > since
+            later = [change for change in changes if change.revision > since]
+            assert history.changes_after(since, records) == later
+            assert history.changes_after(since, records, limit=7) == [
+                change for change in later if change.revision <= later[:7][-1].revision
             ]

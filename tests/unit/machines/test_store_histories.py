@@ -299,6 +299,7 @@ def compact_silently(compact: Any) -> Any:
     def forget(history: ChangeHistory, revision: int) -> None:
         before = history.compacted_revision
         compact(history, revision)
+        history.free()
         history.compacted_revision = before
 
     return forget
