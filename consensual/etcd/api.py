@@ -7,9 +7,8 @@ the rules of etcd. Reads are linearizable unless a client requests a `serializab
 """
 
 from asyncio import get_running_loop
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -24,24 +23,27 @@ from consensual._net.backpressure import Backpressure
 from consensual._net.messages import Handler, read_body
 from consensual.etcd import requests, responses
 from consensual.etcd.backups import BackupFiles
+from consensual.etcd.counters import Counters
 from consensual.etcd.elections import Elections
 from consensual.etcd.errors import (
     FAILED_PRECONDITION,
     INVALID,
     OUT_OF_RANGE,
-    PERMISSION_DENIED,
     STATUSES,
     STOPPED,
-    STORE_ERRORS,
     UNAUTHENTICATED,
     UNIMPLEMENTED,
     EtcdError,
+    checked,
     error_of,
     invalid,
+    permission_denied,
 )
-from consensual.etcd.requests import choice, flag, integer, message_reader
-from consensual.etcd.responses import VERSION, id_of, members_of, status_of
-from consensual.etcd.streams import JsonStream, OpenRequests, Stream
+from consensual.etcd.health import Health
+from consensual.etcd.maintenance import Maintenance
+from consensual.etcd.requests import flag, integer, message_reader
+from consensual.etcd.responses import VERSION, id_of
+from consensual.etcd.streams import JsonStream, OpenRequests, Send, Stream
 from consensual.etcd.watch import WatchStreams
 from consensual.machines.kv.machine import LEASE_LIMIT
 from consensual.machines.kv.transactions import (
@@ -54,7 +56,7 @@ from consensual.machines.kv.transactions import (
     to_base64,
 )
 from consensual.machines.parameters import ENCODED_LIMIT, REQUEST_LIMIT
-from consensual.raft.errors import ConsensualError
+from consensual.raft.errors import ClusterError, ConsensualError, OutcomeUnknown
 from consensual.raft.parameters import SIZE_LIMIT
 
 if TYPE_CHECKING:
@@ -122,8 +124,14 @@ T = TypeVar('T')
 
 PREFIXES = '/v3', '/v3beta'
 
-LOGIN, BACKUP = '/auth/authenticate', '/maintenance/snapshot'
-"""Paths with special access rules: `LOGIN` needs no token, `BACKUP` needs the operator token."""
+LOGIN, BACKUP, ALARM = '/auth/authenticate', '/maintenance/snapshot', '/maintenance/alarm'
+"""`LOGIN` needs no token. `ALARM` needs the operator token to change an alarm, not to list them."""
+
+FOR_OPERATORS = frozenset({BACKUP, '/cluster/member/remove', '/maintenance/transfer-leadership'})
+"""Requests that need the operator token."""
+
+REQUIRES_LEADER = 'Grpc-Metadata-Hasleader'
+"""The header in which etcd's JSON gateway takes the gRPC metadata `hasleader`."""
 
 SHORTEST_TTL = 2
 """Shortest time to live of a lease, in seconds. A shorter one is raised to this."""
@@ -146,7 +154,6 @@ Call = Callable[[Any], Awaitable[dict[str, Any]]]
 
 _lease_message = message_reader(ID=integer, TTL=integer, keys=flag)
 _compaction_message = message_reader(revision=integer)
-_alarm_message = message_reader(action=choice('GET', 'ACTIVATE', 'DEACTIVATE'))
 _login_message = message_reader(name=str, password=str)
 
 
@@ -157,7 +164,9 @@ class EtcdApi:
     unread: backpressure; counts the responses that clients have not read yet. All routes share it.
 
     calls, streams: the functions for all requests, by path without a prefix. They do not check the
-        token. They raise `EtcdError` and `ConsensualError`.
+        token. They raise `EtcdError` and `ConsensualError`. See also `call_for`.
+    health: what the node can serve at this moment.
+    counters: for the metrics.
     open_requests: the requests that may wait without a time limit. `drain` ends them.
     grpc_port: where the node serves gRPC, or None. `GET /version` tells it to other members.
     """
@@ -170,12 +179,14 @@ class EtcdApi:
         self._commands = Commands(node)
         self.unread = Backpressure() if unread is None else unread
         self.open_requests = OpenRequests(STOPPED)
+        self.health = Health(node, self.open_requests)
+        self.counters = Counters()
         self.grpc_port: int | None = None
+        self._maintenance = maintenance = Maintenance(node, self.header, self.health.until_current)
         self._elections = Elections(node, self.header, self._read, self._apply)
         self._backups = BackupFiles(node)
         self._ids: Mapping[str, str] = {}  # of the cluster and this member, once it is in a cluster
-        self._current_in: str | None = None  # the cluster id that `until_current` last confirmed
-        self._current_index = 0  # the applied index at the last call of `until_current`
+        self._ids_of: str | None = None  # `health.cluster_id` when `_ids` was made
         # Converts one large result at a time, because more threads would slow down the event loop.
         self._converter = ThreadPoolExecutor(1, 'etcd response')
         self.calls: Mapping[str, Call] = {
@@ -192,18 +203,24 @@ class EtcdApi:
             '/lease/leases': self._leases,
             '/kv/lease/leases': self._leases,
             '/lease/keepalive': self._keep_alive,
-            '/cluster/member/list': self._members,
-            '/maintenance/status': self._status,
-            '/maintenance/alarm': self._alarms,
+            '/cluster/member/list': maintenance.list_members,
+            '/cluster/member/remove': maintenance.remove_member,
+            '/maintenance/status': maintenance.status,
+            '/maintenance/defragment': maintenance.defragment,
+            '/maintenance/transfer-leadership': maintenance.move_leader,
+            '/maintenance/hash': maintenance.hash,
+            '/maintenance/hashkv': maintenance.hash_of_keys,
+            ALARM: maintenance.list_alarms,
             '/lock/lock': partial(self._wait, self._elections.lock),
             '/lock/unlock': self._elections.unlock,
             '/election/campaign': partial(self._wait, self._elections.campaign),
             '/election/proclaim': self._elections.proclaim,
             '/election/leader': self._elections.leader,
             '/election/resign': self._elections.resign,
+            '/auth/status': self._auth_status,
             LOGIN: self._authenticate,
         }
-        watches = WatchStreams(node, self.header, self.until_current)
+        watches = WatchStreams(node, self.header, self.health.until_current)
         self.streams: Mapping[str, Stream] = {
             '/watch': partial(self._wait, watches.serve),
             '/election/observe': partial(self._wait, self._elections.observe),
@@ -217,8 +234,8 @@ class EtcdApi:
 
     def install(self, app: web.Application) -> None:
         """Add the routes to an application that is not running yet."""
-        handlers = {path: self._wrap(self._responding(call)) for path, call in self.calls.items()}
-        handlers[LOGIN] = self._wrap_public(self._responding(self._authenticate, LOGIN_LIMIT))
+        handlers = {path: self._wrap(self._responding(path), path) for path in self.calls}
+        handlers[LOGIN] = self._wrap_public(self._responding(LOGIN, LOGIN_LIMIT))
         for path, stream in self.streams.items():
             handlers[path] = self._wrap(self._streaming(stream), path)
         for prefix in PREFIXES:
@@ -226,11 +243,19 @@ class EtcdApi:
                 app.router.add_post(prefix + path, handler)
             app.router.add_post(prefix + '/{path:.+}', self._wrap(_reject_unsupported))
         app.router.add_get('/version', self._wrap_public(self._version))
+        for path, handler in self.health.probes().items():
+            app.router.add_get(path, self._wrap_public(handler))
+        app.on_startup.append(lambda _: self.start())
         app.on_shutdown.append(lambda _: self.close())
+
+    async def start(self) -> None:
+        """Start the work in the background; `close` ends it. This does not start the node."""
+        self.health.start()
 
     async def close(self) -> None:
         """End all requests that wait, and all work in the background."""
         await self.drain(0)
+        await self.health.close()
         self._elections.close()
         self._backups.close()
         self._converter.shutdown(wait=False, cancel_futures=True)
@@ -249,7 +274,13 @@ class EtcdApi:
             return await function(*arguments)
 
     def _streaming(self, stream: Stream) -> Handler:
-        return lambda request: JsonStream(request, self.unread).serve(stream)
+        async def with_leader(requests: AsyncIterator[Any], send: Send) -> None:
+            async with self.health.with_leader.until_closed():
+                await stream(requests, send)
+
+        return lambda request: JsonStream(request, self.unread).serve(
+            with_leader if _requires_leader(request) else stream
+        )
 
     def _wrap_public(self, handler: Handler) -> Handler:
         """Return a handler for requests that need no token."""
@@ -264,6 +295,8 @@ class EtcdApi:
                 reject_foreign_page(request)
                 if needs_token:
                     self.check_token(request.headers.get('Authorization'), path)
+                if self.health.with_leader.is_closed and _requires_leader(request):
+                    self.health.with_leader.check()
                 return self.unread.send(request, await handler(request))
             except (EtcdError, ConsensualError) as error:
                 return error_response(error)
@@ -282,11 +315,17 @@ class EtcdApi:
             if header is None:
                 raise invalid('user name is empty')  # the client then sends its name and password
             raise EtcdError(UNAUTHENTICATED, 'etcdserver: invalid auth token')
-        if path == BACKUP and not self._access.accepts(header, as_operator=True):
-            raise EtcdError(PERMISSION_DENIED, 'etcdserver: permission denied')
+        if path in FOR_OPERATORS and not self._access.accepts(header, as_operator=True):
+            raise permission_denied()
 
-    def _responding(self, call: Call, limit: int = ENCODED_LIMIT) -> Handler:
-        """Return a handler that passes the JSON value of a request to `call`.
+    def call_for(self, path: str, header: str | None) -> Call:
+        """Return the function for a request that `check_token` has allowed with these arguments."""
+        if path == ALARM and self._access.accepts(header, as_operator=True):
+            return self._maintenance.alarm
+        return self.calls[path]
+
+    def _responding(self, path: str, limit: int = ENCODED_LIMIT) -> Handler:
+        """Return a handler that passes the JSON value of a request to the function for a path.
 
         limit: the largest size of the request's body, in bytes.
         """
@@ -297,17 +336,17 @@ class EtcdApi:
                 value = msgspec.json.decode(body) if body else None
             except (msgspec.DecodeError, UnicodeDecodeError) as error:
                 raise EtcdError(INVALID, f'invalid JSON: {error}') from error
+            call = self.call_for(path, request.headers.get('Authorization'))
             return _response(await call(value))
 
         return handle
 
     def header(self, revision: int) -> dict[str, str]:
         """Return the header of a response. A revision of 0 is left out."""
-        if not self._ids and (status := self._node.status).cluster_id:
-            self._ids = {
-                'cluster_id': id_of(status.cluster_id),
-                'member_id': id_of(status.id),
-            }
+        if self._ids_of != self.health.cluster_id or not self._ids:  # it may be in another cluster
+            self._ids_of, status = self.health.cluster_id, self._node.status
+            if status.cluster_id:
+                self._ids = {'cluster_id': id_of(status.cluster_id), 'member_id': id_of(status.id)}
         header = {**self._ids}
         if revision:
             header['revision'] = str(revision)
@@ -315,28 +354,20 @@ class EtcdApi:
             header['raft_term'] = str(term)
         return header
 
-    async def until_current(self) -> None:
-        """Wait until this node's own state may be read.
-
-        After a start, the state is empty until the log has been applied again. Patroni (failover
-        for PostgreSQL) would take an empty state for a lost lock, and stop its database.
-
-        Raises `ConsensualError` if the node cannot serve requests now.
-        """
-        status = self._node.status
-        if (
-            status.role == 'detached'
-            or status.cluster_id != self._current_in
-            or status.applied_index < self._current_index  # the node was reset since
-        ):
-            await self._node.ensure_linearizable()
-            status = self._node.status
-            self._current_in = status.cluster_id
-            self._ids = {}  # the node may have joined another cluster
-        self._current_index = status.applied_index
+    def measure_store(self) -> tuple[int, int | None]:
+        """Return the size of the store in bytes, and its quota if it has one."""
+        quota = self._node.queries.get('quota')
+        return responses.size_of(self._node), None if quota is None else quota(None)['limit']
 
     async def _execute(self, name: str, parameters: Any) -> Any:
-        return _checked(await self._node.execute(name, parameters))
+        return checked(await self._propose(name, parameters))
+
+    async def _propose(self, name: str, parameters: Any) -> Any:
+        try:
+            return await self._node.execute(name, parameters)
+        except (ClusterError, OutcomeUnknown):
+            self.counters.failed_proposals += 1
+            raise
 
     # keys
 
@@ -352,21 +383,21 @@ class EtcdApi:
 
     async def _read(self, transaction: Transaction, *, is_local: bool = False) -> Any:
         if is_local:
-            await self.until_current()
+            await self.health.until_current()
         consistency: Consistency = 'local' if is_local else 'linearizable'
-        return _checked(await self._node.query('read', transaction, consistency=consistency))
+        return checked(await self._node.query('read', transaction, consistency=consistency))
 
     async def _put(self, value: Any) -> dict[str, Any]:
         request = requests.read_put(value)
         if (parameters := self._commands.for_plain_put(request)) is not None:
-            return {'header': self.header(await self._node.execute('base64_put', parameters))}
+            return {'header': self.header(await self._propose('base64_put', parameters))}
         return await self._write(request)
 
     async def _delete(self, value: Any) -> dict[str, Any]:
         return await self._write(requests.read_delete(value))
 
     async def _apply(self, transaction: Transaction) -> Any:
-        return _checked(await self._node.execute(*self._commands.for_transaction(transaction)))
+        return checked(await self._propose(*self._commands.for_transaction(transaction)))
 
     async def _write(self, operation: Operation) -> dict[str, Any]:
         """Apply a transaction that has only this operation; return the response."""
@@ -377,7 +408,7 @@ class EtcdApi:
     async def _transaction(self, value: Any) -> dict[str, Any]:
         request = requests.read_transaction(value)
         if request.is_read_only:
-            result = await self._read(request)
+            result = await self._read(request, is_local=requests.is_serializable(value))
             with self.unread.reserve(_size_of(result)):
                 fields = await self._convert(responses.transaction_result, request, result)
         else:  # no `reserve`: an applied write must not be rejected, and its result is small
@@ -447,33 +478,16 @@ class EtcdApi:
         fields = {'leases': [{'ID': str(lease)} for lease in result['leases']]}
         return {'header': self.header(result['revision']), **responses.without_defaults(fields)}
 
-    # the cluster
-
-    async def _members(self, _: Any) -> dict[str, Any]:
-        await self.until_current()
-        return {'header': self.header(0), 'members': members_of(self._node)}
-
-    async def _status(self, _: Any) -> dict[str, Any]:
-        revision = 0
-        with suppress(ConsensualError):  # report the status even if the state cannot be read
-            revision = (await self._node.query('changes', {}, consistency='local'))['revision']
-        return {'header': self.header(revision), **status_of(self._node)}
-
-    async def _alarms(self, value: Any) -> dict[str, Any]:
-        """List the alarm NOSPACE if the store is full. It ends by itself when space is freed."""
-        if _alarm_message(value).get('action') == 1:  # ACTIVATE
-            raise EtcdError(UNIMPLEMENTED, 'etcdserver: activating an alarm is not supported')
-        header = self.header((await self._read(Transaction()))['revision'])
-        if (
-            'quota' not in self._node.queries
-            or not (await self._node.query('quota'))['is_exceeded']
-        ):
-            return {'header': header}
-        return {'header': header, 'alarms': [{'memberID': header['member_id'], 'alarm': 'NOSPACE'}]}
+    # the version, and logins
 
     async def _version(self, _: web.Request) -> web.StreamResponse:
         port = {} if self.grpc_port is None else {'grpc_port': self.grpc_port}
         return _response({'etcdserver': VERSION, 'etcdcluster': VERSION, **port})
+
+    async def _auth_status(self, _: Any) -> dict[str, Any]:
+        """Report whether clients need a token. There are no users, so their revision stays 1."""
+        fields = {'enabled': self._access.needs_token, 'authRevision': '1'}
+        return {'header': await self._maintenance.header(), **responses.without_defaults(fields)}
 
     async def _authenticate(self, value: Any) -> dict[str, Any]:
         """Log in: the password must be a valid token, and is returned. The name is ignored."""
@@ -485,11 +499,8 @@ class EtcdApi:
         return {'header': self.header(0), 'token': password}
 
 
-def _checked(result: Any) -> Any:
-    """Return the result of a command or query. Raises `EtcdError` if it contains an error."""
-    if 'error' in result:
-        raise EtcdError(STORE_ERRORS[result['error']], f'etcdserver: {result["error"]}')
-    return result
+def _requires_leader(request: web.Request) -> bool:
+    return request.headers.get(REQUIRES_LEADER) == 'true'
 
 
 def _measure(result: Mapping[str, Any]) -> tuple[int, int]:

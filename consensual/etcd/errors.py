@@ -1,6 +1,7 @@
 """Errors with the texts and codes of etcd, because its clients compare them."""
 
 from collections.abc import Mapping
+from typing import Any
 
 from consensual.machines.kv.machine import LEASE_EXISTS
 from consensual.machines.kv.quota import QuotaExceeded
@@ -52,6 +53,18 @@ class EtcdError(Exception):
 def invalid(text: str) -> EtcdError:
     """Return the error for a request that is not valid. Adds `etcdserver: ` before the text."""
     return EtcdError(INVALID, f'etcdserver: {text}')
+
+
+def checked(result: Any) -> Any:
+    """Return the result of a command or query. Raises `EtcdError` if it contains an error."""
+    if 'error' in result:
+        raise EtcdError(STORE_ERRORS[result['error']], f'etcdserver: {result["error"]}')
+    return result
+
+
+def permission_denied() -> EtcdError:
+    """Return the error for a request that needs the operator token."""
+    return EtcdError(PERMISSION_DENIED, 'etcdserver: permission denied')
 
 
 def error_of(error: ConsensualError) -> EtcdError:

@@ -30,7 +30,7 @@ TOTAL_LIMIT = 10_000
 
 etcd has no such limit, but `_check_length` allows so many that reading them takes seconds."""
 
-_INTEGER = re.compile(r'\s*-?(0|[1-9][0-9]{0,18})')  # 64 bits have at most 19 digits
+_INTEGER = re.compile(r'\s*-?(0|[1-9][0-9]{0,19})')  # 64 bits have at most 20 digits
 
 Message = Mapping[str, Any]
 """The fields of a message that are present, by their names in snake case."""
@@ -79,6 +79,15 @@ def integer(value: Any) -> int:
         value = int(value)
     if type(value) is not int or not -(1 << 63) <= value < 1 << 63:
         raise _wrong_type(value, 'int64')
+    return value
+
+
+def unsigned(value: Any) -> int:
+    """Return an unsigned 64-bit integer, such as the id of a member; see `integer`."""
+    if isinstance(value, str) and _INTEGER.fullmatch(value):
+        value = int(value)
+    if type(value) is not int or not 0 <= value < 1 << 64:
+        raise _wrong_type(value, 'uint64')
     return value
 
 
@@ -243,6 +252,16 @@ _transaction_message = message_reader(
     success=list_of(_read_operation),
     failure=list_of(_read_operation),
 )
+
+
+def is_serializable(value: Any) -> bool:
+    """Return whether all operations of a valid transaction are `serializable` reads.
+
+    A transaction without operations is linearizable. etcd would compare with the member's state.
+    """
+    steps = [step for name in ('success', 'failure') for step in (value or {}).get(name) or ()]
+    reads = (step.get('request_range') or step.get('requestRange') or {} for step in steps)
+    return bool(steps) and all(read.get('serializable') for read in reads)
 
 
 def read_transaction(value: Any) -> Transaction:

@@ -8,6 +8,8 @@ from collections.abc import Mapping
 from hashlib import blake2b
 from typing import Any
 
+from yarl import URL
+
 from consensual import raft
 from consensual.machines.kv.history import Change
 from consensual.machines.kv.store import parse_record
@@ -103,33 +105,67 @@ def id_of(name: str) -> str:
     return str(int.from_bytes(blake2b(name.encode(), digest_size=8).digest()))
 
 
+def member_id_of(url: URL) -> str:
+    """Return the id of a member in etcd's format."""
+    return id_of(node_id_of(url))
+
+
 def members_of(node: 'raft.Node') -> list[dict[str, Any]]:
     """Return the members, as a node knows them."""
     status = node.status
     return [
         {
-            'ID': id_of(node_id_of(url)),
+            'ID': member_id_of(url),
             'name': f'{url.host}:{url.port}',
-            'peerURLs': [str(url).removesuffix('/')],
-            'clientURLs': [str(url).removesuffix('/')],
+            'peerURLs': [_with_port(url)],
+            'clientURLs': [_with_port(url)],
         }
         | ({'isLearner': True} if url in status.learners else {})
         for url in (*status.voters, *status.learners)
     ]
 
 
+def _with_port(url: URL) -> str:
+    """Return a URL as text. `str` would leave out the ports 80 and 443, which clients need."""
+    if url.port is None:
+        return str(url).removesuffix('/')
+    return f'{url.scheme}://{url.host_subcomponent}:{url.port}{url.raw_path.removesuffix("/")}'
+
+
+LEAST_SIZE = 4096
+"""The size of an empty database, in bytes: one page. etcdctl 3.6 divides by the size."""
+
+
+def size_of(node: 'raft.Node') -> int:
+    """Return the size of the database: what counts for the quota, as in etcd."""
+    quota = node.queries.get('quota')
+    return max(LEAST_SIZE, node.metrics().snapshot_size if quota is None else quota(None)['size'])
+
+
+def alarms_of(node: 'raft.Node') -> list[dict[str, str]]:
+    """Return the active alarms, from the node's own state."""
+    quota = node.queries.get('quota')
+    if quota is None or not quota(None)['is_exceeded']:
+        return []
+    return [{'memberID': member_id_of(node.url), 'alarm': 'NOSPACE'}]
+
+
 def status_of(node: 'raft.Node') -> dict[str, Any]:
     """Return the fields of the response to `maintenance/status`."""
-    status, size = node.status, str(node.metrics().snapshot_size)
+    status, size = node.status, str(size_of(node))
+    problems = ['etcdserver: no leader'] if status.leader is None else []
+    problems += (
+        ''.join(f'{name}:{value} ' for name, value in alarm.items()) for alarm in alarms_of(node)
+    )
     others = {
         'dbSize': size,
         'dbSizeInUse': size,
-        'errors': ['etcdserver: no leader'] if status.leader is None else [],
+        'errors': problems,
         'isLearner': status.id in map(node_id_of, status.learners),
     }
     return {
         'version': VERSION,
-        'leader': '0' if status.leader is None else id_of(node_id_of(status.leader)),
+        'leader': '0' if status.leader is None else member_id_of(status.leader),
         'raftIndex': str(status.commit_index),
         'raftTerm': str(status.term),
         'raftAppliedIndex': str(status.applied_index),

@@ -7,7 +7,7 @@ import re
 from asyncio import Timeout, get_running_loop, sleep
 from asyncio import timeout as time_limit
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from json import JSONDecoder
 from typing import Any
 
@@ -18,7 +18,7 @@ from consensual._net.backpressure import Backpressure
 from consensual._net.connections import detect_loss
 from consensual._net.limits import SEND_TIMEOUT
 from consensual._net.messages import write_chunk
-from consensual.etcd.errors import UNAVAILABLE, UNKNOWN, EtcdError
+from consensual.etcd.errors import NO_LEADER, UNAVAILABLE, UNKNOWN, EtcdError
 from consensual.raft.errors import ConsensualError
 
 MESSAGE_LIMIT = 1 << 16
@@ -38,6 +38,16 @@ Stream = Callable[[AsyncIterator[Any], Send], Awaitable[None]]
 _encode = msgspec.json.Encoder().encode
 _decode_first = JSONDecoder().raw_decode
 _NOT_A_SPACE = re.compile(r'\S')
+_NO_LEADER_LINE = b'%s\n' % _encode(
+    {
+        'error': {
+            'grpc_code': UNAVAILABLE,
+            'http_code': 503,
+            'message': NO_LEADER,
+            'http_status': 'Service Unavailable',
+        }
+    }
+)
 
 
 class OpenRequests:
@@ -107,9 +117,12 @@ class JsonStream:
         detect_loss(self._request.transport)
         try:
             await stream(self._read(), self._send)
-        except (EtcdError, ConsensualError):
+        except (EtcdError, ConsensualError) as error:
             if not self._response.prepared:
                 raise
+            if str(error) == NO_LEADER:  # the client has asked to be told
+                with suppress(OSError):
+                    await write_chunk(self._request, self._response, _NO_LEADER_LINE, SEND_TIMEOUT)
         except OSError:  # the client is disconnected
             self.abort()
         return self._response

@@ -33,6 +33,16 @@ PROGRESS_INTERVAL = 5.0
 PROGRESS_DELAY = 0.05
 """Seconds until the first retry of a progress request that `_report_progress` cannot serve yet."""
 
+FRAGMENT_SIZE = 3 << 19
+"""Characters of keys and values, as base64, in a message for a watch with `fragment`. The message
+is then smaller than etcd's largest request. One event is never split."""
+
+EVENT_SIZE = 100
+"""What an event counts for `FRAGMENT_SIZE`, in addition to its keys and values."""
+
+STEP = 1000
+"""Changes that are converted to events in one loop iteration. One revision can have many more."""
+
 ALL = -1
 """The watch id in messages that concern the whole stream, as in etcd."""
 
@@ -48,6 +58,7 @@ _create_message = message_reader(
     filters=list_of(choice('NOPUT', 'NODELETE')),
     prev_kv=flag,
     watch_id=integer,
+    fragment=flag,
 )
 _request_message = message_reader(
     create_request=_create_message,
@@ -83,11 +94,11 @@ class WatchStreams:
         self.node = node
         self.header = header
         self.watch_count = 0
-        self._until_current = until_current
+        self.until_current = until_current
 
     async def serve(self, requests: AsyncIterator[Any], send: Send) -> None:
         """Send changes until the requests and all watches have ended. See `Stream`."""
-        await self._until_current()
+        await self.until_current()
         await WatchStream(self, send).run(requests)
 
 
@@ -228,9 +239,9 @@ class WatchStream:
                     del self._watches[watch.id]
                     return await self._send(watch.id, 0, canceled=True, compact_revision=str(found))
                 changes, watch.since = found
-                if events := _events(changes, watch.options):
+                if events := await _events(changes, watch.options):
                     watch.reported = watch.since
-                    await self._send(watch.id, watch.since, events=events)
+                    await self._send_events(watch, events)
             if changes:
                 continue
             # Wait for a change without holding `_sending`. The next iteration sends it.
@@ -242,11 +253,21 @@ class WatchStream:
             # requesting them again would then cancel the watch.
             watch.since = max(watch.since, changes[0].revision - 1 if changes else revision)
             if not changes:
-                # A node that is cut off, or has left the cluster, would never see a change. There
-                # this call raises, which ends the stream, and the client uses another member.
-                await self._node.ensure_linearizable()
+                # A node that has left its cluster would never see a change. There this call raises,
+                # which ends the stream. Without a majority, the watch goes on, as in etcd.
+                await self._streams.until_current()
                 if notifies:
                     await self._notify(watch)
+
+    async def _send_events(self, watch: _Watch, events: list[dict[str, Any]]) -> None:
+        """Send events. The client joins messages with `fragment` to the next one without it."""
+        revision, start, size = watch.since, 0, 0
+        for position, event in enumerate(events if watch.options.get('fragment') else ()):
+            size += (own := _size_of(event))
+            if size > FRAGMENT_SIZE and position > start:
+                await self._send(watch.id, revision, fragment=True, events=events[start:position])
+                start, size = position, own
+        await self._send(watch.id, revision, events=events[start:])
 
     async def _notify(self, watch: _Watch) -> None:
         """Tell the client the revision up to which a watch has no further changes."""
@@ -293,7 +314,12 @@ class WatchStream:
         self._has_responded = True
 
 
-def _events(changes: Sequence[Change], options: dict[str, Any]) -> list[dict[str, Any]]:
+def _size_of(event: dict[str, Any]) -> int:
+    records = event['kv'], event.get('prev_kv', {})
+    return EVENT_SIZE + sum(len(text) for record in records for text in record.values())
+
+
+async def _events(changes: Sequence[Change], options: dict[str, Any]) -> list[dict[str, Any]]:
     """Return the events for changes, without those that the client does not want."""
     filters = options.get('filters', ())
     has_previous = options.get('prev_kv', False)
@@ -301,7 +327,9 @@ def _events(changes: Sequence[Change], options: dict[str, Any]) -> list[dict[str
     # it is the same for all these changes.
     previous: dict[tuple[int, str], str | None] = {}
     events = []
-    for change in changes:
+    for count, change in enumerate(changes, 1):
+        if count % STEP == 0:
+            await sleep(0)
         before = previous.setdefault((change.revision, change.key), change.before)
         if int(change.after is None) not in filters:  # 0 is NOPUT, 1 is NODELETE
             events.append(responses.event(change, before if has_previous else None))

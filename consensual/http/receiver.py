@@ -171,7 +171,7 @@ class Receiver(_Receiver):
                 self.etcd = etcd = EtcdApi(self._node, self._access, unread=unread)
                 etcd.install(app)
                 self._drains.append(etcd.drain)
-            Rest(self._node, self._access, unread=unread).install(app)
+            Rest(self._node, self._access, unread=unread, etcd=self.etcd).install(app)
         app.on_cleanup.append(self._close_sender)
 
     async def _close_sender(self, _: Any) -> None:

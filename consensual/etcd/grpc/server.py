@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import AsyncExitStack, ExitStack, suppress
 from functools import partial
 from logging import DEBUG
+from time import perf_counter
 from typing import Any
 
 from consensual import raft
@@ -18,6 +19,7 @@ from consensual._net.limits import CLOSE_DELAY, SEND_TIMEOUT
 from consensual._net.messages import BODY_TIMEOUT
 from consensual.etcd import EtcdApi
 from consensual.etcd.api import LOGIN, LOGIN_LIMIT
+from consensual.etcd.counters import MethodCounters
 from consensual.etcd.errors import (
     INTERNAL,
     PERMISSION_DENIED,
@@ -31,7 +33,7 @@ from consensual.etcd.grpc import messages
 from consensual.etcd.grpc.connection import Call, Connection, Turns
 from consensual.etcd.grpc.http2 import LOGGERS
 from consensual.etcd.grpc.messages import METHODS, Method
-from consensual.etcd.grpc.services import Health, Members, renew_leases
+from consensual.etcd.grpc.services import Members, renew_leases
 from consensual.etcd.streams import MESSAGE_LIMIT, Stream
 from consensual.machines.parameters import REQUEST_LIMIT
 from consensual.raft.errors import ConsensualError, Overloaded
@@ -50,10 +52,16 @@ PATHS: Mapping[str, str] = {
     '/etcdserverpb.Lease/LeaseTimeToLive': '/lease/timetolive',
     '/etcdserverpb.Lease/LeaseLeases': '/lease/leases',
     '/etcdserverpb.Cluster/MemberList': '/cluster/member/list',
+    '/etcdserverpb.Cluster/MemberRemove': '/cluster/member/remove',
+    '/etcdserverpb.Maintenance/Defragment': '/maintenance/defragment',
+    '/etcdserverpb.Maintenance/MoveLeader': '/maintenance/transfer-leadership',
+    '/etcdserverpb.Maintenance/Hash': '/maintenance/hash',
+    '/etcdserverpb.Maintenance/HashKV': '/maintenance/hashkv',
     '/etcdserverpb.Maintenance/Alarm': '/maintenance/alarm',
     '/etcdserverpb.Maintenance/Status': '/maintenance/status',
     '/etcdserverpb.Maintenance/Snapshot': '/maintenance/snapshot',
     '/etcdserverpb.Auth/Authenticate': '/auth/authenticate',
+    '/etcdserverpb.Auth/AuthStatus': '/auth/status',
     '/v3lockpb.Lock/Lock': '/lock/lock',
     '/v3lockpb.Lock/Unlock': '/lock/unlock',
     '/v3electionpb.Election/Campaign': '/election/campaign',
@@ -95,9 +103,8 @@ class GrpcServer:
         self._api = api
         self._authorise = authorise
         self._members = Members(node, api, outgoing)
-        self._health = Health(node, api.open_requests)
-        self._calls = {
-            **api.calls,
+        self._health = api.health
+        self._calls = {  # those that differ from the JSON API
             '/cluster/member/list': self._members.list,
             '/health/check': self._health.check,
         }
@@ -106,13 +113,17 @@ class GrpcServer:
             '/lease/keepalive': partial(renew_leases, api),
             '/health/watch': self._health.watch,
         }
+        self._counters = {
+            name: api.counters.method(name, method.has_many_requests, method.has_many_responses)
+            for name, method in METHODS.items()
+        }
+        self._open: dict[Call, tuple[MethodCounters, float]] = {}  # with the time of their start
         self._turns = Turns()
         self._connections: set[Connection] = set()
         self._is_accepting = False
         self._authorised_calls: set[Call] = set()  # the open ones
         self._started = 0  # calls since the start
         self._tasks: set[Task[None]] = set()
-        self._observing: Task[None] | None = None
         self._log_filters = ExitStack()
 
     def start(self) -> None:
@@ -120,7 +131,6 @@ class GrpcServer:
         self._is_accepting = True
         for name in LOGGERS:
             self._log_filters.enter_context(filtering(name, lambda record: record.levelno > DEBUG))
-        self._observing = create_task(self._health.observe())
 
     def connect(self) -> Protocol | None:
         """Return the protocol for a new connection; None if it must be closed, in a shutdown."""
@@ -153,7 +163,7 @@ class GrpcServer:
         self._is_accepting = False
         for connection in [*self._connections]:
             connection.abort()
-        tasks = {*self._tasks, *filter(None, [self._observing])}
+        tasks = {*self._tasks}
         for task in tasks:
             task.cancel()
         await self._members.close()
@@ -168,15 +178,29 @@ class GrpcServer:
         name = headers.get(b':path', b'').decode('latin-1')
         if (path := PATHS.get(name)) is None:
             raise EtcdError(UNIMPLEMENTED, f'etcdserver: {name[:200]} is not supported')
+        counters = self._counters[name]
+        counters.started += 1
+        self._open[call] = counters, perf_counter()
+        try:
+            self._start_call(call, METHODS[name], path, headers)
+        except EtcdError as error:
+            del self._open[call]
+            counters.end(error.code, 0.0)
+            raise
+
+    def _start_call(
+        self, call: Call, method: Method, path: str, headers: dict[bytes, bytes]
+    ) -> None:
         if b'origin' in headers:
             raise EtcdError(PERMISSION_DENIED, 'etcdserver: requests of web pages are not allowed')
-        connection, method = call.connection, METHODS[name]
+        connection, token = call.connection, None
         if path in PUBLIC:
             limit = LOGIN_LIMIT
         else:
             limit = MESSAGE_LIMIT if method.has_many_responses else REQUEST_LIMIT
-            token = headers.get(b'token') or headers.get(b'authorization')
-            self._api.check_token(None if token is None else token.decode('latin-1'), path)
+            if (header := headers.get(b'token') or headers.get(b'authorization')) is not None:
+                token = header.decode('latin-1')
+            self._api.check_token(token, path)
             if not connection.is_authorised:
                 if (reason := self._authorise(connection)) is not None:
                     raise EtcdError(UNAVAILABLE, f'etcdserver: {reason}')
@@ -190,7 +214,7 @@ class GrpcServer:
             raise error_of(Overloaded('too many calls are open on this node: use another one'))
         self._started += 1
         call.task = create_task(
-            self._serve(call, method, path, limit, requires_leader=requires_leader)
+            self._serve(call, method, path, limit, token, requires_leader=requires_leader)
         )
         self._tasks.add(call.task)
         call.task.add_done_callback(self._tasks.discard)
@@ -198,6 +222,8 @@ class GrpcServer:
     def end(self, call: Call) -> None:
         """Count the end of a call."""
         self._authorised_calls.discard(call)
+        counters, started_at = self._open.pop(call)
+        counters.end(call.code or 0, perf_counter() - started_at)
 
     def remove(self, connection: Connection) -> None:
         """Forget a connection that is closed."""
@@ -206,7 +232,14 @@ class GrpcServer:
     # One call.
 
     async def _serve(
-        self, call: Call, method: Method, path: str, limit: int, *, requires_leader: bool
+        self,
+        call: Call,
+        method: Method,
+        path: str,
+        limit: int,
+        token: str | None,
+        *,
+        requires_leader: bool,
     ) -> None:
         """Carry out a call, and finish it.
 
@@ -218,9 +251,10 @@ class GrpcServer:
                     if requires_leader:
                         await stack.enter_async_context(self._health.with_leader.until_closed())
                     send = partial(self._send_next, call, method)
-                    await self._streams[path](_read_all(call, method, limit), send)
+                    await self._streams[path](self._read_all(call, method, limit), send)
             else:
-                fields = await self._calls[path](await _read(call, method, limit))
+                function = self._calls.get(path) or self._api.call_for(path, token)
+                fields = await function(await self._read(call, method, limit))
                 self._send(call, await self._encode(method, fields))
         except EtcdError as error:
             call.finish(error.code, str(error))
@@ -246,6 +280,7 @@ class GrpcServer:
 
     def _send(self, call: Call, data: bytes) -> None:
         """Send a response, and count it for the backpressure if the client does not take it all."""
+        self._api.counters.sent_bytes += len(data)
         call.send(data)
         if call.unsent:
             self._api.unread.add(call, len(data))
@@ -267,26 +302,30 @@ class GrpcServer:
         else:
             await sleep(0)  # a stream may have many responses ready
 
+    async def _read(self, call: Call, method: Method, limit: int) -> dict[str, Any]:
+        """Return the fields of the only request. Raises `EtcdError`."""
+        if (data := call.take(limit)) is None:
+            try:
+                async with time_limit(BODY_TIMEOUT):
+                    data = await call.read(limit)
+            except TimeoutError:
+                text = f'etcdserver: the request did not arrive within {BODY_TIMEOUT:g} s'
+                raise EtcdError(UNAVAILABLE, text) from None
+        if data is None:
+            raise EtcdError(INTERNAL, 'grpc: the call has no request')
+        return self._decode(method, data)
 
-async def _read(call: Call, method: Method, limit: int) -> dict[str, Any]:
-    """Return the fields of the only request. Raises `EtcdError`."""
-    if (data := call.take(limit)) is None:
-        try:
-            async with time_limit(BODY_TIMEOUT):
-                data = await call.read(limit)
-        except TimeoutError:
-            text = f'etcdserver: the request did not arrive within {BODY_TIMEOUT:g} s'
-            raise EtcdError(UNAVAILABLE, text) from None
-    if data is None:
-        raise EtcdError(INTERNAL, 'grpc: the call has no request')
-    return messages.decode(method.request, data)
+    async def _read_all(
+        self, call: Call, method: Method, limit: int
+    ) -> AsyncIterator[dict[str, Any]]:
+        """Yield the fields of the requests as they arrive. Raises `EtcdError`."""
+        if not method.has_many_requests:
+            yield await self._read(call, method, limit)
+            return
+        while (data := await call.read(limit)) is not None:
+            yield self._decode(method, data)
+            await sleep(0)  # many requests may have arrived
 
-
-async def _read_all(call: Call, method: Method, limit: int) -> AsyncIterator[dict[str, Any]]:
-    """Yield the fields of the requests as they arrive. Raises `EtcdError`."""
-    if not method.has_many_requests:
-        yield await _read(call, method, limit)
-        return
-    while (data := await call.read(limit)) is not None:
-        yield messages.decode(method.request, data)
-        await sleep(0)  # many requests may have arrived
+    def _decode(self, method: Method, data: bytes) -> dict[str, Any]:
+        self._api.counters.received_bytes += len(data)
+        return messages.decode(method.request, data)

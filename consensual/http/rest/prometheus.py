@@ -3,13 +3,11 @@
 Only this module needs prometheus-client, so `routes` imports it only if that package is installed.
 """
 
-from bisect import bisect_left
 from collections import Counter
 from collections.abc import Iterator
-from itertools import accumulate
-from typing import get_args
+from typing import TYPE_CHECKING, get_args
 
-from prometheus_client import CONTENT_TYPE_LATEST, generate_latest
+from prometheus_client import CONTENT_TYPE_LATEST, ProcessCollector, generate_latest
 from prometheus_client.core import (
     CounterMetricFamily,
     GaugeMetricFamily,
@@ -18,14 +16,11 @@ from prometheus_client.core import (
 )
 from prometheus_client.registry import Collector
 
+from consensual._net.histogram import Histogram
 from consensual.raft import Gauge, Node, NodeMetrics, NodeStatus, Problem, RoleName
 
-BOUNDS = (
-    *(0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025),
-    *(0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0),
-)
-"""Upper bounds of the buckets of a histogram, in seconds. One more bucket has no upper bound."""
-
+if TYPE_CHECKING:
+    from consensual.etcd import EtcdApi
 
 _PEER_GAUGES = (
     ('lag_entries', 'lag', 'Entries in the log of the leader that the peer has not acknowledged.'),
@@ -42,40 +37,21 @@ _CHECK_GAUGES = {
 """The description of each `Gauge` by its name. It has no sample unless a check measures it."""
 
 
-class Histogram:
-    """Counts durations in the buckets of `BOUNDS`.
-
-    total: the sum of all durations, in seconds.
-    """
-
-    def __init__(self) -> None:
-        self.total = 0.0
-        self._counts = [0] * (len(BOUNDS) + 1)
-
-    def add(self, seconds: float, count: int = 1) -> None:
-        """Add a duration, or several equal ones."""
-        self._counts[bisect_left(BOUNDS, seconds)] += count
-        self.total += seconds * count
-
-    def buckets(self) -> list[tuple[str, float]]:
-        """Return each bound, as text, with the number of durations up to it. The last is '+Inf'."""
-        bounds = [*map(str, BOUNDS), '+Inf']
-        return list(zip(bounds, map(float, accumulate(self._counts)), strict=True))
-
-
 class PrometheusCollector(Collector):
     """Collects the metrics of a node: its status, and what it has done since this object was made.
 
     It implements `Observer`: the node calls a method for each event. All durations are in seconds.
 
+    etcd: the node's etcd API, if it has one. It adds the metrics of etcd's dashboard and alerts.
     content_type: the content type of what `text()` returns.
     close: a function that stops observing the node.
     """
 
     content_type = CONTENT_TYPE_LATEST
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Node, etcd: 'EtcdApi | None' = None) -> None:
         self._node = node
+        self._etcd = etcd
         self._elections = self._commands = self._snapshots = 0
         self._snapshot_seconds = 0.0  # of the latest snapshot
         self._commits, self._applies, self._writes = Histogram(), Histogram(), Histogram()
@@ -150,6 +126,58 @@ class PrometheusCollector(Collector):
             'Duration of the latest snapshot in seconds.',
             value=self._snapshot_seconds,
         )
+        if self._etcd is not None:
+            yield from _etcd_metrics(self._node, self._etcd, self._writes)
+            yield from _grpc_metrics(self._etcd)
+            yield from ProcessCollector(registry=None).collect()
+
+
+def _etcd_metrics(node: Node, etcd: 'EtcdApi', writes: Histogram) -> Iterator[Metric]:
+    status, counters, (size, quota) = node.status, etcd.counters, etcd.measure_store()
+    pending = max(0, status.last_index - status.commit_index)
+    gauges: tuple[tuple[str, str, float | None], ...] = (
+        ('server_has_leader', '1 if the node knows a leader.', status.leader is not None),
+        ('server_is_leader', '1 if the node is the leader.', status.role == 'leader'),
+        ('server_proposals_committed_total', 'The commit index.', status.commit_index),
+        ('server_proposals_applied_total', 'The applied index.', status.applied_index),
+        ('server_proposals_pending', 'Entries in the log that are not committed.', pending),
+        ('server_quota_backend_bytes', 'The quota of the store.', quota),
+        ('mvcc_db_total_size_in_bytes', 'Size of the store, as the quota counts it.', size),
+        ('mvcc_db_total_size_in_use_in_bytes', 'The same: the store has no unused space.', size),
+    )
+    for name, text, value in gauges:
+        yield GaugeMetricFamily(f'etcd_{name}', text, value=None if value is None else float(value))
+    for name, text, count in (
+        ('server_leader_changes_seen', 'Terms with a known leader.', etcd.health.leader_changes),
+        ('server_proposals_failed', 'Writes that were not committed.', counters.failed_proposals),
+        ('network_client_grpc_received_bytes', 'Bytes of requests.', counters.received_bytes),
+        ('network_client_grpc_sent_bytes', 'Bytes of responses.', counters.sent_bytes),
+    ):
+        yield CounterMetricFamily(f'etcd_{name}', text, value=float(count))
+    yield HistogramMetricFamily(
+        'etcd_disk_wal_fsync_duration_seconds',
+        'Seconds for a write to the storage, until it is durable.',
+        writes.buckets(),
+        writes.total,
+    )
+
+
+def _grpc_metrics(etcd: 'EtcdApi') -> Iterator[Metric]:
+    labels = 'grpc_type', 'grpc_service', 'grpc_method'
+    started = CounterMetricFamily('grpc_server_started', 'Calls that have started.', labels=labels)
+    handled = CounterMetricFamily(
+        'grpc_server_handled', 'Calls that have ended.', labels=(*labels, 'grpc_code')
+    )
+    durations = HistogramMetricFamily(
+        'grpc_server_handling_seconds', 'Durations of the calls that have ended.', labels=labels
+    )
+    for method in etcd.counters.methods.values():
+        started.add_metric(method.labels, float(method.started))
+        for code, count in method.count_by_name():
+            handled.add_metric((*method.labels, code), float(count))
+        if method.started:
+            durations.add_metric(method.labels, method.durations.buckets(), method.durations.total)
+    yield from (started, handled, durations)
 
 
 def _check_metrics(findings: list[Problem | Gauge]) -> Iterator[Metric]:

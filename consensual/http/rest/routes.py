@@ -9,6 +9,7 @@ from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Any
 
 from aiohttp import web
+from msgspec.json import encode
 from msgspec.structs import asdict
 
 from consensual import raft
@@ -48,6 +49,7 @@ from consensual.raft.errors import (
 from consensual.raft.validation import VERIFICATION_TIMEOUT
 
 if TYPE_CHECKING:
+    from consensual.etcd import EtcdApi
     from consensual.http.rest.prometheus import PrometheusCollector
 
 CALL_TIMEOUT, CHANGE_TIMEOUT = 5.0, 30.0
@@ -65,6 +67,7 @@ class Rest:
     access: checks a request before its body is read. `GET /health` needs no token.
     streams: the event streams of `GET /events`; None creates them with default settings.
     unread: backpressure; counts the responses that clients have not read yet. All routes share it.
+    etcd: the node's etcd API, if it has one. `/health` and `/metrics` then serve etcd's tools, too.
 
     Use it as `Rest(node, access).install(app)`. See docs/reference/rest.md for the routes.
     """
@@ -76,6 +79,7 @@ class Rest:
         *,
         streams: EventStreams | None = None,
         unread: Backpressure | None = None,
+        etcd: 'EtcdApi | None' = None,
     ) -> None:
         from consensual.http.dashboard import Dashboard  # noqa: PLC0415 - not before it is needed
 
@@ -85,7 +89,8 @@ class Rest:
         self._backpressure = Backpressure() if unread is None else unread
         self._backups = Backups(node)
         self._dashboard = Dashboard(node, self._access)
-        self._prometheus = _prometheus_collector(node)
+        self._etcd = etcd
+        self._prometheus = _prometheus_collector(node, etcd)
 
     def __repr__(self) -> str:
         return f'Rest({self._node!r})'
@@ -193,11 +198,28 @@ class Rest:
 
     # status
 
-    async def health(self, _: web.Request) -> web.StreamResponse:
-        """Return `"up"`, or a 503 if the node has stopped because of an error."""
+    async def health(self, request: web.Request) -> web.StreamResponse:
+        """Return `"up"`, or a 503 if the node has stopped because of an error.
+
+        A node with etcd's API adds etcd's fields `health` and `reason`. They decide the status only
+        if the request has a parameter of etcd: supervisors restart a node for a 503.
+        """
+        error = None
         if self._node.status.failure is not None:
-            return error_response(503, 'the node has stopped because of an error: see GET /status')
-        return json_response('up')
+            error = 'the node has stopped because of an error: see GET /status'
+        if self._etcd is None:
+            return json_response('up') if error is None else error_response(503, error)
+        query = request.query
+        reason = error or self._etcd.health.why_unhealthy(
+            is_serializable=query.get('serializable') == 'true',
+            excluded=query.getall('exclude', ()),
+        )
+        if reason and ('serializable' in query or 'exclude' in query):
+            error = reason
+        fields = {'health': 'false' if reason else 'true', 'reason': reason}
+        response = json_response('up') if error is None else error_response(503, error)
+        response.body = encode({'error': error, 'result': None if error else 'up', **fields})
+        return response
 
     async def status(self, _: web.Request) -> web.StreamResponse:
         """Return the fields of the `NodeStatus`, and the node's `problems`."""
@@ -399,10 +421,12 @@ async def _within(timeout: float, what: str, call: Coroutine[Any, Any, Any]) -> 
         ) from None
 
 
-def _prometheus_collector(node: 'raft.Node') -> 'PrometheusCollector | None':
+def _prometheus_collector(
+    node: 'raft.Node', etcd: 'EtcdApi | None'
+) -> 'PrometheusCollector | None':
     """Return the collector for `GET /metrics`, or None if prometheus-client is missing."""
     try:
         from consensual.http.rest.prometheus import PrometheusCollector  # noqa: PLC0415 - optional
     except ImportError:
         return None
-    return PrometheusCollector(node)
+    return PrometheusCollector(node, etcd)

@@ -14,7 +14,7 @@ steps, but without step 1, and no further write starts.
 """
 
 import logging
-from asyncio import AbstractEventLoop, Task, get_running_loop, wait
+from asyncio import AbstractEventLoop, Future, Task, get_running_loop, wait
 from collections.abc import Callable, Coroutine
 from typing import Any
 
@@ -105,6 +105,7 @@ class Lifecycle:
         self._start_task: Task[None] | None = None
         self._shutdown_task: Task[None] | None = None
         self._stopped_by: ConsensualError | None = None
+        self._awaiting_run: set[Future[None]] = set()  # the callers of `until_running`
 
     @property
     def failure(self) -> ConsensualError | None:
@@ -145,6 +146,16 @@ class Lifecycle:
             # start fails after the caller was cancelled, Python 3.14 would log the error.
             await wait([task])
             task.result()
+
+    async def until_running(self) -> None:
+        """Wait until there is a run, without starting one."""
+        while self.run is None:
+            future = get_running_loop().create_future()
+            self._awaiting_run.add(future)
+            try:
+                await future
+            finally:
+                self._awaiting_run.discard(future)
 
     async def start(self) -> None:
         """Start a run, after a shutdown in progress has completed. Does nothing if running."""
@@ -214,6 +225,9 @@ class Lifecycle:
         else:
             run.backlog_reporter.handle_loaded()
             self.run = run
+            for future in self._awaiting_run:
+                if not future.done() and future.get_loop() is loop:
+                    future.set_result(None)
         finally:
             self._start_task = None
 

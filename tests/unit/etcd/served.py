@@ -48,6 +48,7 @@ async def served(
     api = EtcdApi(node, access or Open(), unread=unread)
     listener = Port('127.0.0.1', port, None)
     server = GrpcServer(node, api, listener.authorise)
+    await api.start()
     server.start()
     try:
         await listener.open(ProtocolSwitch(listener, lambda: None, server.connect, 60))

@@ -76,6 +76,18 @@ async def test_token_is_not_in_the_debug_log(caplog: pytest.LogCaptureFixture) -
     assert logging.getLogger('hpack.hpack').filters == []
 
 
+async def test_calls_are_counted_by_method_and_code() -> None:
+    async with served_store() as port:
+        await port.client.ask('kv/put', {'key': A})
+        await port.client.ask('kv/put', {})
+        await GrpcClient(port.client.channel, origin='http://127.0.0.1').ask('kv/put', {})
+        counters = port.api.counters
+    puts = counters.methods['/etcdserverpb.KV/Put']
+    assert (puts.labels, puts.started) == (('unary', 'etcdserverpb.KV', 'Put'), 3)
+    assert dict(puts.count_by_name()) == {'OK': 1, 'InvalidArgument': 1, 'PermissionDenied': 1}
+    assert (counters.received_bytes, counters.sent_bytes > 0) == (3, True)
+
+
 async def test_web_page_is_refused() -> None:
     async with served_store() as port:
         page = GrpcClient(port.client.channel, origin='http://127.0.0.1:1')
@@ -242,7 +254,7 @@ async def test_leases_of_a_stream_are_renewed_in_order() -> None:
 async def test_health_follows_the_leader_and_ends_watches_that_require_one(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr('consensual.etcd.grpc.services.LEADERLESS_TIMEOUT', 0)
+    monkeypatch.setattr('consensual.etcd.health.LEADERLESS_TIMEOUT', 0)
     no_leader = 'UNAVAILABLE', 'etcdserver: no leader'
     async with Stores('a') as cluster, served(cluster['a']) as port:
         client = GrpcClient(port.client.channel, hasleader='true')

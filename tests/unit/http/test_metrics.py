@@ -5,7 +5,7 @@ import sys
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from consensual.http.rest.prometheus import BOUNDS, Histogram
+from consensual._net.histogram import BOUNDS, Histogram
 from consensual.machines import KeyValueStore
 from consensual.storage import SQLiteStorage
 from tests.support.cluster import Cluster

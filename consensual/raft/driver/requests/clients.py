@@ -112,6 +112,10 @@ class ClientSessions:
         if (run := self._lifecycle.run) is not None:
             run.retained_results.close(session)
 
+    async def until_running(self) -> None:
+        """Wait until the node runs. Unlike the other calls, this one does not start it."""
+        await self._lifecycle.until_running()
+
     async def begin_read(self, timeout: float) -> int:
         """Wait as `Node.ensure_linearizable` does. Return `resets` for `between_commands`."""
         run = await self._lifecycle.running()

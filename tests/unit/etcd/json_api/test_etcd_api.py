@@ -161,8 +161,8 @@ async def test_token_is_accepted_with_and_without_bearer() -> None:
 async def test_unsupported_request_and_needless_login_have_errors_that_say_so() -> None:
     """After the second one, Patroni goes on without a token."""
     async with served_store() as client:
-        text = 'etcdserver: /v3/maintenance/hash is not supported'
-        assert await ask(client, 'maintenance/hash', {}) == (501, error(12, text))
+        text = 'etcdserver: /v3/auth/user/list is not supported'
+        assert await ask(client, 'auth/user/list', {}) == (501, error(12, text))
         text = 'etcdserver: authentication is not enabled'
         assert await ask(client, 'auth/authenticate', {'password': 'b'}) == (412, error(9, text))
 
