@@ -7,6 +7,7 @@ h2 leaves some limits to its user, and they are here: for the size of a frame be
 for a header block, and for the state that a client can make a connection keep.
 """
 
+import re
 from collections.abc import Iterable
 from functools import lru_cache
 from typing import Any, Protocol
@@ -17,7 +18,7 @@ from h2.connection import H2Connection
 from h2.errors import ErrorCodes
 from h2.exceptions import ProtocolError
 from h2.settings import SettingCodes, Settings
-from hpack import Encoder, NeverIndexedHeaderTuple
+from hpack import Decoder, Encoder, NeverIndexedHeaderTuple
 
 Headers = tuple[tuple[bytes, bytes], ...]
 
@@ -209,7 +210,7 @@ class _Connection(H2Connection):
         super().__init__(_CONFIGURATION)
         self._count_at = 0
         self.encoder = _Encoder()
-        self.decoder.max_header_list_size = HEADERS_LIMIT
+        self.decoder = _Decoder()
         limits = {
             SettingCodes.MAX_CONCURRENT_STREAMS: STREAM_LIMIT,
             SettingCodes.MAX_HEADER_LIST_SIZE: HEADERS_LIMIT,
@@ -226,6 +227,29 @@ class _Connection(H2Connection):
         if len(self.streams) >= self._count_at:
             self._count_at = min(2 * super().open_inbound_streams + 16, STREAM_LIMIT)
         return len(self.streams)
+
+
+class _Decoder(Decoder):
+    """Remembers the blocks that only refer to the tables of HPACK, until another block arrives.
+
+    Only other blocks can change the dynamic table. Calls without a deadline repeat their headers.
+    """
+
+    _INDEXES = re.compile(rb'[\x80-\xfe]{1,32}')  # fields of one byte each (RFC 7541 §6.1)
+    _CACHE_SIZE = 16
+
+    def __init__(self) -> None:
+        super().__init__(HEADERS_LIMIT)
+        self._known: dict[bytes, Any] = {}
+
+    def decode(self, data: bytes, raw: bool = False) -> Any:
+        if (headers := self._known.get(data)) is None:
+            headers = super().decode(data, raw)
+            if self._INDEXES.fullmatch(data) and len(self._known) < self._CACHE_SIZE:
+                self._known[data] = headers
+            else:
+                self._known.clear()
+        return headers
 
 
 class _Encoder(Encoder):
