@@ -79,10 +79,10 @@ def test_page_on_the_simulator_names_existing_faults() -> None:
 
 
 def test_alerts_use_documented_metrics() -> None:
-    """The metrics in deploy/alerts.yml are in the table in docs/reference/rest.md."""
+    """The metrics in deploy/alerts.yml are in the table in docs/reference/metrics.md."""
     rules = (ROOT / 'deploy' / 'alerts.yml').read_text(encoding='utf-8')
     used = set(re.findall(r'\bconsensual_[a-z_]+', rules))
-    page = (ROOT / 'docs' / 'reference' / 'rest.md').read_text(encoding='utf-8')
+    page = (ROOT / 'docs' / 'reference' / 'metrics.md').read_text(encoding='utf-8')
     documented = set(re.findall(r'\bconsensual_[a-z_]+', page))
     assert {name.removesuffix('_bucket') for name in used} - documented == set()
     assert used

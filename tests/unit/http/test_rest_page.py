@@ -1,4 +1,4 @@
-"""docs/reference/rest.md lists every metric, every route, and the status of every error."""
+"""The reference lists every metric, every route, and the status of every error."""
 
 import inspect
 import re
@@ -12,7 +12,9 @@ from consensual.raft import errors
 from tests.support.cluster import Cluster
 from tests.unit.http.serving import Open, served
 
-PAGE = (Path(__file__).parents[3] / 'docs' / 'reference' / 'rest.md').read_text(encoding='utf-8')
+REFERENCE = Path(__file__).parents[3] / 'docs' / 'reference'
+PAGE = (REFERENCE / 'rest.md').read_text(encoding='utf-8')
+METRICS = (REFERENCE / 'metrics.md').read_text(encoding='utf-8')
 
 
 def test_page_lists_the_status_of_each_error() -> None:
@@ -28,19 +30,19 @@ def test_page_lists_the_status_of_each_error() -> None:
 
 @pytest.mark.asyncio
 async def test_page_lists_each_metric_and_each_route() -> None:
-    """The page lists no other metrics and routes."""
+    """It lists no others. The routes of the dashboard are not public."""
     async with Cluster('ab') as cluster, served(cluster['a']) as client:
         async with client.get('/metrics') as response:
             text = await response.text()
         metrics = set(re.findall(r'^# TYPE (consensual_\w+)', text, re.MULTILINE))
-        assert set(re.findall(r'`(consensual_\w+)', PAGE)) == metrics
+        assert set(re.findall(r'`(consensual_\w+)', METRICS)) == metrics
         routes = {(route.method, route.path) for route in Rest(cluster['a'], Open()).routes()}
         rows = re.findall(r'^\| `(GET|POST|DELETE) (/[a-z/{}]*)[?`]', PAGE, re.MULTILINE)
         documented = {
             (method, path.replace('{action}', '{name}').replace('{query}', '{name}'))
             for method, path in rows
         }
-        assert documented == routes
+        assert documented == {route for route in routes if not route[1].startswith('/page/')}
 
 
 def test_other_errors_have_the_status_of_their_nearest_base_class() -> None:

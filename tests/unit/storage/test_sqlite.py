@@ -483,10 +483,7 @@ async def test_sql_queries_in_the_documentation_return_rows(tmp_path: Path) -> N
         answers = [connection.execute(query).fetchall() for query in queries]
         connection.execute('VACUUM')
     assert answers[0] == [('bob:1', 7, 'alice:1', 1, 'cluster', 'incarnation')]
-    assert answers[1] == [(4, 8, 5)]
-    assert answers[2][0] == (8, 7, 5.0, 'add', '{"amount": 2}')
-    assert answers[3] == [('add', 2, 27)]
-    assert answers[4][-1] == (7, 7, 8, 4.75, 5.0)
-    assert answers[5] == [('alice:1', 'http://alice:1', 'incarnation of alice')]
-    assert answers[6:] == [[(3, 'alice:1')], [(3, 5, 17)]]
+    assert answers[1][0] == (8, 7, 5.0, 'add', '{"amount": 2}')
+    assert answers[2] == [('add', 2, 27)]
+    assert answers[3:] == [[('alice:1', 'http://alice:1', 'incarnation of alice')]]
     assert await load(path) == STORED, 'VACUUM must not change the data'
