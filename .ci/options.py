@@ -26,18 +26,16 @@ def make_row(name: str) -> str:
     return f'| `{usage}` | {text} |\n'
 
 
-def main() -> int:
-    """Write or check the table; return the exit status."""
+def main() -> None:
+    """Write or check the table."""
     old = PAGE.read_text(encoding='utf-8')
     before, after = TABLE.split(old)
     new = before + HEAD + ''.join(map(make_row, SETTINGS)) + after
     if '--check' not in sys.argv:
         PAGE.write_text(new, encoding='utf-8', newline='\n')
     elif new != old:
-        print(f'{PAGE.name} is out of date: run python .ci/options.py')
-        return 1
-    return 0
+        sys.exit(f'{PAGE.name} is out of date: run python .ci/options.py')
 
 
 if __name__ == '__main__':
-    sys.exit(main())
+    main()
