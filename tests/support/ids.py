@@ -2,7 +2,7 @@
 
 import re
 
-ADDRESS = re.compile(r' at 0x[0-9a-f]+')
+ADDRESS = re.compile(r' at 0x[0-9a-fA-F]+')
 
 
 def readable(value: object) -> str:
