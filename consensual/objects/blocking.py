@@ -100,7 +100,7 @@ class BlockingCluster(BlockingLocks, Generic[S]):
         if self.node.url.scheme == 'memory' and len(peers) > 1:  # `peers` includes this node
             raise InvalidParameters(
                 'nodes with memory:// addresses reach each other on one event loop only, and each '
-                'BlockingCluster has its own: use addresses such as http://127.0.0.1:7000'
+                'BlockingCluster has its own: use addresses such as http://127.0.0.1:17401'
             )
 
     def __repr__(self) -> str:

@@ -70,7 +70,7 @@ class Cluster(Locks, Generic[S]):
     The cluster forms by itself when all of them run; from then on, a majority is enough. A process
     that is restarted catches up. It may even have lost its files, if a majority still has them.
 
-    url: the address of this process, such as `http://10.0.0.1:7000`. With `memory://NAME`, all
+    url: the address of this process, such as `http://10.0.0.1:17401`. With `memory://NAME`, all
         nodes are in this process, for tests.
     peers: the addresses of all processes, including this one. A process that is added later needs
         only its own and that of one member.
@@ -85,7 +85,7 @@ class Cluster(Locks, Generic[S]):
     client_token, operator_token: secrets for clients, and for changes of the cluster; by default
         `token`. Each of the three can be a pair, while one replaces the other: the node uses the
         first, and accepts both.
-    bind: `HOST:PORT` to listen on, such as `0.0.0.0:7000`. Default: host and port of `url`.
+    bind: `HOST:PORT` to listen on, such as `0.0.0.0:17401`. Default: host and port of `url`.
     tls: the certificate files of this node, for addresses with `https://`. If they include a CA, no
         token is required, except with `TLS(mutual=False)`.
     timeout: seconds to wait for a command or query. After `OutcomeUnknown`, a command may still be

@@ -11,8 +11,8 @@ from zlib import crc32
 from consensual.raft import Stored, Write
 from consensual.raft.errors import StorageCorrupted, StorageError, StorageFailed, StorageFull
 from consensual.storage.sqlite.errors import to_storage_error
-from consensual.storage.sqlite.files import shared_memory_of, wal_of
-from consensual.storage.sqlite.reader import Reader, check_wal, open_read_only, sync_directory
+from consensual.storage.sqlite.files import shared_memory_of, sync_directory, wal_of
+from consensual.storage.sqlite.reader import Reader, check_wal, open_read_only
 from consensual.storage.sqlite.schema import APPLICATION_ID
 from consensual.storage.sqlite.wal import has_frame
 from consensual.storage.sqlite.writer import Database

@@ -23,8 +23,7 @@ def adopt_readdressed(files: Iterable[Path], url: URL, path: Path) -> bool:
     a member does not count: under another name it is an old copy, which lacks acknowledged writes.
     Nor does a backup, which must stay as it is.
     """
-    from consensual.storage.sqlite.files import wal_of  # noqa: PLC0415 - needs SQLite
-    from consensual.storage.sqlite.reader import sync_directory  # noqa: PLC0415
+    from consensual.storage.sqlite.files import sync_directory, wal_of  # noqa: PLC0415 - needs SQLite
 
     for file in sorted(files):
         # A file that is in use or damaged, or is that of another application, is skipped.

@@ -1,4 +1,4 @@
-"""The paths and modes of the files of a database. Importing this does not need SQLite.
+"""The paths, modes and syncs of the files of a database. Importing this does not need SQLite.
 
 Only the user of this process can read the files, because they contain replicated data. SQLite gives
 the write-ahead log and the shared memory file the mode of the main file. So it is enough if the
@@ -8,6 +8,7 @@ directory, and these functions have no effect on them.
 
 import os
 import stat
+import sys
 from contextlib import suppress
 from pathlib import Path
 from threading import Lock
@@ -52,6 +53,32 @@ def make_private(*paths: Path) -> None:
             is_own_file = stat.S_ISREG(status.st_mode) and status.st_uid == os.geteuid()
             if is_own_file and mode & 0o077:
                 path.chmod(mode & 0o700)
+
+
+def sync(descriptor: int) -> None:
+    """Make what was written to a file durable. Raises `OSError`.
+
+    On macOS, fsync(2) leaves the data in the cache of the drive, and only `F_FULLFSYNC` flushes it.
+    Some file systems, such as SMB, reject that with various errors. There, `fsync` is all that can
+    be done, as in SQLite's `full_fsync`.
+    """
+    if sys.platform == 'darwin':
+        import fcntl  # noqa: PLC0415 - missing on Windows
+
+        with suppress(OSError):
+            fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
+            return
+    os.fsync(descriptor)
+
+
+def sync_directory(path: Path) -> None:
+    """Make the names in a directory durable. Otherwise a power cut may remove a new file."""
+    if os.name == 'posix':
+        directory = os.open(path, os.O_RDONLY)
+        try:
+            sync(directory)
+        finally:
+            os.close(directory)
 
 
 def target_of(path: Path) -> Path:

@@ -19,7 +19,14 @@ from consensual.raft.errors import StorageError, StorageFailed
 from consensual.storage.sqlite import format_1
 from consensual.storage.sqlite import schema as records
 from consensual.storage.sqlite.errors import corrupted, is_damage, missing_wal, to_storage_error
-from consensual.storage.sqlite.files import create_private, make_private, shared_memory_of, wal_of
+from consensual.storage.sqlite.files import (
+    create_private,
+    make_private,
+    shared_memory_of,
+    sync,
+    sync_directory,
+    wal_of,
+)
 from consensual.storage.sqlite.schema import APPLICATION_ID, FORMAT, LATEST_FORMAT, Row
 from consensual.storage.sqlite.wal import damaged_frame, has_frame, restore_header
 
@@ -141,7 +148,7 @@ def preallocate_wal(path: Path) -> None:
         with log.open('ab') as file:
             file.write(bytes(max(0, PREALLOCATED_WAL_SIZE - size)))
             file.flush()
-            os.fsync(file.fileno())
+            sync(file.fileno())
     except OSError:
         os.truncate(log, size)
 
@@ -296,16 +303,6 @@ def _create_tables(connection: sqlite3.Connection, path: Path) -> None:
     connection.execute(f'PRAGMA user_version = {FORMAT}')
     connection.execute('COMMIT')
     sync_directory(path.parent)
-
-
-def sync_directory(path: Path) -> None:
-    """Make the names in a directory durable. Otherwise a power cut may remove a new file."""
-    if os.name == 'posix':
-        directory = os.open(path, os.O_RDONLY)
-        try:
-            os.fsync(directory)
-        finally:
-            os.close(directory)
 
 
 class Reader:

@@ -13,8 +13,8 @@ from pathlib import Path
 from secrets import token_hex
 
 from consensual.raft.errors import StorageFailed, StorageMismatch
-from consensual.storage.sqlite.files import create_private, wal_of
-from consensual.storage.sqlite.reader import checkpoint, sync_directory
+from consensual.storage.sqlite.files import create_private, sync_directory, wal_of
+from consensual.storage.sqlite.reader import checkpoint
 
 
 class OpenFiles:

@@ -12,6 +12,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import BinaryIO, NamedTuple
 
+from consensual.storage.sqlite.files import sync
+
 _HEADER = struct.Struct('>8I')
 """The log's header: magic number, version, page size, checkpoint count, two salts, two sums."""
 
@@ -120,7 +122,7 @@ def restore_header(path: Path, page_size: int) -> None:
             file.seek(0)
             file.write(header)
             file.flush()
-            os.fsync(file.fileno())
+            sync(file.fileno())
 
 
 def clear_torn_end(path: Path) -> None:
@@ -138,7 +140,7 @@ def clear_torn_end(path: Path) -> None:
             file.write(bytes(_FRAME.size))  # without its salts, a frame is not current any more
         if offsets:
             file.flush()
-            os.fsync(file.fileno())
+            sync(file.fileno())
 
 
 def _read_header(file: BinaryIO) -> _Header | None:

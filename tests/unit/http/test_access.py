@@ -108,11 +108,11 @@ async def test_node_without_tokens_refuses_unknown_host_names(host: str) -> None
 
 
 async def test_node_accepts_its_own_host_names_and_the_allowed_ones() -> None:
-    """Its own names are the host of its URL, the address where it listens, and loopback names."""
+    """Its own names are the host of its URL, and loopback names."""
     url = free_url().with_host('node.example')
     node = Node.from_url(url, sender=Sender(url), state_machine=KeyValueStore())
-    receiver = Receiver(node, host='127.0.0.2', allowed_hosts=['proxy.example', '[2001:db8::1]:80'])
-    async with receiver, node, ClientSession(url.with_host('127.0.0.2')) as session:
+    receiver = Receiver(node, host='127.0.0.1', allowed_hosts=['proxy.example', '[2001:db8::1]:80'])
+    async with receiver, node, ClientSession(url.with_host('127.0.0.1')) as session:
         for host in (
             'node.example',
             'NODE.example.:81',

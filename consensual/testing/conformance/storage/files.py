@@ -114,7 +114,8 @@ class FileStorageConformance:
                 assert any(page_cache.is_on_disk(*place, len(text)) for place in places), (
                     f'a completed write is not on the disk yet, only in the memory of the system '
                     f'({places[0][0].name}). A power failure would lose commands and votes that '
-                    'others rely on: call os.fsync before the write completes'
+                    'others rely on: call os.fsync before the write completes (on macOS, fcntl '
+                    'with F_FULLFSYNC)'
                 )
 
     async def test_write_that_was_cut_off_does_not_prevent_a_start(self) -> None:

@@ -29,7 +29,7 @@ from consensual.testing.conformance.storage.harness import (
 STEPS = (
     *('open', 'write', 'writelines', 'flush', 'close', '__exit__', 'pwrite', 'writev', 'put'),
     *('fsync', 'fdatasync', 'truncate', 'ftruncate', 'replace', 'rename', 'remove', 'unlink'),
-    *('execute', 'executemany', 'executescript', 'commit'),
+    *('fcntl', 'execute', 'executemany', 'executescript', 'commit'),
 )
 """The names of the functions that are steps of a write."""
 

@@ -5,6 +5,7 @@ It uses the system call `cachestat` of Linux 6.5 or later. Other systems do not 
 
 import ctypes
 import os
+import sys
 from pathlib import Path
 from tempfile import TemporaryFile
 from typing import Any
@@ -55,7 +56,7 @@ def can_tell(directory: Path) -> bool:
 
 def _is_only_in_memory(file: Any, offset: int, length: int) -> bool:
     """Return whether some of the bytes must still be written to the disk. False if unknown."""
-    if os.name != 'posix':
+    if sys.platform != 'linux':  # elsewhere, the number means another system call
         return False
     pages, requested = _Pages(), _Range(offset, length)
     call = ctypes.CDLL(None).syscall
