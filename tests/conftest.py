@@ -4,9 +4,33 @@ import asyncio
 import gc
 import logging
 import signal
+import time
 from collections.abc import Iterator
 
+import looptime
 import pytest
+
+
+class _Resolution:
+    """The resolution of a loop's clock: that of the system, but 1 ns in virtual time.
+
+    asyncio runs all timers that are due within that time, and looptime leaves it as it is. On
+    Windows it is 15.6 ms before Python 3.13, so `sleep(0.01)` would let no virtual time pass.
+    """
+
+    def __get__(self, loop: looptime.LoopTimeEventLoop | None, _: type) -> float:
+        return (
+            1e-9
+            if loop is None or loop.looptime_on
+            else time.get_clock_info('monotonic').resolution
+        )
+
+    def __set__(self, loop: looptime.LoopTimeEventLoop, value: float) -> None:
+        """Ignore the value of asyncio."""
+
+
+if time.get_clock_info('monotonic').resolution > 1e-9:
+    looptime.LoopTimeEventLoop._clock_resolution = _Resolution()  # noqa: SLF001 - has no setting
 
 
 def pytest_sessionstart() -> None:

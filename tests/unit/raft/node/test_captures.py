@@ -1,6 +1,7 @@
 """Copies of a large state: in a forked process, or in slices on the event loop.
 
-Here every state counts as large, because `SLICE_TIME` is zero.
+Here every state counts as large, because `SLICE_TIME` is negative. Zero would not do: the
+clock of Windows stands still for 15.6 ms at a time.
 """
 
 import asyncio
@@ -37,8 +38,8 @@ needs_fork = pytest.mark.skipif(sys.platform != 'linux', reason='other systems c
 
 @pytest.fixture(autouse=True)
 def every_state_is_large(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(capture, 'SLICE_TIME', 0.0)
-    monkeypatch.setattr(scheduling, 'SLICE_TIME', 0.0)
+    monkeypatch.setattr(capture, 'SLICE_TIME', -1.0)
+    monkeypatch.setattr(scheduling, 'SLICE_TIME', -1.0)
 
 
 class Words:

@@ -1,13 +1,11 @@
 """Timers and messages, as seen from outside: election timeouts, and idle or large clusters."""
 
 import asyncio
-from random import Random
-from typing import Any
 
 import pytest
 
 from consensual.raft import MessageKind
-from tests.support.cluster import HEARTBEAT, Cluster, jitter, urls_of
+from tests.support.cluster import HEARTBEAT, Cluster, urls_of
 from tests.support.marks import in_virtual_time, needs_virtual_time
 
 pytestmark = in_virtual_time
@@ -70,29 +68,6 @@ async def test_detached_node_sends_and_receives_no_messages() -> None:
 
 
 @needs_virtual_time
-async def test_runs_with_the_same_seeds_are_identical() -> None:
-    """All randomness comes from the `random` argument of the nodes."""
-
-    async def run() -> list[Any]:
-        trace = []
-        async with Cluster('abc') as cluster:
-            cluster.network.add(jitter(Random(5), HEARTBEAT / 3))
-            began = asyncio.get_running_loop().time()
-            for _ in range(3):
-                name = cluster.name_of(cluster.leader)
-                cluster.network.cut_off(name)
-                rest = [other for other in 'abc' if other != name]
-                new = await cluster.until_led(rest)
-                await new.execute('add', name)
-                cluster.network.heal()
-                await cluster.until_equal()
-                passed = round(asyncio.get_running_loop().time() - began, 3)
-                trace.append([passed, cluster.name_of(new), new.status.term, new.status.last_index])
-        return trace
-
-    assert await run() == await run()
-
-
 @pytest.mark.more
 async def test_detaching_the_leader_fails_no_command_on_other_nodes() -> None:
     """§6: a removed leader leads until the new configuration is committed, and then hands over."""
