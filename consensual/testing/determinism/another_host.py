@@ -14,7 +14,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable
-from datetime import datetime, timedelta
+from datetime import date, datetime, timedelta
 from types import CodeType
 from typing import Any
 
@@ -72,12 +72,12 @@ def imitate() -> None:
     for name in 'localtime', 'gmtime', 'ctime':
         setattr(time, name, _of_now(getattr(time, name)))
     time.sleep = _sleep
-    # Replace `datetime.now` and `utcnow`; `today` uses `time.time` itself. Only the garbage
-    # collector gives write access to the attributes of a class written in C. Python may cache the
-    # lookup of an attribute, so the methods must be replaced before their first use.
-    (attributes,) = (each for each in gc.get_referents(vars(datetime)) if isinstance(each, dict))
+    # These methods read the clock in C: `date.today` does so from Python 3.15 on. Python may cache
+    # the lookup of an attribute, so they must be replaced before their first use.
+    attributes = _attributes_of(datetime)
     for name in 'now', 'utcnow':
         attributes[name] = classmethod(_moved(attributes[name]))
+    _attributes_of(date)['today'] = classmethod(_today)
     names = socket.gethostname, platform.node
     socket.gethostname, platform.node = (_renamed(function) for function in names)
     _drop_assertions()
@@ -134,6 +134,17 @@ def _of_now(function: Callable[[float], Any]) -> Callable[..., Any]:
 
 def _renamed(function: Callable[[], str]) -> Callable[[], str]:
     return lambda: 'another' if _has_other_name else function()
+
+
+def _attributes_of(cls: type) -> dict[str, Any]:
+    """Return the writable attributes of a class written in C, which only the collector gives."""
+    (attributes,) = (each for each in gc.get_referents(vars(cls)) if isinstance(each, dict))
+    return attributes
+
+
+def _today(cls: type[date]) -> date:
+    """Stand in for `date.today`, which `datetime` inherits, with the patched `time.time`."""
+    return cls.fromtimestamp(time.time())
 
 
 def _moved(method: Any) -> Callable[..., datetime]:
