@@ -1,7 +1,10 @@
 """Error texts that say why a connection to a node could not be opened, and what to do about it."""
 
+import errno
+import os
 import ssl
 from socket import gaierror
+from typing import Any
 
 from yarl import URL
 
@@ -12,12 +15,38 @@ _EXPIRED, _NOT_YET_VALID, _OTHER_NAMES = 10, 9, (62, 64)
 _OWN_CERTIFICATE = '--tls-cert and --tls-key, or certificate= and key= of TLS'
 
 
+_SOCKET_ERRORS = {
+    errno.EADDRINUSE: 'Address already in use',
+    errno.EADDRNOTAVAIL: 'Cannot assign requested address',
+}
+"""Texts for the errors of `bind`, whose numbers `os.strerror` does not know on Windows."""
+
+_FIRST_WINSOCK_ERROR = 10_000
+
+
 class InvalidResponse(ConnectionError):
     """The other process did not send an HTTP response."""
 
 
 class NoResponse(ConnectionError):
     """The other process has closed the connection without an HTTP response."""
+
+
+def describe(error: BaseException) -> str:
+    """Return the system's short text for an error, such as 'Connection refused'.
+
+    It lacks the addresses and paths that asyncio and Python add.
+    """
+    number: Any = getattr(error, 'errno', None)
+    if isinstance(error, ConnectionRefusedError):
+        return 'Connection refused'
+    if number in _SOCKET_ERRORS:
+        return _SOCKET_ERRORS[number]
+    # Python gives most errors of Windows the number EINVAL, so only their own text tells the cause.
+    has_windows_code = getattr(error, 'winerror', None) is not None
+    if number in errno.errorcode and number < _FIRST_WINSOCK_ERROR and not has_windows_code:
+        return os.strerror(number)
+    return (getattr(error, 'strerror', None) or str(error) or type(error).__name__).rstrip('.')
 
 
 def explain(error: Exception, url: URL) -> str:  # noqa: C901 - a table

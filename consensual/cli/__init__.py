@@ -4,6 +4,7 @@ import argparse
 import os
 import sys
 from collections.abc import Sequence
+from io import TextIOWrapper
 from typing import Any
 
 from consensual import __version__
@@ -62,4 +63,17 @@ def main(arguments: Sequence[str]) -> int:
 
 def script() -> int:
     """Run the command in `sys.argv`; return its exit status. Entry point of the console script."""
+    if sys.platform == 'win32':
+        _write_exact_text()
     return main(sys.argv[1:])
+
+
+def _write_exact_text() -> None:
+    """Write UTF-8 to pipes and files, and leave line ends as they are, as on other systems.
+
+    Before Python 3.15, Windows uses its ANSI code page for them, which lacks most characters.
+    """
+    encoding = None if os.environ.get('PYTHONIOENCODING') else 'utf-8'
+    for stream in sys.stdout, sys.stderr:
+        if isinstance(stream, TextIOWrapper) and not stream.isatty():
+            stream.reconfigure(encoding=encoding, errors=stream.errors, newline='\n')

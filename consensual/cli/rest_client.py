@@ -5,7 +5,6 @@ Tries the given nodes in order, sends the token, and maps each outcome to an exi
 
 import argparse
 import asyncio
-import errno
 import json
 import os
 import ssl
@@ -16,7 +15,7 @@ from typing import Any, Self
 
 from yarl import URL
 
-from consensual._net.errors import NoResponse, explain
+from consensual._net.errors import NoResponse, describe, explain
 from consensual._net.limits import TIMEOUT_LIMIT
 from consensual.cli.config import (
     TOKEN_VARIABLE,
@@ -306,10 +305,7 @@ def reason(error: Exception) -> str:
     cause = getattr(error, 'os_error', None) or error  # aiohttp wraps some errors of the system
     if isinstance(cause, ssl.SSLError):  # its errno is a number of OpenSSL, not of the system
         return f'the TLS connection failed ({cause.reason}): check the URL and the TLS options'
-    number = getattr(cause, 'errno', None)
-    if isinstance(number, int) and number in errno.errorcode:  # shorter than asyncio's text
-        return os.strerror(number)
-    return getattr(cause, 'strerror', None) or str(cause) or type(cause).__name__
+    return describe(cause)
 
 
 def add_options(

@@ -7,7 +7,6 @@ Accepts only requests from this machine: see `own_pages_only`.
 """
 
 import asyncio
-import signal
 from asyncio import timeout as time_limit
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -21,6 +20,7 @@ from consensual._net.access import host_of, is_loopback
 from consensual._net.messages import error_response, json_errors, json_response
 from consensual.cli.demo.web.controls import Controls, OrderRejected, decode_order
 from consensual.cli.demo.web.picture import picture
+from consensual.cli.signals import on_shutdown_signal
 from consensual.http.dashboard.routes import SECURITY_HEADERS, PageFile, load_page
 from consensual.raft import ConsensualError
 
@@ -56,10 +56,7 @@ async def serve(size: int, port: int) -> None:
     Raises `OSError` if the port is in use.
     """
     shutdown = asyncio.Event()
-    loop = asyncio.get_running_loop()
-    for name in (signal.SIGTERM, signal.SIGINT):
-        with suppress(NotImplementedError):  # on Windows a signal ends the process
-            loop.add_signal_handler(name, shutdown.set)
+    on_shutdown_signal(lambda _: shutdown.set())
     controls = Controls(size)
     runner = web.AppRunner(application(controls, shutdown), shutdown_timeout=1.0, access_log=None)
     try:
