@@ -163,7 +163,14 @@ async def get(client: RestClient, options: argparse.Namespace) -> int:
         text = result['value']
         if sys.stdout.isatty():  # a file or another process gets the exact text
             text = ''.join(c if c in '\n\t' else printable(c) for c in text)
-        print(text)
+        try:
+            print(text)
+        except UnicodeEncodeError as error:
+            raise RequestError(
+                f'the value cannot be written as {error.encoding}: leave out --text to get it as '
+                'JSON, or set PYTHONIOENCODING=utf-8',
+                MISUSED,
+            ) from None
     else:
         print_json(result['value'])
     return DONE

@@ -46,6 +46,7 @@ from consensual.cli.serve.joining import join_or_create_cluster, read_backup_to_
 from consensual.cli.serve.listeners import Listeners, describe_insecure, load_grpc
 from consensual.cli.serve.logs import protect_streams, set_up_logging
 from consensual.cli.serve.quota import check_quota, keep_quota
+from consensual.cli.signals import on_shutdown_signal
 from consensual.cli.text_input import path_argument
 from consensual.machines.kv.quota import SET_QUOTA
 from consensual.raft import Node, Sender
@@ -356,19 +357,15 @@ def _set_on_signals(shutdown: asyncio.Event, is_started: asyncio.Event) -> None:
 
     Until `is_started` is set, also cancel the current task: it may wait for another process.
     """
-    loop, task = asyncio.get_running_loop(), asyncio.current_task()
+    task = asyncio.current_task()
 
     def shut_down(number: signal.Signals) -> None:
         logger.info('received %s, shutting down', number.name)
         shutdown.set()
         if task is not None and not is_started.is_set():
             task.cancel()
-        for name in (signal.SIGTERM, signal.SIGINT):
-            loop.remove_signal_handler(name)
 
-    for name in (signal.SIGTERM, signal.SIGINT):
-        with suppress(NotImplementedError):  # on Windows a signal ends the process
-            loop.add_signal_handler(name, shut_down, name)
+    on_shutdown_signal(shut_down)
 
 
 async def _wait_until_stopped(node: Node) -> None:
