@@ -36,6 +36,10 @@ TURN_TIME = 0.005
 """Seconds after which the connections of a node stop handling frames, until the next iteration of
 the event loop."""
 
+CANCELLATIONS = 25
+"""Number of calls of closed connections that are cancelled in one turn. Their tasks do that work in
+the next iterations of the event loop, so `TURN_TIME` does not cover it."""
+
 WRITE_SIZE = 1 << 18
 """Bytes of messages that a connection sends in one turn."""
 
@@ -105,14 +109,13 @@ class Turns:
             for connection in [*self._waiting]:
                 try:
                     has_more = connection.work(end)
-                except BaseException:  # a bug must not stop the other connections
+                except BaseException:  # or the same bug would stop the others in each turn
                     connection.abort()
                     raise
-                finally:
-                    del self._waiting[connection]
+                del self._waiting[connection]
                 if has_more:
                     self._waiting[connection] = None
-                if perf_counter() >= end:
+                if perf_counter() >= end or (has_more and connection.is_closed):
                     break
         finally:
             self._is_scheduled = False
@@ -124,13 +127,14 @@ class Connection(Protocol):
 
     calls: the open calls, by the id of their stream.
     is_authorised: set by the service, to lift the limit `UNAUTHORISED_BYTES`.
+    is_closed: nothing is sent any more, and `work` cancels the remaining calls.
     """
 
     _transport: Transport
 
     def __init__(self, service: Service, turns: Turns) -> None:
         self.calls: dict[int, Call] = {}
-        self.is_authorised = False
+        self.is_authorised = self.is_closed = False
         self.http2 = Http2(self)
         self._service = service
         self._turns = turns
@@ -145,9 +149,17 @@ class Connection(Protocol):
         return f'Connection(calls={len(self.calls)})'
 
     def abort(self) -> None:
-        """Close the connection immediately, and cancel its calls."""
-        self._transport.abort()
-        self._cancel_calls()
+        """Close the connection immediately, and cancel its calls soon."""
+        if not self.is_closed:
+            self._close()
+            self._transport.abort()
+
+    def _close(self) -> None:
+        self.is_closed = True
+        self._large.clear()
+        for call in self.calls.values():
+            call.code = CANCELLED
+        self._turns.add(self)
 
     def send_away(self) -> None:
         """Tell the client to make new calls elsewhere. Those that it has begun are finished."""
@@ -157,14 +169,18 @@ class Connection(Protocol):
     def work(self, end: float) -> bool:
         """Handle frames until `perf_counter` is at `end`, and write. Return whether to go on."""
         transport, http2 = self._transport, self.http2
-        if transport.is_closing():
+        if self.is_closed:
+            for call in [*islice(self.calls.values(), CANCELLATIONS)]:
+                call.cancel()
+            return bool(self.calls)
+        if transport.is_closing():  # `connection_lost` follows
             return False
         has_more = False
         # While the client does not read, its frames wait: most of them need a response.
         while self._is_writing and not has_more and http2.handle_frame():
             if not self.is_authorised and http2.handled - self._forgiven > UNAUTHORISED_BYTES:
                 self.abort()
-                return False
+                return True
             has_more = perf_counter() >= end
         if self._may_send and self._is_writing and not http2.is_closed:
             self._send_blocked()
@@ -173,7 +189,7 @@ class Connection(Protocol):
             transport.write(output)
         if http2.is_closed:
             self.abort()
-            return False
+            return True
         if not self._is_reading and http2.unhandled <= READ_SIZE and not transport.is_closing():
             self._is_reading = True
             transport.resume_reading()
@@ -187,11 +203,6 @@ class Connection(Protocol):
                 return
             del self._blocked[call]
             call.send_rest()
-
-    def _cancel_calls(self) -> None:
-        self._large.clear()
-        for call in [*self.calls.values()]:
-            call.cancel()
 
     # For `Call`.
 
@@ -301,7 +312,7 @@ class Connection(Protocol):
 
     def connection_lost(self, _: Exception | None) -> None:
         """Cancel the calls."""
-        self._cancel_calls()
+        self._close()
         self._service.remove(self)
 
 
@@ -350,6 +361,8 @@ class Call:
         self._deadline = get_running_loop().call_later(seconds, self._expire)
 
     def _expire(self) -> None:
+        if self.connection.is_closed:
+            return
         if self._output:  # a status cannot follow a part of a message
             self.connection.http2.close_stream(self.stream, is_cancelled=True)
             self.cancel(DEADLINE_EXCEEDED)

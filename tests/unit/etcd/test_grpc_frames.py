@@ -149,6 +149,20 @@ async def test_connections_share_a_bounded_turn(monkeypatch: pytest.MonkeyPatch)
         assert counts == [[5, 0, 0], [5, 5, 0], [5, 5, 5], [10, 5, 5]]
 
 
+async def test_calls_of_a_lost_connection_are_cancelled_a_few_at_a_time() -> None:
+    async with serving() as server:
+        wire = await connect(server)
+        before = asyncio.all_tasks()
+        await wire.send(b''.join(wire.requests.begin(PUT) for _ in range(60)))
+        tasks = asyncio.all_tasks() - before
+        wire.abort()
+        counts = []
+        for _ in range(4):
+            await asyncio.sleep(0)
+            counts.append(sum(task.cancelling() for task in tasks))
+        assert counts == [0, 25, 50, 60]
+
+
 async def test_deadline_ends_a_call() -> None:
     async with serving() as server:
         wire = await connect(server)
