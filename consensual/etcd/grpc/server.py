@@ -163,12 +163,9 @@ class GrpcServer:
         self._is_accepting = False
         for connection in [*self._connections]:
             connection.abort()
-        tasks = {*self._tasks}
-        for task in tasks:
-            task.cancel()
         await self._members.close()
-        if tasks:
-            await wait(tasks)
+        if self._tasks:  # their connections cancel them; a second time would interrupt their end
+            await wait(self._tasks)
         self._log_filters.close()
 
     # `connection.Service`
