@@ -40,14 +40,23 @@ if TYPE_CHECKING:
         context,
         direct,
         on_lease_end,
+        prepare,
         query,
         register_type,
         with_timeout,
     )
-    from consensual.raft import Lease, Node
+    from consensual.raft import (
+        BlockingBulkCall,
+        BulkCall,
+        CommandOutcome,
+        Lease,
+        Node,
+        PreparedCommand,
+    )
     from consensual.raft.errors import (
         AlreadyMember,
         AttachFailed,
+        BulkFailed,
         CallerError,
         ClusterError,
         ClusterForming,
@@ -95,14 +104,19 @@ if TYPE_CHECKING:
 __version__ = '0.6.0-alpha'
 __all__ = [
     'TLS',
+    'BlockingBulkCall',
     'BlockingCluster',
+    'BulkCall',
     'Cluster',
+    'CommandOutcome',
     'Conversion',
     'Lease',
     'Node',
+    'PreparedCommand',
     'command',
     'context',
     'direct',
+    'prepare',
     'query',
     'register_type',
     'at_caller',
@@ -112,6 +126,7 @@ __all__ = [
     # Errors.
     'AlreadyMember',
     'AttachFailed',
+    'BulkFailed',
     'CallerError',
     'ClusterError',
     'ClusterForming',
@@ -159,6 +174,10 @@ if not TYPE_CHECKING:
     __getattr__, __dir__ = load_lazily(
         __name__,
         dict.fromkeys(__all__, 'consensual.raft.errors')
+        | dict.fromkeys(
+            ('BlockingBulkCall', 'BulkCall', 'CommandOutcome', 'PreparedCommand'),
+            'consensual.raft.bulk',
+        )
         | {
             'BlockingClient': 'consensual.http',
             'BlockingCluster': 'consensual.objects.blocking',
@@ -171,6 +190,7 @@ if not TYPE_CHECKING:
             'command': 'consensual.objects.decorators',
             'context': 'consensual.objects.decorators',
             'direct': 'consensual.objects.decorators',
+            'prepare': 'consensual.objects.decorators',
             'query': 'consensual.objects.decorators',
             'register_type': 'consensual.objects.codec.conversions',
             'at_caller': 'consensual.objects.decorators',

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, ParamSpec, Protocol, TypeVar
 import msgspec
 
 from consensual._parts import MARK
+from consensual.raft.bulk import PreparedCommand
 from consensual.raft.waiting import CONDITIONAL, Conditions
 
 if TYPE_CHECKING:
@@ -117,6 +118,29 @@ def execute_when(
     text = bytes(packed).decode()
     send = partial(execute, action + CONDITIONAL, packed)
     return conditions.execute(action, text, send, timeout, method.condition_key(text))
+
+
+def prepare_method(command: object) -> Callable[..., PreparedCommand[Any]]:
+    """Return a function that packs the arguments of a bound command; see `prepare`."""
+    _, action, method, *_ = target_of(command, 'prepare(state.add)(1)')
+    if not method.is_command:
+        raise TypeError(f'{action} is a query, so it cannot be in a bulk call: pass a @command')
+
+    def convert_conditional(outcome: list[Any] | None) -> Any:
+        if outcome is None:
+            raise TimeoutError(
+                f'{action!r} changed nothing: its condition did not hold, and a bulk call does not '
+                'wait'
+            )
+        return method.unpack_result(outcome[0])
+
+    name = action if method.when is None else action + CONDITIONAL
+    convert = method.unpack_result if method.when is None else convert_conditional
+
+    def prepared(*arguments: Any, **keywords: Any) -> PreparedCommand[Any]:
+        return PreparedCommand(name, method.pack(arguments, keywords), convert)
+
+    return prepared
 
 
 def watch_method(

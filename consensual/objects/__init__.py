@@ -20,6 +20,7 @@ if TYPE_CHECKING:
         context,
         direct,
         on_lease_end,
+        prepare,
         query,
         with_timeout,
     )
@@ -33,6 +34,7 @@ else:
             'command': 'consensual.objects.decorators',
             'context': 'consensual.objects.decorators',
             'direct': 'consensual.objects.decorators',
+            'prepare': 'consensual.objects.decorators',
             'query': 'consensual.objects.decorators',
             'register_type': 'consensual.objects.codec.conversions',
             'at_caller': 'consensual.objects.decorators',
@@ -49,6 +51,7 @@ __all__ = [
     'command',
     'context',
     'direct',
+    'prepare',
     'query',
     'register_type',
     'at_caller',

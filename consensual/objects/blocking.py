@@ -1,6 +1,6 @@
 """`BlockingCluster`: a `Cluster` for applications without an event loop."""
 
-from collections.abc import Callable, Collection, Coroutine, Iterator
+from collections.abc import Callable, Collection, Coroutine, Iterable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypeVar
 
@@ -10,6 +10,7 @@ from consensual._calls.proxy import BlockingObject, RemoteObject, iterate
 from consensual._host.portal import LoopThread
 from consensual._locks.api import BlockingLocks
 from consensual.objects.cluster import NO_STATE, Cluster
+from consensual.raft.bulk import BlockingBulkCall, PreparedCommand
 from consensual.raft.errors import InvalidParameters, NodeStopped
 
 if TYPE_CHECKING:
@@ -169,6 +170,15 @@ class BlockingCluster(BlockingLocks, Generic[S]):
     ) -> Iterator[T]:
         """Yield the results of a query of `state` or of `object()`; see `Cluster.watch`."""
         return iterate(self._cluster.watch(query, *args, **kwargs), self._thread)
+
+    def execute_many(
+        self, commands: Iterable[PreparedCommand[T]], *, timeout: float | None = None
+    ) -> BlockingBulkCall[T]:
+        """Apply many commands in order, and yield their outcomes; see `Cluster.execute_many`.
+
+        Nothing is sent until you iterate. The commands are read in the thread that iterates.
+        """
+        return BlockingBulkCall(commands, *self._cluster.round_sender(timeout), self._thread.run)
 
     def run(self, call: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine of `state` or of `node`, as in `cluster.run(cluster.state.total())`.

@@ -37,6 +37,7 @@ from consensual.raft.errors import (
 if TYPE_CHECKING:
     from consensual._net.limits import Tokens
     from consensual.objects.methods import Method
+    from consensual.raft.bulk import BulkCall, Commands, PreparedCommand, Round, SendRound
     from consensual.tls import TLS
 
 # The code of a node is imported only when a `Cluster` is created. This halves the time of
@@ -362,6 +363,34 @@ class Cluster(Locks, Generic[S]):
 
         watch_query = partial(self.node.watch_query, timeout=self._timeout)
         return watch_method(watch_query, query, args, kwargs)
+
+    def execute_many(
+        self, commands: 'Commands[PreparedCommand[R]]', *, timeout: float | None = None
+    ) -> 'BulkCall[R]':
+        """Apply many commands in order, each once; yield a `CommandOutcome` for each.
+
+        With `add = prepare(cluster.state.add)`:
+        `async for outcome in cluster.execute_many(add(n) for n in numbers):`
+
+        commands: calls from `prepare`, of any methods, in any iterable or async iterable.
+        timeout: seconds for each round of commands. Default: the timeout of the cluster.
+
+        See `Node.execute_many`, also for the errors.
+        """
+        from consensual.raft.bulk import BulkCall  # noqa: PLC0415 - see above
+
+        return BulkCall(commands, *self.round_sender(timeout))
+
+    def round_sender(self, timeout: float | None) -> 'tuple[SendRound, float]':
+        """Return how a bulk call sends its rounds, and their timeout; for the library's own use."""
+        from consensual.raft.validation import check_timeout  # noqa: PLC0415 - see above
+
+        async def send(round_: 'Round', seconds: float) -> None:
+            if not all(map(self._preparation.allows, {*round_.actions})):
+                await self._preparation.attempt()
+            await self.node.client_sessions.send_round(round_, seconds)
+
+        return send, self._timeout if timeout is None else check_timeout(timeout)
 
     @property
     def handle(self) -> Self:

@@ -9,13 +9,14 @@ from collections.abc import Callable, Coroutine
 from functools import partial, wraps
 from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, cast, overload
 
-from consensual._calls.calls import ClusterHandle, target_of
+from consensual._calls.calls import ClusterHandle, prepare_method, target_of
 from consensual._calls.proxy import RemoteObject, caller_of
 from consensual._parts import AT_CALLER, MARK, find_method
 from consensual.objects.methods import Method, in_scope
 from consensual.objects.parts import ReplicatedPart
 from consensual.objects.timer_log import TimerLog
 from consensual.raft import Context
+from consensual.raft.bulk import PreparedCommand
 from consensual.raft.errors import NodeStopped, WaitingInsideProcessor
 from consensual.raft.handlers import current_handler, forbid_in_handler, is_in_handler
 
@@ -144,6 +145,28 @@ def with_timeout(method: Callable[P, R], seconds: float | None) -> Callable[P, R
     """
     target: Any = target_of(method, 'with_timeout(state.jobs.put, 5)')._replace(timeout=seconds)
     return cast(Callable[P, R], target)
+
+
+@overload
+def prepare(method: Callable[P, Coroutine[Any, Any, R]]) -> Callable[P, PreparedCommand[R]]: ...
+
+
+@overload
+def prepare(method: Callable[P, R]) -> Callable[P, PreparedCommand[R]]: ...
+
+
+def prepare(method: Any) -> Any:
+    """Return a function that takes the arguments of a command, and returns it for `execute_many`.
+
+    With `add = prepare(cluster.state.add)`, write `cluster.execute_many(add(n) for n in numbers)`.
+    The function checks and copies the arguments, as a call of the method does, and sends nothing.
+
+    A command with a condition does not wait in a bulk call. If the condition does not hold at its
+    place in the order, it changes nothing, and its outcome is a `TimeoutError`.
+
+    method: a method with `@command`, of an object or of a proxy.
+    """
+    return prepare_method(method)
 
 
 def context() -> Context:

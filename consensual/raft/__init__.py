@@ -7,6 +7,7 @@ from consensual._compat import load_lazily
 if TYPE_CHECKING:
     from consensual.raft import communication, errors
     from consensual.raft import communication as plain  # an earlier name, which still works
+    from consensual.raft.bulk import BlockingBulkCall, BulkCall, CommandOutcome, PreparedCommand
     from consensual.raft.core.effects import HardState, Snapshot, Stored, Write
     from consensual.raft.core.log import Entry
     from consensual.raft.core.roles import RoleName
@@ -16,6 +17,7 @@ if TYPE_CHECKING:
     from consensual.raft.driver.problems import Gauge, Problem
     from consensual.raft.driver.reports import MemberReport, Unverified, Verification
     from consensual.raft.driver.requests.commands import PendingCommand
+    from consensual.raft.driver.requests.rounds import PendingRound
     from consensual.raft.driver.status import NodeStatus
     from consensual.raft.errors import ConsensualError, ReceiverUnavailable
     from consensual.raft.handlers import CommandHandler
@@ -38,7 +40,10 @@ else:
     __getattr__, __dir__ = load_lazily(
         __name__,
         {
+            'BlockingBulkCall': 'consensual.raft.bulk',
+            'BulkCall': 'consensual.raft.bulk',
             'CommandHandler': 'consensual.raft.handlers',
+            'CommandOutcome': 'consensual.raft.bulk',
             'ConsensualError': 'consensual.raft.errors',
             'Context': 'consensual.raft.interfaces',
             'Endpoint': 'consensual.raft.interfaces',
@@ -56,6 +61,8 @@ else:
             'Operations': 'consensual.raft.driver.operations',
             'PeerMetrics': 'consensual.raft.driver.metrics',
             'PendingCommand': 'consensual.raft.driver.requests.commands',
+            'PendingRound': 'consensual.raft.driver.requests.rounds',
+            'PreparedCommand': 'consensual.raft.bulk',
             'Problem': 'consensual.raft.driver.problems',
             'Processor': 'consensual.raft.interfaces',
             'RELEASE': 'consensual.raft.core.versions',
@@ -79,7 +86,10 @@ else:
 
 __all__ = [
     'RELEASE',
+    'BlockingBulkCall',
+    'BulkCall',
     'CommandHandler',
+    'CommandOutcome',
     'ConsensualError',
     'Context',
     'Endpoint',
@@ -97,6 +107,8 @@ __all__ = [
     'Operations',
     'PeerMetrics',
     'PendingCommand',
+    'PendingRound',
+    'PreparedCommand',
     'Problem',
     'Processor',
     'Receiver',

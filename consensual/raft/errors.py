@@ -37,6 +37,7 @@ ConsensualError
 │   ├── TransferFailed              leadership was not transferred
 │   └── ReceiverUnavailable         raised by a Sender: the message got no reply
 ├── OutcomeUnknown                  the command may have been applied, or may be applied later
+├── BulkFailed                      a bulk call ended early: the error says what was applied
 ├── LockLost                        the lock was not renewed in time: another caller may have it
 ├── LeaseLost                       the lease has ended: another caller may have what it held
 ├── StorageError                    the storage could not be used
@@ -47,6 +48,9 @@ ConsensualError
 │   └── StorageFailed               a read or write failed
 └── InvariantViolated               an internal check failed: the node stopped to protect its data
 """
+
+from collections.abc import Sequence
+from typing import Any
 
 
 class ConsensualError(Exception):
@@ -221,6 +225,31 @@ class OutcomeUnknown(ConsensualError):
     Repeat the call only if doing it twice does no harm. Reading the state first is not enough: the
     first attempt may take effect after that.
     """
+
+
+class BulkFailed(ConsensualError):
+    """A bulk call ended before its last command. The reason is the `__cause__`.
+
+    The input consists of these parts, in this order:
+
+    applied: the number of commands that were applied.
+    unknown: the commands that may be applied now, later or never. If one of them is applied, so are
+        all before it. Repeat them only if applying them twice does no harm.
+    unsent: commands that were taken from the iterable, and will not be applied. If one was refused,
+        it is the first.
+
+    The rest is still in the iterable.
+    """
+
+    def __init__(
+        self,
+        *args: object,
+        applied: int = 0,
+        unknown: Sequence[Any] = (),
+        unsent: Sequence[Any] = (),
+    ) -> None:
+        super().__init__(*args)
+        self.applied, self.unknown, self.unsent = applied, unknown, unsent
 
 
 class LockLost(ConsensualError):

@@ -20,6 +20,7 @@ from consensual._compat import with_old_names
 from consensual._host.logs import describe_error
 from consensual._host.resources import measure_memory_use
 from consensual.raft import parameters as codec
+from consensual.raft.bulk import AnyCommand, BulkCall, Commands, R
 from consensual.raft.core.events import ConnectionLost
 from consensual.raft.core.messages import MessageKind
 from consensual.raft.core.replication import cluster_time
@@ -501,6 +502,27 @@ class Node:
         except CancelledError:
             call.abandon()
             raise
+
+    def execute_many(
+        self, commands: Commands[AnyCommand[R]], *, timeout: float = 5.0
+    ) -> BulkCall[R]:
+        """Apply many commands in order, each once; yield a `CommandOutcome` for each.
+
+        `async for outcome in node.execute_many(('add', n) for n in numbers):`
+
+        Nothing is sent until you iterate. The commands are then read and sent in rounds of up to
+        2,048 commands or 256 KiB, so memory is bounded. The order holds if the leader changes. It
+        is not a transaction: commands of other callers may come in between, and a handler that
+        raises does not stop the following commands.
+
+        commands: pairs `(action, parameters)` as for `execute`, in any iterable or async iterable.
+            It is read one round ahead, so it must not wait for the outcomes.
+        timeout: seconds for each round, not for the whole call.
+
+        The iteration raises `BulkFailed` if a round fails, a command is refused, or the iterable
+        raises. Before that, it yields the outcomes of all commands that are known to be applied.
+        """
+        return BulkCall(commands, self._client_sessions.send_round, check_timeout(timeout))
 
     def lease(self, *, ttl: float = 10.0) -> AbstractAsyncContextManager[Lease]:
         """Hold a lease while the body runs: `async with node.lease() as lease:`.

@@ -1,7 +1,7 @@
 """The client for applications without an event loop: the calls of `Client`, but blocking."""
 
 import ssl
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Any, Self, cast, overload
 
 from yarl import URL
@@ -12,6 +12,7 @@ from consensual._locks.api import BlockingLocks
 from consensual.http.client.client import Client, ClientClosed, Consistency
 from consensual.machines import KeyChange
 from consensual.raft import NodeStatus
+from consensual.raft.bulk import AnyCommand, BlockingBulkCall, R
 
 
 class BlockingClient(BlockingLocks):
@@ -63,6 +64,15 @@ class BlockingClient(BlockingLocks):
         action, parameters, timeout: see `Client.execute`, also for the errors raised.
         """
         return self._thread.run(self._client.execute(action, parameters, timeout=timeout))
+
+    def execute_many(
+        self, commands: Iterable[AnyCommand[R]], *, timeout: float | None = None
+    ) -> BlockingBulkCall[R]:
+        """Apply many commands in order, and yield their outcomes; see `Client.execute_many`.
+
+        Nothing is sent until you iterate. The commands are read in the thread that iterates.
+        """
+        return BlockingBulkCall(commands, *self._client.round_sender(timeout), self._thread.run)
 
     def query(
         self,

@@ -12,6 +12,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection,
 from contextlib import suppress
 from functools import partial
 from math import inf
+from operator import attrgetter
 from random import Random
 from typing import Any, Literal, ParamSpec, Self, TypeVar, cast, overload
 
@@ -30,14 +31,18 @@ from consensual.http.client.connection import ClientConnection
 from consensual.http.client.leader_tracker import LeaderTracker
 from consensual.http.client.protocol import (
     CALL_LIMIT,
+    LARGE_TEXT,
     MESSAGE_LENGTH,
     NAME_LIMIT,
     SIZE_LIMIT,
     Execute,
+    ExecuteRound,
     Failure,
     OpenSession,
+    Outcomes,
     Query,
     Request,
+    Response,
     Result,
     Status,
     Unwatch,
@@ -47,6 +52,7 @@ from consensual.http.client.protocol import (
 from consensual.machines import KeyChange, watch
 from consensual.raft import NodeStatus
 from consensual.raft import parameters as codec
+from consensual.raft.bulk import AnyCommand, BulkCall, Commands, Round, SendRound
 from consensual.raft.errors import (
     CallerError,
     ClusterError,
@@ -63,6 +69,7 @@ from consensual.raft.errors import (
     SessionLost,
     TooManyWaiting,
 )
+from consensual.raft.handlers import Outcome
 from consensual.raft.lease_holder import is_temporary
 from consensual.raft.validation import check_timeout, hide_credentials
 from consensual.raft.waiting import CONDITIONAL, Conditions, QueryResults, digest
@@ -119,6 +126,9 @@ class PendingCall(Struct, eq=False):
     may_have_been_applied: the call was sent, but its response was lost or did not tell the outcome.
     error: why the last attempt was rejected.
     seen, is_condition: those of a watch; see `protocol.Watch`.
+    round: the commands of a bulk call. `sequence` is then that of the first one, and an attempt has
+        all that have no outcome yet.
+    parts: the parts of the response to this attempt of a round that have arrived.
     """
 
     kind: Kind
@@ -136,6 +146,8 @@ class PendingCall(Struct, eq=False):
     error: ConsensualError | None = None
     seen: str = ''
     is_condition: bool = False
+    round: Round | None = None
+    parts: tuple[Outcomes, ...] = ()
 
     @property
     def remaining_time(self) -> float:
@@ -183,6 +195,12 @@ def request_of(call: PendingCall, now: float) -> Request:
         timeout = max(remaining - min(MIN_MARGIN, remaining / 4), 0.001)
     if call.session is not None:
         session, sequence, lowest = call.session.number, call.sequence, call.session.lowest
+        if (round_ := call.round) is not None:
+            start = len(round_.outcomes)
+            actions, texts = round_.actions[start:], round_.texts[start:]
+            return ExecuteRound(
+                call.number, session, sequence + start, lowest, actions, texts, timeout
+            )
         return Execute(call.number, session, sequence, lowest, call.name, call.text, timeout)
     if call.kind == 'open session':
         return OpenSession(call.number, timeout)
@@ -326,6 +344,26 @@ class Client(Locks):
             raise InvalidParameters(f'invalid action {action!r}: pass the name of a command')
         return await self._call('command', action, parameters, timeout)
 
+    def execute_many(
+        self, commands: Commands[AnyCommand[S]], *, timeout: float | None = None
+    ) -> BulkCall[S]:
+        """Apply many commands in order, each once; yield a `CommandOutcome` for each.
+
+        `async for outcome in client.execute_many(('add', n) for n in numbers):`
+
+        commands: pairs `(action, parameters)`, or calls from `prepare`, in any iterable or async
+            iterable.
+        timeout: seconds for each round of commands. Default: the timeout of the client.
+
+        The order also holds if a connection is lost. See `Node.execute_many`, also for the errors.
+        The cause of `BulkFailed` is `NotInUse` if the connected node runs an earlier release.
+        """
+        return BulkCall(commands, *self.round_sender(timeout))
+
+    def round_sender(self, timeout: float | None) -> tuple[SendRound, float]:
+        """Return how a bulk call sends its rounds, and their timeout; for the library's own use."""
+        return self._send_round, self._timeout if timeout is None else check_timeout(timeout)
+
     async def query(
         self,
         name: str,
@@ -440,6 +478,14 @@ class Client(Locks):
             self._forget(call)
             raise
 
+    async def _send_round(self, round_: Round, timeout: float) -> None:
+        call = self._start_call('command', round_.actions[0], '', timeout, round_=round_)
+        try:
+            await call.future
+        except CancelledError:
+            self._forget(call)
+            raise
+
     async def _next_result(
         self, name: str, text: str, seen: str, timeout: float, *, is_condition: bool
     ) -> str:
@@ -489,6 +535,7 @@ class Client(Locks):
         *,
         seen: str = '',
         is_condition: bool = False,
+        round_: Round | None = None,
     ) -> PendingCall:
         """Return a new call, which is sent as soon as possible. Raises `ClientClosed`."""
         owner = self._owning_loop
@@ -497,9 +544,9 @@ class Client(Locks):
                 'the client is not open on this event loop: use it inside `async with Client(…)`'
             )
         deadline = owner.loop.time() + timeout
-        size, future = len(name) + len(text), owner.loop.create_future()
-        call = PendingCall(kind, name, text, size, timeout, deadline, future)
-        call.seen, call.is_condition = seen, is_condition
+        size = len(name) + len(text) if round_ is None else round_.size + LARGE_TEXT  # sent alone
+        call = PendingCall(kind, name, text, size, timeout, deadline, owner.loop.create_future())
+        call.seen, call.is_condition, call.round = seen, is_condition, round_
         self._calls.add(call)
         self._submit(call)
         return call
@@ -513,7 +560,7 @@ class Client(Locks):
                 return self._open_session(call.timeout)
             session = call.session = self._session
             call.sequence = session.next_sequence
-            session.next_sequence += 1
+            session.next_sequence += 1 if call.round is None else len(call.round.actions)
             session.unfinished.add(call.sequence)
         self._waiting.append(call)
         if len(self._waiting) == MESSAGE_LENGTH:  # let the node start on this full batch
@@ -564,8 +611,12 @@ class Client(Locks):
             if session is not None and session.cluster != connection.cluster:
                 lost.append(call)
                 continue
-            if call.kind == 'watch' and not self._prepare_watch(call, connection):
+            if connection.version < 2 and (call.kind == 'watch' or call.round is not None):
+                self._fail(call, _too_old(call, connection))
                 continue
+            if call.seen:  # once a watch is sent, the node may keep it for ever
+                call.deadline = inf
+            call.parts = ()
             call.cluster = connection.cluster
             self._last_number = call.number = self._last_number + 1
             self._sent.add(call)
@@ -574,16 +625,6 @@ class Client(Locks):
         for call in lost:
             error = SessionLost('the client is now connected to another cluster')
             self._handle_lost_session(call, error)
-
-    def _prepare_watch(self, call: PendingCall, connection: ClientConnection) -> bool:
-        """Return whether a watch can be sent. Once it is, the node may keep it for ever."""
-        if connection.version < 2:
-            text = f'waiting for {call.name!r} is not possible on {connection.url.host}'
-            self._fail(call, NotInUse(f'{text}: start the newest version on all members'))
-            return False
-        if call.seen:
-            call.deadline = inf
-        return True
 
     # connections
 
@@ -605,27 +646,48 @@ class Client(Locks):
 
     # results and errors
 
-    def _handle_response(self, response: Result | Failure) -> None:
+    def _handle_response(self, response: Response) -> None:
         call = self._sent.pop(response.number)
         if call is not None and not call.future.done():
-            if isinstance(response, Failure):
+            if type(response) is Result and call.round is None:
+                self._succeed(call, response.result)
+            elif type(response) is Failure:
                 self._handle_error(call, error_of(response))
             else:
-                self._succeed(call, response.result)
+                self._handle_outcomes(call, response)
         if self._waiting and not self._is_flush_due:
             self._flush_soon(self._waiting[0])
 
     def _succeed(self, call: PendingCall, result: str) -> None:
         try:
             value = result if call.kind == 'watch' else codec.decode(result)
-        except (ValueError, RecursionError, msgspec.MsgspecError) as error:
-            return self._fail(
-                call, ConsensualError(f'{call.name!r}: the result is not valid JSON: {error}')
-            )
+        except _NOT_JSON as error:
+            return self._fail(call, _invalid_result(call.name, error))
         self._forget(call)
         if not self._leader_tracker.cluster:  # from now on, use only nodes of this cluster
             self._leader_tracker.cluster = call.cluster
         return call.future.set_result(value)
+
+    def _handle_outcomes(self, call: PendingCall, part: Response) -> None:
+        """Collect the parts of the response to a round. Then end it, or retry its rest."""
+        round_ = call.round
+        if round_ is None or not isinstance(part, Outcomes):
+            return self._fail(call, outcome_unknown(call, 'the response is of the wrong kind'))
+        call.parts += (part,)
+        count = sum(len(each.outcomes) for each in call.parts)
+        missing = len(round_.actions) - len(round_.outcomes)
+        if count < part.total:
+            return self._sent.add(call)
+        if count > missing or (count == missing) is not (part.failure is None):
+            return self._fail(
+                call, outcome_unknown(call, 'the response has too few or many results')
+            )
+        for each in sorted(call.parts, key=attrgetter('start')):
+            round_.outcomes += map(_decode_outcome, each.outcomes)
+        if part.failure is None:
+            return self._succeed(call, 'null')
+        call.name = round_.actions[len(round_.outcomes)]
+        return self._handle_error(call, error_of(part.failure))
 
     def _handle_error(self, call: PendingCall, error: ConsensualError) -> None:
         """Retry a call if its error is temporary and there is time left; fail it otherwise."""
@@ -733,6 +795,29 @@ class _MethodCalls:
             run = client.execute if method.is_command else client.query
             call = run(action, packed, timeout=timeout)
         return method.unpack_result(await call)
+
+
+def _too_old(call: PendingCall, connection: ClientConnection) -> NotInUse:
+    what = f'waiting for {call.name!r}' if call.round is None else 'a bulk call'
+    return NotInUse(
+        f'{what} is not possible on {connection.url.host}: start the newest version on all members'
+    )
+
+
+_NOT_JSON = ValueError, RecursionError, msgspec.MsgspecError
+
+
+def _invalid_result(name: str, error: Exception) -> ConsensualError:
+    return ConsensualError(f'{name!r}: the result is not valid JSON: {error}')
+
+
+def _decode_outcome(encoded: str | Failure) -> Outcome:
+    if not isinstance(encoded, str):
+        return Outcome(None, error_of(encoded))
+    try:
+        return Outcome(codec.decode(encoded))
+    except _NOT_JSON as error:
+        return Outcome(None, _invalid_result('execute_many', error))
 
 
 def _check_name(name: str) -> None:

@@ -20,9 +20,8 @@ from consensual.http.client.protocol import (
     MESSAGE_LENGTH,
     RESPONSE_LIMIT,
     Disconnect,
-    Failure,
     Request,
-    Result,
+    Response,
     decode_answers,
     encode,
 )
@@ -66,7 +65,7 @@ class ClientConnection:
     def __init__(
         self,
         url: URL,
-        on_response: Callable[[Result | Failure], None],
+        on_response: Callable[[Response], None],
         on_update: Callable[[], None],
     ) -> None:
         self.url = url

@@ -10,14 +10,15 @@ So tags and the order of fields are part of the protocol.
 """
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Annotated, Any, TypeVar
 
 import msgspec
-from msgspec import Struct
+from msgspec import Meta, Struct
 
 from consensual._host.logs import describe_error
 from consensual._net.framing import InvalidFrame
 from consensual.raft import errors
+from consensual.raft.bulk import MAX_LENGTH as ROUND_LENGTH
 from consensual.raft.errors import ConsensualError
 from consensual.raft.parameters import SIZE_LIMIT as COMMAND_SIZE_LIMIT
 
@@ -130,7 +131,26 @@ class Unwatch(Struct, array_like=True, frozen=True, gc=False, tag=7):
     watch: int
 
 
-Request = OpenSession | Execute | Query | Status | Disconnect | Watch | Unwatch
+class ExecuteRound(Struct, array_like=True, frozen=True, gc=False, tag=8):
+    """Apply commands in order; see `ClientSessions.execute_round`. The response is `Outcomes`.
+
+    sequence, lowest: those of the first command; see `Execute`.
+    """
+
+    number: int
+    session: int
+    sequence: int
+    lowest: int
+    actions: Annotated[list[str], Meta(min_length=1, max_length=ROUND_LENGTH)]
+    parameters: list[str]
+    timeout: float
+
+    def __post_init__(self) -> None:
+        if len(self.actions) != len(self.parameters):
+            raise ValueError('a round needs the parameters of each action')
+
+
+Request = OpenSession | Execute | Query | Status | Disconnect | Watch | Unwatch | ExecuteRound
 
 VERSION = 2
 """`Answers.version` of this release."""
@@ -155,19 +175,40 @@ class Failure(Struct, array_like=True, frozen=True, gc=False, tag=1):
     text: str
 
 
+class Outcomes(Struct, array_like=True, frozen=True, gc=False, tag=2):
+    """The response to an `ExecuteRound`, or a part of it. Parts may overtake each other.
+
+    total: how many commands of the request have an outcome, in all parts together.
+    start: the position of the first outcome of this part.
+    outcomes: results as JSON text, and errors.
+    failure: the error of the commands without an outcome; None if there are none.
+
+    If no command has an outcome, the response can also be a `Failure`.
+    """
+
+    number: int
+    total: int
+    start: int
+    outcomes: list[str | Failure]
+    failure: Failure | None
+
+
+Response = Result | Failure | Outcomes
+
+
 class Answers(Struct, array_like=True, frozen=True, gc=False):
     """A message of a node: the leader, the cluster, and the responses that are ready.
 
     leader: the URL of the leader, empty if the node knows none.
     cluster: the id of the node's cluster, empty if the node is not in one. It is the same in all
         messages of a connection: the node closes the connection when it changes its cluster.
-    version: the kinds of requests that the node knows: 1 for the tags 1 to 5, and 2 for 1 to 7. The
+    version: the kinds of requests that the node knows: 1 for the tags 1 to 5, and 2 for 1 to 8. The
         first releases omit it. A client sends only the kinds that the node knows.
     """
 
     leader: str
     cluster: str
-    answers: list[Result | Failure]
+    answers: list[Response]
     version: int = 1
 
 

@@ -37,10 +37,13 @@ from consensual.http.client.protocol import (
     Answers,
     Disconnect,
     Execute,
+    ExecuteRound,
     Failure,
     OpenSession,
+    Outcomes,
     Query,
     Request,
+    Response,
     Result,
     Unwatch,
     Watch,
@@ -48,7 +51,8 @@ from consensual.http.client.protocol import (
     encode,
     failure_of,
 )
-from consensual.raft import PendingCommand
+from consensual.raft import PendingCommand, PendingRound
+from consensual.raft.bulk import Round
 from consensual.raft.errors import (
     ConsensualError,
     InvalidParameters,
@@ -60,6 +64,7 @@ from consensual.raft.errors import (
     ProcessorFailed,
     UnknownQuery,
 )
+from consensual.raft.handlers import Outcome
 from consensual.raft.parameters import decode
 
 MAX_LOOP_TIME = 0.005
@@ -132,6 +137,9 @@ SILENCE_LIMIT = 7.5
 UNSENT_LIMIT = 1 << 22
 """Bytes that may wait to be sent to one client. Above this number, the node reads no more requests
 from this client."""
+
+PART_SIZE = 1 << 20
+"""Characters of results after which the outcomes of a round go on in another message."""
 
 REPORTS = 50
 """The node sends a new leader's URL to this many clients, and then lets other tasks run."""
@@ -236,11 +244,11 @@ class _Client:
         self._loop = get_running_loop()
         self._sent_leader: str | None = None  # None until the first message is sent
         self._cluster = node.client_sessions.cluster_id
-        self._responses: list[Result | Failure] = []  # sent by `_flush`
+        self._responses: list[Response] = []  # sent by `_flush`
         self._is_draining = False
         # The requests without a response, by number. Each value is a pair: the pending command
         # (None for a query), and the number of characters of the parameters.
-        self._in_flight: dict[int, tuple[PendingCommand | None, int]] = {}
+        self._in_flight: dict[int, tuple[PendingCommand | PendingRound | None, int]] = {}
         self._size = 0  # characters of all parameters in `_in_flight`
         self._tasks: set[Future[Any]] = set()
         self._watches: dict[int, Future[Any]] = {}  # those of `_tasks` that wait for a change
@@ -289,7 +297,7 @@ class _Client:
             responses, self._responses = self._responses, []
             self._send(responses)
 
-    def _send(self, responses: list[Result | Failure]) -> None:
+    def _send(self, responses: list[Response]) -> None:
         self._sent_leader = self._leader
         data = encode(Answers(self._sent_leader, self._cluster, responses, VERSION))
         self.connection.send(0, 0, data)
@@ -327,7 +335,7 @@ class _Client:
             self._flush()
         return None
 
-    def _handle_request(self, request: Request, linearizable: list[Query]) -> None:  # noqa: C901
+    def _handle_request(self, request: Request, linearizable: list[Query]) -> None:  # noqa: C901, PLR0912
         """Start a call. A linearizable query is only appended to `linearizable`.
 
         Raises `ConsensualError` if the call is rejected.
@@ -354,6 +362,8 @@ class _Client:
                 linearizable.append(request)
             else:
                 self._start_query(request, self._run_local(request))
+        elif type(request) is ExecuteRound:
+            return self._start_round(request)
         elif type(request) is Watch:
             self._check_limits(request.timeout, size := len(request.parameters))
             self._watches[number] = task = self._start_task(self._run_watch(request))
@@ -373,6 +383,20 @@ class _Client:
         self._size += size
         if call is not None:
             call.future.add_done_callback(partial(self._respond_when_done, number, ''))
+
+    def _start_round(self, request: ExecuteRound) -> None:
+        round_ = Round(request.actions, request.parameters)
+        self._check_limits(request.timeout, round_.size)
+        call = self._sessions.execute_round(
+            round_,
+            session=request.session,
+            sequence=request.sequence,
+            lowest=request.lowest,
+            timeout=request.timeout,
+        )
+        self._in_flight[request.number] = call, round_.size
+        self._size += round_.size
+        call.future.add_done_callback(partial(self._end_round, request.number, round_))
 
     def _check_limits(self, timeout: float, size: int) -> None:
         """Raise `ConsensualError` if a call with parameters of that size must be rejected."""
@@ -396,7 +420,8 @@ class _Client:
         """
         for number, (call, _) in list(self._in_flight.items()):
             if call is not None and not call.future.done():
-                if call.abandon():  # the command was sent to a leader
+                # A part of a round may be applied, even if the rest was not sent to a leader.
+                if call.abandon() or (isinstance(call, PendingRound) and call.position):
                     self._fail(
                         number,
                         OutcomeUnknown('the client disconnected before the command was finished'),
@@ -449,31 +474,45 @@ class _Client:
         elif isinstance(error, Exception):
             self._fail(number, _error_of(name, error))
 
+    def _end_round(self, number: int, round_: Round, future: 'Future[None]') -> None:
+        """Respond with the outcomes of a round, in parts of about `PART_SIZE` characters."""
+        if future.cancelled():  # see `_respond_when_done`
+            return
+        error = future.exception()
+        failure = self._failure(number, error) if isinstance(error, Exception) else None
+        total, start, size = len(round_.outcomes), 0, 0
+        part: list[str | Failure] = []
+        for outcome in round_.outcomes:
+            if size > PART_SIZE:
+                self._send([Outcomes(number, total, start, part, failure)])
+                start, size, part = start + len(part), 0, []
+            encoded = _encode_outcome(outcome)
+            part.append(encoded)
+            size += len(encoded if isinstance(encoded, str) else encoded.text)
+        self._queue(Outcomes(number, total, start, part, failure), size)
+
     def _respond(self, number: int, value: Any) -> None:
         """Queue the result of a call for sending, or an error if it cannot be sent."""
         try:
-            result = encode_result(value).decode()
+            result = _encode_value(value)
             # Only a query (None in `_in_flight`) may be rejected now, because it changed nothing.
             # The default `(True,)` is for `Status`, which is never in `_in_flight`.
             if len(result) > CHUNK_SIZE and self._in_flight.get(number, (True,))[0] is None:
                 self._backpressure.check_room(len(result))
         except ConsensualError as error:
             return self._fail(number, error)
-        if len(result) > RESULT_LIMIT:
-            text = (
-                f'the call succeeded, but its result is too large: {len(result)} characters, at '
-                f'most {RESULT_LIMIT}; request less data'
-            )
-            return self._fail(number, ConsensualError(text))
         return self._queue(Result(number, result), len(result))
 
     def _fail(self, number: int, error: Exception) -> None:
-        if isinstance(error, ConsensualError):
-            error = hide_node_failure(self._node, error)
-        failure = failure_of(number, error)
+        failure = self._failure(number, error)
         self._queue(failure, len(failure.text))
 
-    def _queue(self, response: Result | Failure, size: int) -> None:
+    def _failure(self, number: int, error: Exception) -> Failure:
+        if isinstance(error, ConsensualError):
+            error = hide_node_failure(self._node, error)
+        return failure_of(number, error)
+
+    def _queue(self, response: Response, size: int) -> None:
         """Batch a response of `size` characters with the other responses of this loop iteration."""
         if (ended := self._in_flight.pop(response.number, None)) is not None:
             self._size -= ended[1]
@@ -561,6 +600,26 @@ class _Client:
         if (task := self._watches.pop(number, None)) is not None:
             task.cancel()
             self._size -= self._in_flight.pop(number)[1]
+
+
+def _encode_value(value: Any) -> str:
+    """Return a result as JSON text. Raises `ConsensualError` if it cannot be sent."""
+    result = encode_result(value).decode()
+    if len(result) > RESULT_LIMIT:
+        raise ConsensualError(
+            f'the call succeeded, but its result is too large: {len(result)} characters, at most '
+            f'{RESULT_LIMIT}; request less data'
+        )
+    return result
+
+
+def _encode_outcome(outcome: Outcome) -> str | Failure:
+    try:
+        return (
+            _encode_value(outcome.value) if outcome.error is None else failure_of(0, outcome.error)
+        )
+    except ConsensualError as error:
+        return failure_of(0, error)
 
 
 async def _without_exit(name: str, result: Awaitable[Any]) -> Any:

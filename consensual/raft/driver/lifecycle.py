@@ -34,6 +34,7 @@ from consensual.raft.driver.requests.admission import CommandCheck
 from consensual.raft.driver.requests.commands import CommandRequests
 from consensual.raft.driver.requests.membership import MembershipRequests
 from consensual.raft.driver.requests.reads import ReadRequests
+from consensual.raft.driver.requests.rounds import RoundRequests
 from consensual.raft.driver.requests.watches import Watches
 from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.errors import ConsensualError, NodeStopped, WrongLoop
@@ -48,7 +49,9 @@ class Run:
         self.owning_loop = OwningLoop()
         self.runtime = runtime
         self.member_reports = reports = MemberReports(runtime, find_problems)
-        self.command_requests = commands = CommandRequests(runtime, CommandCheck(runtime, reports))
+        check = CommandCheck(runtime, reports)
+        self.command_requests = commands = CommandRequests(runtime, check)
+        self.round_requests = RoundRequests(runtime, check, commands)
         self.retained_results = RetainedResults(runtime)
         self.read_requests = ReadRequests(runtime)
         self.watches = Watches(runtime)
@@ -65,6 +68,7 @@ class Run:
             Divergence(runtime, reports, self.verifier, self.snapshotter),
             ExpiryRequests(runtime, commands),
             self.retained_results,
+            self.round_requests,
             self.command_requests,
             self.read_requests,
             self.watches,

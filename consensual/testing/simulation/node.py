@@ -19,7 +19,7 @@ from consensual._calls.calls import watch_method
 from consensual._locks.api import Locks
 from consensual._locks.leases import NodeLease
 from consensual._locks.service import NodeLocks
-from consensual.raft import Node, NodeStatus
+from consensual.raft import BulkCall, Node, NodeStatus
 from consensual.raft import parameters as codec
 from consensual.raft.sansio import Recorder, Settings, State
 from consensual.raft.waiting import CONDITIONAL
@@ -109,6 +109,11 @@ class SimulatedCluster(Locks):
         """See `Cluster.watch`."""
         watch_query = partial(self.node.watch_query, timeout=self._world.timeout)
         return watch_method(watch_query, query, args, kwargs)
+
+    def execute_many(self, commands: Any, *, timeout: float | None = None) -> BulkCall[Any]:
+        """See `Cluster.execute_many`."""
+        seconds = self._world.timeout if timeout is None else timeout
+        return self.node.execute_many(commands, timeout=seconds)
 
     def lock(
         self, name: str, *, ttl: float = 10.0, timeout: float | None = None

@@ -13,10 +13,13 @@ from typing import TYPE_CHECKING, Any
 from msgspec import json
 
 from consensual.raft import parameters
+from consensual.raft.bulk import Round
 from consensual.raft.core.log import Command
 from consensual.raft.core.versions import PROTOCOL_3
 from consensual.raft.driver.requests.commands import PendingCommand
+from consensual.raft.driver.requests.rounds import PendingRound
 from consensual.raft.errors import (
+    ConsensualError,
     InvalidParameters,
     NodeStopped,
     NotInUse,
@@ -25,6 +28,7 @@ from consensual.raft.errors import (
     UnknownQuery,
 )
 from consensual.raft.handlers import admit, forbid_in_handler, text_for_log
+from consensual.raft.parameters import CheckedText
 from consensual.raft.validation import check_timeout
 
 if TYPE_CHECKING:
@@ -102,6 +106,53 @@ class ClientSessions:
             )
         command = Command(session, sequence, lowest, action, text)
         return run.command_requests.submit_numbered(command, check_timeout(timeout))
+
+    def execute_round(
+        self, round_: Round, *, session: int, sequence: int, lowest: int, timeout: float
+    ) -> PendingRound:
+        """Like `execute` for the commands of a round, which are numbered from `sequence` on.
+
+        Their outcomes are appended to the round. The future then receives None, or the error of the
+        remaining commands.
+        """
+        run = self._running()
+        last = sequence + len(round_.actions) - 1
+        if not 0 <= lowest <= sequence <= last <= MAX_COUNTER or not 0 < session <= MAX_COUNTER:
+            raise InvalidParameters(
+                f'invalid numbers for a round: session {session}, sequences {sequence} to {last}, '
+                f'lowest {lowest}; use 0 <= lowest <= sequence, and none above {MAX_COUNTER}'
+            )
+        call = self._submit_round(run, round_, check_timeout(timeout))
+        call.is_own, call.session, call.first, call.lowest = False, session, sequence, lowest
+        return call
+
+    async def send_round(self, round_: Round, timeout: float) -> None:
+        """Apply a round of a caller in this process; see `bulk.SendRound`."""
+        run = await self._lifecycle.running()
+        forbid_in_handler('execute_many')
+        call = self._submit_round(run, round_, timeout)
+        try:
+            await call.future
+        finally:
+            call.abandon()
+
+    def _submit_round(self, run: 'Run', round_: Round, timeout: float) -> PendingRound:
+        """Submit the commands before the first one that is refused. Raises if there are none."""
+        handlers, texts = self._applier.handlers, round_.texts
+        count, refusal = len(texts), None
+        for position, action in enumerate(round_.actions):
+            text = texts[position]
+            try:
+                if round_.is_complete:
+                    admit(action, CheckedText(text.encode()), handlers, self._node_id)
+                else:
+                    texts[position] = admit(action, text, handlers, self._node_id, parameters.check)
+            except ConsensualError as error:
+                if not position:
+                    raise
+                count, refusal = position, error
+                break
+        return run.round_requests.submit(round_, count, refusal, timeout)
 
     def close_session(self, session: int) -> None:
         """Let all nodes drop the results of a session, because its client has ended.

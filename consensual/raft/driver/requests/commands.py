@@ -9,6 +9,7 @@ Clients in other processes open sessions of their own and number their commands 
 
 from collections import OrderedDict, deque
 from collections.abc import Mapping
+from typing import TYPE_CHECKING, TypeVar
 
 from msgspec.structs import replace
 
@@ -32,6 +33,9 @@ from consensual.raft.errors import (
     SessionLost,
 )
 from consensual.raft.handlers import Outcome, summarise_failure
+
+if TYPE_CHECKING:
+    from consensual.raft.driver.requests.rounds import PendingRound
 
 MAX_WAITING_SIZE = 1 << 26
 """Maximum size of all commands that callers wait for: characters plus `COMMAND_OVERHEAD` for each.
@@ -80,7 +84,61 @@ class PendingCommand(LeaderCall):
         return self.is_proposed
 
 
-class CommandRequests(LeaderRequests[PendingCommand]):
+AnyCommandCall = TypeVar('AnyCommandCall', bound='PendingCommand | PendingRound')
+
+
+class CommandSender(LeaderRequests[AnyCommandCall]):
+    """What single commands and the rounds of bulk calls share: their checks and their errors."""
+
+    def __init__(self, runtime: RaftRuntime, check: CommandCheck) -> None:
+        super().__init__(runtime)
+        self._check = check
+
+    def _fit(self, call: AnyCommandCall, action: str, text: str) -> str | ConsensualError | None:
+        """Return the parameters in a form that all members understand; see `CommandCheck.fit`.
+
+        Without such a form, returns the error, or None if the call has to wait: this node may not
+        know the latest active version (`core.versions`), or an upgrade is imminent.
+        """
+        try:
+            return self._check.fit(action, text)
+        except NotInUse as missing:
+            if call.unfit_since is None:
+                call.unfit_since = self._check.rounds
+            elif self._check.is_certain(call.unfit_since) and not self._check.is_coming():
+                return self._check.explain(action, missing)
+            return None
+        except ValueError as error:
+            return InvalidParameters(f'invalid parameters of {action!r}: {error}')
+
+    def _timeout_error(self, call: AnyCommandCall) -> ConsensualError:
+        if call.is_proposed:
+            return OutcomeUnknown(
+                f'{call.action!r} timed out after {call.timeout:g} s: it may have been applied, '
+                f'may be applied later or never; {_ADVICE}'
+            )
+        if error := self._not_open_error(f'{call.action!r} was not applied'):
+            return error
+        if self._runtime.find_leader() is None:
+            return NoLeader(
+                f'{call.action!r} was not applied: no leader was found within {call.timeout:g} s; '
+                f'{CHECK_MAJORITY}'
+            )
+        return Overloaded(
+            f'{call.action!r} timed out after {call.timeout:g} s: this node is overloaded or '
+            'behind the leader; the command was not applied, retry later'
+        )
+
+    def _interruption_error(self, call: AnyCommandCall, error: ConsensualError) -> ConsensualError:
+        if not call.is_proposed:
+            return error
+        return OutcomeUnknown(
+            f'{call.action!r} may have been applied, may be applied later or never; {_ADVICE}. '
+            f'The reason: {error}'
+        )
+
+
+class CommandRequests(CommandSender[PendingCommand]):
     """The commands that callers wait for during one run of a node (from a start to the next stop).
 
     A new command is in `_backlog`, or in `_awaiting_session` while this node has no session. Then
@@ -103,8 +161,7 @@ class CommandRequests(LeaderRequests[PendingCommand]):
     """
 
     def __init__(self, runtime: RaftRuntime, check: CommandCheck) -> None:
-        super().__init__(runtime)
-        self._check = check
+        super().__init__(runtime, check)
         # With a random part, because earlier runs of this node have requested sessions, too.
         self._session_request_id = f'{runtime.address.id} {runtime.random.getrandbits(64):016x}'
         self._session: int | None = None  # the id of this node's own session
@@ -199,7 +256,7 @@ class CommandRequests(LeaderRequests[PendingCommand]):
         while self._backlog and len(self._pending) < max_count and self._pending_size < max_size:
             call, _ = self._backlog.popitem(last=False)
             fits = call.action in as_they_are or (call.is_complete and call.action in if_complete)
-            text = call.text if fits else self._fit(call)
+            text = call.text if fits else self._fit_call(call)
             if text is None:
                 unfit.append(call)
                 continue
@@ -224,26 +281,15 @@ class CommandRequests(LeaderRequests[PendingCommand]):
             waiting = [call for call in unfit if not call.future.done()]
             self._backlog = OrderedDict.fromkeys([*waiting, *self._backlog])
 
-    def _fit(self, call: PendingCommand) -> str | None:
-        """Return the parameters in a form that all members understand; see `CommandCheck.fit`.
-
-        Returns None if there is no such form. The call has then failed, unless it has to wait: this
-        node may not know the latest active version (`core.versions`), or an upgrade is imminent.
-        """
+    def _fit_call(self, call: PendingCommand) -> str | None:
+        """Return the parameters from `_fit`; None if the call has failed, or has to wait."""
         if isinstance(call.payload, OpenSession):
             return call.text
-        try:
-            return self._check.fit(call.action, call.text)
-        except NotInUse as missing:
-            if call.unfit_since is None:
-                call.unfit_since = self._check.rounds
-            elif self._check.is_certain(call.unfit_since) and not self._check.is_coming():
-                self._resolve(call, Outcome(None, self._check.explain(call.action, missing)))
+        fitted = self._fit(call, call.action, call.text)
+        if isinstance(fitted, ConsensualError):
+            self._resolve(call, Outcome(None, fitted))
             return None
-        except ValueError as error:
-            text = f'invalid parameters of {call.action!r}: {error}'
-            self._resolve(call, Outcome(None, InvalidParameters(text)))
-            return None
+        return fitted
 
     def _propose(self, leader: Member) -> None:
         """Send the next commands to the leader. A remote leader must reply before it gets more."""
@@ -318,7 +364,7 @@ class CommandRequests(LeaderRequests[PendingCommand]):
         if call is None:
             return
         if command.session != self._session:
-            self._resolve(call, Outcome(None, SessionLost(_LOST[reason])))
+            self._resolve(call, Outcome(None, SessionLost(LOST[reason])))
         elif reason is Rejection.NO_SESSION:
             self._leave_session(is_all_seen=True)
         else:
@@ -328,11 +374,11 @@ class CommandRequests(LeaderRequests[PendingCommand]):
 
     def session_opened(self, index: int, request_id: str) -> None:
         """Use the new session, if this node requested it for itself or for a client."""
-        if (call := self._pending.get(request_id)) is not None:
-            self._resolve(call, Outcome(index))
         # With a fixed random seed, an earlier run of this node may have used the same request id.
         # Do not use the session of that run: its first sequence numbers are taken.
         is_new = index > self._runtime.recovered_index
+        if is_new and (call := self._pending.get(request_id)) is not None:
+            self._resolve(call, Outcome(index))
         if request_id == self._session_request_id and is_new and self._session is None:
             self._session = index
             self._backlog = self._awaiting_session | self._backlog
@@ -362,7 +408,7 @@ class CommandRequests(LeaderRequests[PendingCommand]):
                 session = sessions.get(call.payload.session)
                 if session is None or call.payload.sequence < session.lowest_pending:
                     if call.is_proposed:
-                        self._resolve(call, Outcome(None, OutcomeUnknown(_FORGOTTEN)))
+                        self._resolve(call, Outcome(None, OutcomeUnknown(FORGOTTEN)))
                 elif (outcome := session.outcomes.get(call.payload.sequence)) is not None:
                     complete(call, outcome)
         # Send the remaining calls again. A client's request for a session needs that: the snapshot
@@ -386,7 +432,7 @@ class CommandRequests(LeaderRequests[PendingCommand]):
                     self._withdraw(call)
                     to_resend[call] = None
                 else:
-                    self._resolve(call, Outcome(None, OutcomeUnknown(_FORGOTTEN)))
+                    self._resolve(call, Outcome(None, OutcomeUnknown(FORGOTTEN)))
         self._backlog = to_resend | self._backlog
         self._unsent = deque(call for call in self._unsent if call.key is not None)
         self._runtime.schedule()
@@ -434,40 +480,14 @@ class CommandRequests(LeaderRequests[PendingCommand]):
             self._backlog.pop(call, None)
             self._awaiting_session.pop(call, None)
 
-    def _timeout_error(self, call: PendingCommand) -> ConsensualError:
-        if call.is_proposed:
-            return OutcomeUnknown(
-                f'{call.action!r} timed out after {call.timeout:g} s: it may have been applied, '
-                f'may be applied later or never; {_ADVICE}'
-            )
-        if error := self._not_open_error(f'{call.action!r} was not applied'):
-            return error
-        if self._runtime.find_leader() is None:
-            return NoLeader(
-                f'{call.action!r} was not applied: no leader was found within {call.timeout:g} s; '
-                f'{CHECK_MAJORITY}'
-            )
-        return Overloaded(
-            f'{call.action!r} timed out after {call.timeout:g} s: this node is overloaded or '
-            'behind the leader; the command was not applied, retry later'
-        )
-
-    def _interruption_error(self, call: PendingCommand, error: ConsensualError) -> ConsensualError:
-        if not call.is_proposed:
-            return error
-        return OutcomeUnknown(
-            f'{call.action!r} may have been applied, may be applied later or never; {_ADVICE}. '
-            f'The reason: {error}'
-        )
-
 
 # Do not advise callers to check the state first: the command can still be applied after the check.
 _ADVICE = 'repeat it only if applying it twice does no harm'
-_FORGOTTEN = (
+FORGOTTEN = (
     'the command may or may not have been applied: its session was evicted or erased, or its '
     f'result was dropped, before this node learned the outcome; {_ADVICE}'
 )
-_LOST = {
+LOST = {
     reason: (
         f'this copy of the command was not applied, because {cause}; an earlier copy may have been '
         'applied. Send it in a new session only if it was never sent before'

@@ -1,0 +1,377 @@
+"""A bulk call: many commands of one caller, applied in order. The same on nodes and on clients.
+
+The commands are sent in *rounds*. A round is sent only when the one before is applied, and the
+cluster keeps the order within a round; see `driver.requests.rounds`. So the applied commands are
+always a prefix of the input, and only one round can have an unknown outcome.
+"""
+
+import warnings
+from asyncio import get_running_loop, sleep
+from collections import deque
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Coroutine, Iterable, Iterator
+from math import ceil
+from time import monotonic
+from typing import Any, Generic, Self, TypeVar
+
+from msgspec import Struct
+
+from consensual._host.logs import describe_error
+from consensual.raft import parameters as codec
+from consensual.raft.errors import (
+    BulkFailed,
+    ConsensualError,
+    InvalidParameters,
+    OutcomeUnknown,
+)
+from consensual.raft.handlers import Outcome
+
+R = TypeVar('R')
+R_co = TypeVar('R_co', covariant=True)
+
+MAX_LENGTH, GROWTH = 2048, 16
+"""Most commands in a round, and how many times more than in the one before. The first has one."""
+
+MAX_SIZE = 1 << 18
+"""A round takes no further command at this many characters. It is sent in one message."""
+
+TIMEOUT_SHARE = 0.1
+"""The length of a round adapts, so that it takes this share of its timeout at most."""
+
+READ_TIME = 0.05
+"""Seconds after which a round takes no further command, because the iterable is slow."""
+
+
+class PreparedCommand(Struct, Generic[R_co], frozen=True):
+    """A call of a `@command` method that was not sent yet; see `prepare`.
+
+    action, parameters: as for `Node.execute`.
+    convert: converts the result to the type of its annotation.
+    """
+
+    action: str
+    parameters: Any
+    convert: Callable[[Any], R_co]
+
+    def __repr__(self) -> str:  # without the parameters, which may be secret
+        return f'PreparedCommand({self.action!r})'
+
+
+Commands = Iterable[R] | AsyncIterable[R]
+AnyCommand = tuple[str, Any] | PreparedCommand[R]
+
+
+class CommandOutcome(Struct, Generic[R_co], frozen=True):
+    """The outcome of one command of a bulk call. The command counts as applied.
+
+    index: its position in the input, from 0.
+    command: the item of the input.
+    error: what a single call would have raised, such as `ProcessorFailed`; None after a success.
+    """
+
+    index: int
+    command: Any
+    error: Exception | None
+    _value: R_co
+
+    def __repr__(self) -> str:
+        shown = self._value if self.error is None else self.error
+        return f'CommandOutcome({self.index}: {shown!r})'
+
+    def result(self) -> R_co:
+        """Return the result of the command, or raise `error`."""
+        if self.error is not None:
+            raise self.error
+        return self._value
+
+
+class Round:
+    """Commands that are sent together.
+
+    actions, texts: their names, and their parameters as JSON text.
+    size: the characters of both.
+    is_complete: all parameters are a `CheckedText`.
+    outcomes: those of the first commands, as far as they are known. The sender appends them.
+    """
+
+    __slots__ = 'actions', 'is_complete', 'outcomes', 'size', 'texts'
+
+    def __init__(self, actions: list[str], texts: list[str], *, is_complete: bool = False) -> None:
+        self.actions, self.texts, self.is_complete = actions, texts, is_complete
+        self.size = sum(map(len, actions)) + sum(map(len, texts))
+        self.outcomes: list[Outcome] = []
+
+
+SendRound = Callable[[Round, float], Coroutine[Any, Any, None]]
+"""Applies a round within a timeout. Raises the error of the commands that have no outcome."""
+
+
+class _Bulk(Generic[R]):
+    """What a bulk call has read, sent and learned. The subclasses do the waiting."""
+
+    _is_started = True  # until `__init__` has succeeded
+
+    def __init__(self, send: SendRound, timeout: float) -> None:
+        self._send, self._timeout = send, timeout
+        self._length = 1
+        self._ready: deque[CommandOutcome[R]] = deque()
+        self._applied = 0
+        self._unknown: list[Any] = []  # the items of the round in flight, or of a failed one
+        self._unsent: list[Any] = []  # the items of the next round, or all that a failure left
+        self._start_round()
+        self._is_over = False  # nothing more is read
+        self._error: BaseException | None = None  # why, unless the input has ended
+        self._is_failed = False  # nothing more is sent
+        self._is_busy = False
+        self._is_started = False
+
+    def __del__(self) -> None:
+        if not self._is_started:
+            text = 'execute_many() applied nothing, because its outcomes were never iterated over'
+            warnings.warn(text, RuntimeWarning, stacklevel=2)
+
+    @property
+    def applied(self) -> int:
+        """How many commands are known to be applied. They are the first ones of the input."""
+        return self._applied
+
+    @property
+    def unknown(self) -> list[Any]:
+        """The commands after those, which were sent and have no outcome; see `BulkFailed`."""
+        return [*self._unknown]
+
+    @property
+    def unsent(self) -> list[Any]:
+        """The commands after those, which were taken from the iterable and not sent."""
+        return [*self._unsent]
+
+    def _enter(self) -> None:
+        if self._is_busy:
+            raise RuntimeError('another caller waits for the next outcome of this bulk call')
+        self._is_busy = self._is_started = True
+
+    def _start_round(self) -> None:
+        self._actions: list[str] = []
+        self._texts: list[str] = []
+        self._size, self._is_complete = 0, True
+
+    def _add(self, command: Any) -> bool:
+        """Add an item to the next round; return whether that has room for another one."""
+        self._unsent.append(command)
+        if type(command) is PreparedCommand:
+            action, parameters = command.action, command.parameters
+        elif (
+            isinstance(command, tuple | list) and len(command) == 2 and isinstance(command[0], str)
+        ):
+            action, parameters = command
+        else:
+            raise InvalidParameters(
+                f'invalid command of the type {type(command).__name__}: pass a pair (action, '
+                'parameters), or for a method, prepare(state.add)(1)'
+            )
+        if not action.isascii():
+            action.encode()  # raises if no message can have it
+        # Encode it now: the iterable may change the same object for its next command.
+        text = codec.encode(action, parameters)
+        self._actions.append(action)
+        self._texts.append(text)
+        self._size += len(action) + len(text)
+        self._is_complete &= type(parameters) is codec.CheckedText
+        return len(self._texts) < self._length and self._size < MAX_SIZE
+
+    def _read(self, commands: Iterator[Any], clock: Callable[[], float]) -> None:
+        """Fill the next round. After an error, the commands before it are still sent."""
+        end = clock() + READ_TIME
+        try:
+            for command in commands:
+                if not self._add(command) or clock() > end:
+                    return
+        except Exception as error:  # noqa: BLE001 - the cause of `BulkFailed`
+            self._error = error
+        self._is_over = True
+
+    def _take_round(self) -> Round:
+        count = len(self._texts)
+        round_ = Round(self._actions, self._texts, is_complete=self._is_complete)
+        self._unknown, self._unsent = self._unsent[:count], self._unsent[count:]
+        self._start_round()
+        return round_
+
+    def _end_round(self, round_: Round, error: BaseException | None, seconds: float) -> None:
+        """Take the outcomes of a round. error: that of its other commands."""
+        outcomes = round_.outcomes[:]  # after an interruption, another thread may still add some
+        for index, (command, outcome) in enumerate(
+            zip(self._unknown, outcomes, strict=False), self._applied
+        ):
+            value: Any = outcome.value
+            failure: Exception | None = outcome.error
+            if failure is None and type(command) is PreparedCommand:
+                try:
+                    value = command.convert(value)
+                except Exception as raised:  # noqa: BLE001 - the outcome of this command only
+                    value, failure = None, raised
+            self._ready.append(CommandOutcome(index, command, failure, value))
+        self._applied += len(outcomes)
+        del self._unknown[: len(outcomes)]
+        if error is not None:
+            self._fail(error)
+            if isinstance(error, ConsensualError) and not isinstance(error, OutcomeUnknown):
+                self._unknown, self._unsent = [], self._unknown + self._unsent
+        else:
+            factor = min(GROWTH, TIMEOUT_SHARE * self._timeout / seconds) if seconds else GROWTH
+            self._length = min(MAX_LENGTH, ceil(len(outcomes) * factor))
+
+    def _fail(self, error: BaseException) -> None:
+        self._error, self._is_over, self._is_failed = error, True, True
+
+    @property
+    def _has_work(self) -> bool:
+        return not self._is_failed and (bool(self._texts) or not self._is_over)
+
+    def _raise_if_failed(self) -> None:
+        if (error := self._error) is None:
+            return
+        count = len(self._unknown)
+        unknown = f', and {count} with an unknown outcome' if count else ''
+        reason = error if isinstance(error, ConsensualError) else describe_error(error)
+        raise BulkFailed(
+            f'the bulk call ended after {self._applied} applied commands{unknown}: {reason}',
+            applied=self._applied,
+            unknown=self.unknown,
+            unsent=self.unsent,
+        ) from error
+
+
+class BulkCall(_Bulk[R]):
+    """An async iterator over the outcomes of many commands; see `Node.execute_many`.
+
+    After a `break` or a cancellation, `applied`, `unknown` and `unsent` say how far it got. Nothing
+    is in flight while the body of the loop runs, so `unknown` is empty after a `break`, unless the
+    call has failed. `applied` may then be higher than the number of outcomes that were yielded.
+    """
+
+    def __init__(self, commands: Commands[Any], send: SendRound, timeout: float) -> None:
+        self._commands: Iterator[Any] | AsyncIterator[Any] = (
+            aiter(commands) if isinstance(commands, AsyncIterable) else iter(commands)
+        )
+        super().__init__(send, timeout)
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> CommandOutcome[R]:
+        if not self._ready:
+            self._enter()
+            try:
+                while not self._ready and self._has_work:
+                    await (self._run_round() if self._texts else self._read_next())
+            except BaseException as error:
+                self._fail(error)
+                raise
+            finally:
+                self._is_busy = False
+            if not self._ready:
+                self._raise_if_failed()
+                raise StopAsyncIteration
+        return self._ready.popleft()
+
+    async def _run_round(self) -> None:
+        """Send the next round, and read the one after it meanwhile."""
+        loop, round_ = get_running_loop(), self._take_round()
+        sending = loop.create_task(self._timed(round_))
+        try:
+            for _ in range(2):  # one iteration for the task, and one in which the round is sent
+                await sleep(0)
+            if not self._is_over:
+                await self._read_next()
+            error, seconds = await sending
+        except BaseException as interruption:
+            sending.cancel()
+            self._end_round(round_, interruption, 0.0)
+            raise
+        self._end_round(round_, error, seconds)
+
+    async def _timed(self, round_: Round) -> tuple[Exception | None, float]:
+        clock = get_running_loop().time
+        start = clock()
+        try:
+            await self._send(round_, self._timeout)
+        except Exception as error:  # noqa: BLE001 - the cause of `BulkFailed`
+            return error, 0.0
+        return None, clock() - start
+
+    async def _read_next(self) -> None:
+        """Like `_read`, for either kind of iterator."""
+        clock = get_running_loop().time
+        if not isinstance(self._commands, AsyncIterator):
+            return self._read(self._commands, clock)
+        end = clock() + READ_TIME
+        try:
+            while self._add(await anext(self._commands)) and clock() <= end:
+                pass
+        except StopAsyncIteration:
+            self._is_over = True
+        except Exception as error:  # noqa: BLE001 - the cause of `BulkFailed`
+            self._error, self._is_over = error, True
+        return None
+
+
+class BlockingBulkCall(_Bulk[R]):
+    """A `BulkCall` that blocks. It reads the commands in the thread that iterates over it.
+
+    run: runs a coroutine on the event loop of the node or client, and returns its result.
+    """
+
+    def __init__(
+        self,
+        commands: Iterable[Any],
+        send: SendRound,
+        timeout: float,
+        run: Callable[[Coroutine[Any, Any, None]], None],
+    ) -> None:
+        self._commands, self._run = iter(commands), run
+        super().__init__(send, timeout)
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> CommandOutcome[R]:
+        if not self._ready:
+            self._enter()
+            try:
+                if self._has_work:
+                    self._read(self._commands, monotonic)
+                    if self._texts:
+                        self._run_round()
+            except BaseException as error:
+                self._fail(error)
+                raise
+            finally:
+                self._is_busy = False
+            if not self._ready:
+                self._raise_if_failed()
+                raise StopIteration
+        return self._ready.popleft()
+
+    def _run_round(self) -> None:
+        round_, start = self._take_round(), monotonic()
+        is_running = False
+
+        async def send() -> None:
+            nonlocal is_running
+            is_running = True
+            try:
+                await self._send(round_, self._timeout)
+            except Exception:
+                is_running = False
+                raise
+
+        try:
+            self._run(send())
+        except Exception as error:  # noqa: BLE001 - the cause of `BulkFailed`
+            # An error of `run` itself, which may have cancelled the round, is not a refusal.
+            cause = OutcomeUnknown(describe_error(error)) if is_running else error
+            return self._end_round(round_, cause, 0.0)
+        except BaseException as interruption:
+            self._end_round(round_, interruption, 0.0)
+            raise
+        return self._end_round(round_, None, monotonic() - start)

@@ -1,0 +1,293 @@
+"""Sends the rounds of bulk calls to the leader, so that their commands are applied in order.
+
+Single commands can overtake each other: a leader may lose 7 and then receive 8. Those of a round
+cannot, because each `Propose` has all of its commands that are not known to be applied, in order.
+The leader appends a whole `Propose` or nothing, and a change of the leader can cut only the end of
+a log. So in every log, each copy of a command comes after a copy of the one before it. Example, for
+a round with the commands 7 to 9, in entries of their own::
+
+    40: 7    41: 8                      the next leader does not have entry 42, with 9
+    43: 7    44: 8    45: 9             sent again; 7 and 8 are duplicates (thesis §6.3)
+
+The log has only ordinary commands and batches, so the other members may run any release.
+"""
+
+from asyncio import Future
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from consensual.raft.bulk import Round
+from consensual.raft.core.command_batches import pack
+from consensual.raft.core.configuration import Member
+from consensual.raft.core.log import Command
+from consensual.raft.core.messages import Accepted, Propose, Reply
+from consensual.raft.core.sessions import Rejection, Session
+from consensual.raft.driver.apply.entries import AppliedCommands
+from consensual.raft.driver.requests.admission import CommandCheck
+from consensual.raft.driver.requests.base import LeaderCall
+from consensual.raft.driver.requests.commands import (
+    COMMAND_OVERHEAD,
+    FORGOTTEN,
+    LOST,
+    MAX_WAITING_SIZE,
+    CommandRequests,
+    CommandSender,
+    PendingCommand,
+)
+from consensual.raft.driver.runtime import RaftRuntime
+from consensual.raft.errors import ConsensualError, OutcomeUnknown, Overloaded, SessionLost
+from consensual.raft.handlers import Outcome, summarise_failure
+
+
+class PendingRound(LeaderCall):
+    """A round that a caller waits for. `future` gets None, or the error of the remaining commands.
+
+    count: the commands from this position on are not sent.
+    refusal: why not; None if all are sent.
+    is_own: this node numbers the commands, not a client.
+    session, first, lowest: the numbers of the first command; see `Command`. No session is 0.
+    withheld: outcomes that follow those in `round`, and may be wrong; see `Applier.is_suspect`.
+    sent: the commands before this position are with the present leader.
+    proposed: those before this position were sent to any leader.
+    """
+
+    owner: 'RoundRequests'
+    round: Round
+    count: int
+    refusal: ConsensualError | None
+    withheld: list[Outcome]
+    is_own: bool = True
+    session: int = 0
+    first: int = 0
+    lowest: int = 0
+    sent: int = 0
+    proposed: int = 0
+    unfit_since: int | None = None
+
+    def __repr__(self) -> str:
+        return f'PendingRound({self.position} of {self.count} commands)'
+
+    @property
+    def position(self) -> int:
+        """The position of the first command that is not known to be applied."""
+        return len(self.round.outcomes) + len(self.withheld)
+
+    @property
+    def action(self) -> str:
+        """The name of the first command without an outcome."""
+        return self.round.actions[len(self.round.outcomes)]
+
+    @property
+    def is_proposed(self) -> bool:
+        """Whether a command without an outcome may have been applied."""
+        return self.proposed > len(self.round.outcomes) or bool(self.withheld)
+
+    @property
+    def size(self) -> int:
+        """Approximate bytes of memory."""
+        return self.round.size + COMMAND_OVERHEAD * len(self.round.actions)
+
+    def abandon(self) -> bool:
+        """Cancel the call. Return `is_proposed`."""
+        self.future.cancel()
+        self.owner.abandon(self)
+        return self.is_proposed
+
+
+class RoundRequests(CommandSender[PendingRound]):
+    """The rounds that callers wait for during one run of a node.
+
+    The node's own rounds share a session, which it opens as it would for a client. If a command is
+    rejected, so are all later ones of its round: the session is gone, or the leader has dropped the
+    results up to a command of a later round. The rest then gets numbers in a new session.
+    """
+
+    def __init__(
+        self, runtime: RaftRuntime, check: CommandCheck, commands: CommandRequests
+    ) -> None:
+        super().__init__(runtime, check)
+        self._commands = commands
+        self._opening: PendingCommand | None = None  # its result is the session of own rounds
+        self._next_sequence = 0
+        self._waiting_size = 0
+        self._is_proposing = False
+
+    def submit(
+        self, round_: Round, count: int, refusal: ConsensualError | None, timeout: float
+    ) -> PendingRound:
+        """Add a round; see `PendingRound`. If the caller stops waiting, it must call `abandon`."""
+        call = PendingRound(*self._call_fields(timeout), self, round_, count, refusal, [])
+        if self._waiting_size + call.size > MAX_WAITING_SIZE:
+            raise Overloaded(
+                f'{call.action!r} was not applied: too many bulk calls are waiting on this node '
+                f'({self._waiting_size >> 20} of {MAX_WAITING_SIZE >> 20} MiB); retry later'
+            )
+        self._waiting_size += call.size
+        self._add(call)
+        return call
+
+    def abandon(self, call: PendingRound) -> None:
+        """Stop tracking a call. Its commands may still be applied."""
+        if call in self._calls:
+            del self._calls[call]
+            self._waiting_size -= call.size
+
+    def _end(self, call: PendingRound, error: ConsensualError | None) -> None:
+        self.abandon(call)
+        if call.future.done():
+            return
+        if error is None:
+            call.future.set_result(None)
+        else:
+            call.future.set_exception(error)
+
+    # Sending.
+
+    def _requeue(self) -> None:
+        self._is_proposing = False
+        for call in self._calls:
+            call.sent = 0
+
+    def _send(self, leader: Member) -> None:
+        if not self._runtime.state.is_open:  # the cluster is still being bootstrapped
+            return
+        for call in list(self._calls):
+            if self._is_proposing:
+                return
+            is_due = call.sent <= call.position < call.count and not call.future.done()
+            if is_due and (call.session or not call.is_own or self._number(call)):
+                self._propose(leader, call)
+
+    def _number(self, call: PendingRound) -> bool:
+        """Give the commands numbers in this node's session. Return False if it has none yet."""
+        if session := self._session:
+            call.session, call.first = session, self._next_sequence
+            self._next_sequence += call.count
+            call.lowest = min(each.first for each in self._calls if each.session == session)
+        elif self._opening is None or self._opening.future.done():
+            try:
+                self._opening = self._commands.open_session(call.timeout)
+            except Overloaded:
+                self._retry_later()
+            else:
+                self._opening.future.add_done_callback(self._end_opening)
+        return bool(session)
+
+    @property
+    def _session(self) -> int:
+        if self._opening is None or not (future := self._opening.future).done():
+            return 0
+        return 0 if future.exception() else future.result()
+
+    def _end_opening(self, future: 'Future[Any]') -> None:
+        future.exception()  # read it, or asyncio would log it; `_number` tries again
+        if self._calls:
+            self._runtime.schedule()
+
+    def _propose(self, leader: Member, call: PendingRound) -> None:
+        """Send the rest of a round. A remote leader must reply before it gets another one."""
+        payloads: list[Any] = [*self._fit_commands(call)]
+        if not payloads:
+            return
+        call.sent = call.position + len(payloads)
+        call.proposed = max(call.proposed, call.sent)
+
+        def handle_reply(reply: Reply | None) -> None:
+            self._is_proposing = False
+            if not isinstance(reply, Accepted):
+                call.sent = 0
+                self._retry_later()
+            elif self._calls:
+                self._runtime.schedule()
+
+        if self._check.has_batches:
+            settings = self._runtime.settings
+            payloads = pack(payloads, settings.batch_length, settings.batch_size)
+        self._is_proposing = leader != self._runtime.state.me
+        self._request(leader, lambda route: Propose(route, payloads), handle_reply)
+
+    def _fit_commands(self, call: PendingRound) -> Iterator[Command]:
+        """Yield the remaining commands, up to one that not all members understand."""
+        as_they_are, if_complete = self._check.unchanged
+        unchanged = if_complete if call.round.is_complete else as_they_are
+        actions, texts, start = call.round.actions, call.round.texts, call.position
+        for position in range(start, call.count):
+            action, text = actions[position], texts[position]
+            if action not in unchanged:
+                fitted = self._fit(call, action, text)
+                if not isinstance(fitted, str):
+                    # Fail only at the first one, so that those before it are applied.
+                    if fitted is not None and position == start:
+                        self._interrupt([call], fitted)
+                    return
+                text = fitted
+            yield Command(call.session, call.first + position, call.lowest, action, text)
+
+    # What was applied.
+
+    def commands_applied(self, index: int, applied: AppliedCommands) -> None:
+        """Collect the outcomes of the rounds in that session."""
+        for call in [each for each in self._calls if each.session == applied.session]:
+            for outcome in self._collect(call, applied.outcomes):
+                if outcome.error is not None:
+                    summary = summarise_failure(outcome.error)
+                    self._runtime.logger.info('entry %d: %s', index, summary)
+
+    def _collect(self, call: PendingRound, outcomes: Mapping[int, Outcome]) -> list[Outcome]:
+        """Take the next outcomes of a round from those of its session, and return them."""
+        found = []
+        for sequence in range(call.first + call.position, call.first + call.count):
+            if (outcome := outcomes.get(sequence)) is None:
+                break
+            found.append(outcome)
+        call.withheld += found
+        self._release(call)
+        return found
+
+    def _release(self, call: PendingRound) -> None:
+        if call.withheld and not self._runtime.applier.is_suspect:
+            call.round.outcomes += call.withheld
+            call.withheld = []
+            if call.position == call.count:
+                self._end(call, call.refusal)
+            elif call.position >= call.sent:  # the rest did not fit
+                self._runtime.schedule()
+
+    def index_advanced(self) -> None:
+        """Pass on the outcomes that were withheld, once the state is known to be right."""
+        for call in [*self._calls] if self._calls else ():
+            self._release(call)
+
+    def command_rejected(self, command: Command, reason: Rejection) -> None:
+        """Send the rest of an own round in a new session. That of a client gets `SessionLost`."""
+        for call in [each for each in self._calls if each.session == command.session != 0]:
+            if command.sequence != call.first + call.position or call.position == call.count:
+                continue
+            if call.withheld:
+                self._end(call, OutcomeUnknown(FORGOTTEN))
+            elif not call.is_own:
+                self._end(call, SessionLost(LOST[reason]))
+            else:
+                if call.session == self._session:
+                    self._opening = None
+                call.session = call.sent = call.proposed = 0
+                self._runtime.schedule()
+
+    def was_reset(self) -> None:
+        """Leave the session, because all sessions were erased."""
+        self._opening = None
+        for call in [*self._calls]:
+            if call.is_proposed:
+                self._end(call, OutcomeUnknown(FORGOTTEN))
+            elif call.is_own:
+                call.session = 0
+
+    def was_restored(self, index: int, sessions: Mapping[int, Session[Outcome]]) -> None:
+        """Collect the outcomes that are in a snapshot; see `CommandRequests.was_restored`."""
+        for call in [each for each in self._calls if 0 < each.session <= index]:
+            call.proposed, call.withheld = max(call.proposed, call.position), []
+            session = sessions.get(call.session)
+            if session is not None and call.first + call.position >= session.lowest_pending:
+                self._collect(call, session.outcomes)
+            elif call.is_proposed:
+                self._end(call, OutcomeUnknown(FORGOTTEN))

@@ -1,0 +1,93 @@
+"""The leader is killed during bulk calls: what they report as applied is there once, in order."""
+
+import asyncio
+from collections import Counter
+from itertools import count, takewhile
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import pytest
+
+from consensual import Client, NotInUse
+from tests.integration.processes.cluster import Process, free_urls, local_cluster, wait_until
+from tests.integration.processes.program import killed_at_the_end
+from tests.integration.processes.releases import code_of
+from tests.support.bulk import Report
+
+pytestmark = pytest.mark.asyncio
+
+PATIENT, HASTY = 120.0, 0.15
+"""Timeouts in seconds: one that outlasts any election, and one that does not."""
+
+
+async def write(
+    client: Client, prefix: str, report: Report, done: asyncio.Event, timeout: float
+) -> None:
+    """Write new keys until `done` is set. A repeated `put` would give its key a later version."""
+    numbers = takewhile(lambda _: not done.is_set(), count())
+    commands = (('put', {'key': f'{prefix}{n:09}', 'value': n}) for n in numbers)
+    await report.fill(client.execute_many(commands, timeout=timeout))
+
+
+async def check_and_delete(client: Client, prefix: str, report: Report) -> None:
+    """Compare the store with the report of a call. etcd's `version` counts the writes of a key."""
+    read: dict[str, Any] = {'op': 'range', 'key': prefix, 'end': f'{prefix}~'}
+    (found,) = (await client.query('read', {'success': [read]}))['responses']
+    records = found['records']
+    fields = sorted([*map(int, text.split())] for text in records.values())  # by revision
+    report.check([value for *_, value in fields])
+    assert {writes for _, _, writes, *_ in fields} <= {1}
+    reported = [{'version': revision} for revision, *_ in fields[: len(report.results)]]
+    assert report.results == reported
+    await client.execute('transaction', {'success': [read | {'op': 'delete'}]})
+
+
+@pytest.mark.parametrize(
+    'kills', [pytest.param(3, marks=pytest.mark.more), pytest.param(100, marks=pytest.mark.long)]
+)
+async def test_killed_leaders_lose_repeat_and_reorder_nothing(kills: int, tmp_path: Path) -> None:
+    random, totals = Random(kills), Counter[str]()
+    async with (
+        local_cluster(3, tmp_path) as cluster,
+        Client(cluster.client.urls, timeout=PATIENT) as client,
+    ):
+        await client.execute('transaction', {})  # from now on, the store counts the writes
+        for kill in range(kills):
+            leader, done, patient, hasty = (
+                await cluster.leader(),
+                asyncio.Event(),
+                Report(),
+                Report(),
+            )
+            async with asyncio.TaskGroup() as group:
+                group.create_task(write(client, f'patient {kill}/', patient, done, PATIENT))
+                await wait_until(lambda: len(patient.results) > 1000)  # noqa: B023 - used at once
+                group.create_task(write(client, f'hasty {kill}/', hasty, done, HASTY))
+                await asyncio.sleep(random.uniform(0, 0.05))  # to hit another moment of a round
+                await leader.kill()
+                done.set()
+                group.create_task(leader.start())
+            assert patient.error is None
+            await wait_until(cluster.has_converged)
+            await check_and_delete(client, f'patient {kill}/', patient)
+            await check_and_delete(client, f'hasty {kill}/', hasty)
+            totals.update(applied=len(patient.results) + len(hasty.results), unknown=hasty.unknown)
+            totals.update(kills=1, failed_calls=hasty.error is not None)
+        # No command with an unknown outcome was applied after its call was checked.
+        assert (await client.query('range', {'prefix': ''}))['items'] == []
+    print(dict(totals))  # noqa: T201 - shown by `pytest -s`
+
+
+@pytest.mark.more
+async def test_node_of_an_earlier_release_is_refused_and_stays_usable(tmp_path: Path) -> None:
+    (url,) = free_urls(1)
+    node = Process(url, tmp_path / 'data', environment=code_of('b42a20d1', tmp_path / 'code'))
+    async with killed_at_the_end(node), Client([url], timeout=PATIENT) as client:
+        await node.start('--solo')
+        put = 'put', {'key': 'a', 'value': 1}
+        error = (await Report().fill(client.execute_many([put]))).error
+        assert error is not None
+        assert isinstance(error.__cause__, NotInUse)
+        assert (error.unknown, error.unsent) == ([], [put])
+        assert await client.query('get', {'key': 'a'}) is None

@@ -1,0 +1,221 @@
+"""`Node.execute_many`: order, outcomes, bounded memory, and the report after a failure."""
+
+import asyncio
+import pickle
+from collections.abc import AsyncIterator, Iterator
+from itertools import count
+from typing import Any
+
+import pytest
+
+from consensual import (
+    BulkFailed,
+    InvalidParameters,
+    NodeStopped,
+    NoLeader,
+    OutcomeUnknown,
+    ProcessorFailed,
+    TooLarge,
+    UnknownAction,
+    WaitingInsideProcessor,
+)
+from consensual.raft import MessageKind
+from consensual.raft.bulk import MAX_LENGTH, MAX_SIZE
+from tests.support.bulk import Report
+from tests.support.cluster import HEARTBEAT, Cluster, Deliver, answer, cut, lose_reply
+from tests.support.limits import set_limits
+from tests.support.marks import in_virtual_time
+from tests.support.waiting import until
+from tests.unit.objects.clusters import use_protocol
+
+pytestmark = in_virtual_time
+
+PROPOSE = [MessageKind.PROPOSE]
+
+
+def adding(end: int, start: int = 0) -> Iterator[tuple[str, Any]]:
+    return (('add', number) for number in range(start, end))
+
+
+async def test_commands_are_applied_in_order_and_each_has_its_own_outcome() -> None:
+    commands = [('add', 'a'), ('fail', 7), ('add when open', 'b'), ('add', 'c')]
+    async with Cluster('abc') as cluster:
+        outcomes = [each async for each in cluster.followers[0].execute_many(commands)]
+        assert [(each.index, each.command) for each in outcomes] == [*enumerate(commands)]
+        assert [each.result() for each in outcomes if each.error is None] == [1, 2, 3]
+        with pytest.raises(ProcessorFailed, match='no 7'):
+            outcomes[1].result()
+        await cluster.until_equal()
+        assert [each.entries for each in cluster.ledgers.values()] == [['a', 'b', 'c']] * 3
+
+
+async def test_empty_input_writes_nothing() -> None:
+    async with Cluster('a') as cluster:
+        before = cluster['a'].status.last_index
+        assert await Report().fill(cluster['a'].execute_many([])) == Report(is_over=True)
+        assert cluster['a'].status.last_index == before
+
+
+@pytest.mark.parametrize(
+    ('value', 'limit'), [(0, MAX_LENGTH), ('x' * (MAX_SIZE // 4), 4)], ids=['small', 'large']
+)
+async def test_endless_input_is_read_only_one_round_ahead(value: Any, limit: int) -> None:
+    taken = count()
+    async with Cluster('a') as cluster:
+        call = cluster['a'].execute_many(('add', value) for _ in taken)
+        async for outcome in call:
+            if outcome.index == limit:
+                break
+        await asyncio.sleep(HEARTBEAT)
+        assert (len(cluster.ledgers['a'].entries), call.unknown) == (call.applied, [])
+        assert call.applied + len(call.unsent) == next(taken) <= 3 * limit
+
+
+async def test_async_iterable_may_reuse_its_object() -> None:
+    async def commands() -> AsyncIterator[tuple[str, Any]]:
+        parameters = [0]
+        for parameters[0] in range(20):
+            await asyncio.sleep(0.02)
+            yield 'add', parameters
+
+    async with Cluster('a') as cluster:
+        await Report().fill(cluster['a'].execute_many(commands()))
+        assert cluster.ledgers['a'].entries == [[number] for number in range(20)]
+
+
+async def test_rounds_of_slow_commands_stay_within_the_timeout() -> None:
+    async with Cluster('a', processors={'sleep': asyncio.sleep}) as cluster:
+        report = await Report().fill(cluster['a'].execute_many([('sleep', 0.3)] * 30, timeout=1))
+        assert (len(report.results), report.error) == (30, None)
+
+
+@pytest.mark.parametrize(
+    ('bad', 'cause'),
+    [
+        (('missing', 1), UnknownAction),
+        (('add', {1}), InvalidParameters),
+        (('add', 'x' * (1 << 20)), TooLarge),
+        (('\ud800', 1), UnicodeEncodeError),
+        ('ab', InvalidParameters),
+        ((1, 2), InvalidParameters),
+    ],
+    ids=['action', 'parameters', 'size', 'name', 'no pair', 'no name'],
+)
+async def test_refused_command_ends_the_call_after_those_before_it(bad: Any, cause: Any) -> None:
+    commands = [*adding(5), bad, *adding(200, 6)]
+    async with Cluster('a') as cluster:
+        error = (await Report().fill(cluster['a'].execute_many(rest := iter(commands)))).error
+        assert error is not None
+        assert isinstance(error.__cause__, cause)
+        assert (error.applied, error.unknown, [*error.unsent, *rest]) == (5, [], commands[5:])
+        assert cluster.ledgers['a'].entries == [*range(5)]
+
+
+async def test_error_of_the_iterable_ends_the_call_after_the_commands_before_it() -> None:
+    async with Cluster('a') as cluster:
+        call = cluster['a'].execute_many(('add', 1 // (5 - n)) for n in count())
+        error = (await Report().fill(call)).error
+        assert error is not None
+        assert isinstance(error.__cause__, ZeroDivisionError)
+        copy = pickle.loads(pickle.dumps(error))  # noqa: S301 - as between processes of a pool
+        assert (copy.applied, copy.unknown, copy.unsent) == (5, [], [])
+
+
+@pytest.mark.parametrize('protocol', [1, 2, 3])
+async def test_round_that_a_leader_accepts_and_loses_is_not_overtaken(
+    protocol: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    replies: list[Any] = []
+
+    async def lose_the_third(deliver: Deliver) -> Any:
+        replies.append(await (answer(replies[-1])(deliver) if len(replies) == 2 else deliver()))
+        return replies[-1]
+
+    use_protocol(monkeypatch, protocol)
+    async with Cluster('abc') as cluster:
+        node, other = cluster.followers
+        cluster.network.add(lose_the_third, kinds=PROPOSE)
+        filling = asyncio.create_task(Report().fill(node.execute_many(adding(100))))
+        await asyncio.sleep(1.0)
+        assert await cluster.leader.transfer_leadership(other.url) is None
+        assert (await filling).results == [*range(1, 101)]
+        assert cluster.ledgers[cluster.name_of(node)].entries == [*range(100)]
+
+
+async def test_round_is_sent_again_in_a_new_session_after_an_eviction(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    set_limits(monkeypatch, session_limit=1)
+    async with Cluster('a') as cluster:
+        async for outcome in cluster['a'].execute_many(adding(20)):
+            if outcome.index == 0:
+                await cluster['a'].client_sessions.open_session(5.0).future
+        assert cluster.ledgers['a'].entries == [*range(20)]
+
+
+async def test_round_without_a_reply_is_unknown_and_nothing_follows_it() -> None:
+    async with Cluster('abc') as cluster:
+        node, commands = cluster.followers[0], [*adding(200)]
+        call = node.execute_many(rest := iter(commands), timeout=0.4)
+        await anext(call)
+        cluster.network.add(lose_reply, kinds=PROPOSE)
+        cluster.network.add(cut, receiver=cluster.name_of(node))
+        with pytest.raises(BulkFailed, match='1 applied commands, and 1 with an unknown') as raised:
+            await anext(call)
+        error = raised.value
+        assert isinstance(error.__cause__, OutcomeUnknown)
+        assert (error.unknown, [*error.unsent, *rest]) == (commands[1:2], commands[2:])
+        assert cluster.ledgers[cluster.name_of(cluster.leader)].entries == [0, 1]
+
+
+async def test_nothing_is_unknown_without_a_leader_or_on_a_stopped_node() -> None:
+    async with Cluster('abc') as cluster:
+        node = cluster.followers[0]
+        cluster.network.cut_off(cluster.name_of(node))
+        await until(lambda: node.status.leader is None)
+        for cause in NoLeader, NodeStopped:
+            error = (await Report().fill(node.execute_many(adding(2)))).error
+            assert error is not None
+            assert isinstance(error.__cause__, cause)
+            assert (error.applied, error.unknown, error.unsent) == (0, [], [*adding(2)])
+            await node.stop()
+
+
+async def test_cancelled_call_reports_what_is_unknown_and_sends_no_more() -> None:
+    commands = [*adding(3), ('add when open', 3), *adding(20, 4)]
+    async with Cluster('a') as cluster:
+        cluster.ledgers['a'].gate.clear()
+        call = cluster['a'].execute_many(commands)
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(Report().fill(call), 1.0)
+        assert (call.applied, call.unknown, call.unsent) == (3, commands[3:18], commands[18:])
+        cluster.ledgers['a'].gate.set()
+        assert (await anext(call)).index == 2
+        with pytest.raises(BulkFailed):
+            await anext(call)
+        await asyncio.sleep(HEARTBEAT)
+        assert cluster.ledgers['a'].entries == [*range(18)]
+
+
+async def test_two_tasks_cannot_wait_for_one_call() -> None:
+    async with Cluster('a') as cluster:
+        call = cluster['a'].execute_many(adding(3))
+        first, second = await asyncio.gather(anext(call), anext(call), return_exceptions=True)
+        assert not isinstance(first, BaseException)
+        assert isinstance(second, RuntimeError)
+        assert [each.index async for each in call] == [1, 2]
+
+
+async def test_call_in_a_handler_is_refused() -> None:
+    async def nested(_: Any) -> str:
+        error = (await Report().fill(cluster['a'].execute_many(adding(1)))).error
+        return type(error and error.__cause__).__name__
+
+    async with Cluster('a', processors={'nested': nested}) as cluster:
+        assert await cluster['a'].execute('nested') == WaitingInsideProcessor.__name__
+
+
+async def test_call_that_is_never_iterated_over_warns() -> None:
+    async with Cluster('a') as cluster:
+        with pytest.warns(RuntimeWarning, match='applied nothing'):
+            cluster['a'].execute_many(adding(1))
