@@ -22,6 +22,7 @@ from consensual.raft.errors import (
     ConsensualError,
     InvalidParameters,
     OutcomeUnknown,
+    TooLarge,
 )
 from consensual.raft.handlers import Outcome
 
@@ -33,6 +34,9 @@ MAX_LENGTH, GROWTH = 2048, 16
 
 MAX_SIZE = 1 << 18
 """A round takes no further command at this many characters. It is sent in one message."""
+
+LARGEST_COMMAND = 4 << 20
+"""Bytes of a command that still fit into that message. The node checks the limit of its handler."""
 
 TIMEOUT_SHARE = 0.1
 """The length of a round adapts, so that it takes this share of its timeout at most."""
@@ -171,7 +175,10 @@ class _Bulk(Generic[R]):
         if not action.isascii():
             action.encode()  # raises if no message can have it
         # Encode it now: the iterable may change the same object for its next command.
-        text = codec.encode(action, parameters)
+        try:
+            text = codec.encode(action, parameters, LARGEST_COMMAND)
+        except TooLarge:
+            text = codec.encode(action, parameters)  # raises again, and names the usual limit
         self._actions.append(action)
         self._texts.append(text)
         self._size += len(action) + len(text)

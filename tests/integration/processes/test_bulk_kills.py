@@ -17,8 +17,8 @@ from tests.support.bulk import Report
 
 pytestmark = pytest.mark.asyncio
 
-PATIENT, HASTY = 120.0, 0.15
-"""Timeouts in seconds: one that outlasts any election, and one that does not."""
+PATIENT, HASTY = 120.0, (0.15, 0.4, 1.0)
+"""Timeouts in seconds: one that outlasts any election, and some that may not."""
 
 
 async def write(
@@ -63,7 +63,9 @@ async def test_killed_leaders_lose_repeat_and_reorder_nothing(kills: int, tmp_pa
             async with asyncio.TaskGroup() as group:
                 group.create_task(write(client, f'patient {kill}/', patient, done, PATIENT))
                 await wait_until(lambda: len(patient.results) > 1000)  # noqa: B023 - used at once
-                group.create_task(write(client, f'hasty {kill}/', hasty, done, HASTY))
+                group.create_task(
+                    write(client, f'hasty {kill}/', hasty, done, random.choice(HASTY))
+                )
                 await asyncio.sleep(random.uniform(0, 0.05))  # to hit another moment of a round
                 await leader.kill()
                 done.set()

@@ -73,6 +73,11 @@ async def _(cluster: Cluster) -> Any:
         await asyncio.Event().wait()
 
 
+@raises(errors.BulkFailed, "ended after 1 applied commands: unknown action 'sub'")
+async def _(cluster: Cluster) -> Any:
+    return [each async for each in cluster['b'].execute_many([('add', 1), ('sub', 1)])]
+
+
 @raises(errors.InvalidAddress, 'use http://HOST:PORT')
 async def _(_: Cluster) -> Any:
     Node.from_url(URL('/path'), sender=communication.Sender([], {}))
@@ -380,6 +385,7 @@ async def test_errors_are_grouped_by_cause() -> None:
         errors.SnapshotFailed,
         errors.OutcomeUnknown,
         errors.InvariantViolated,
+        errors.BulkFailed,
         errors.LockLost,
         errors.LeaseLost,
     }
