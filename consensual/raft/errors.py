@@ -49,8 +49,7 @@ ConsensualError
 └── InvariantViolated               an internal check failed: the node stopped to protect its data
 """
 
-from collections.abc import Sequence
-from typing import Any
+import typing
 
 
 class ConsensualError(Exception):
@@ -245,8 +244,8 @@ class BulkFailed(ConsensualError):
         self,
         *args: object,
         applied: int = 0,
-        unknown: Sequence[Any] = (),
-        unsent: Sequence[Any] = (),
+        unknown: typing.Sequence[typing.Any] = (),
+        unsent: typing.Sequence[typing.Any] = (),
     ) -> None:
         super().__init__(*args)
         self.applied, self.unknown, self.unsent = applied, unknown, unsent
