@@ -69,10 +69,10 @@ groups:
         annotations:
           summary: 'The certificate of {{ $labels.instance }} or of its CA expires soon, or its new files cannot be loaded. "consensual status" shows which.'
       - alert: ConsensualQuotaExceeded
-        expr: max(consensual_problems{job="consensual", kind="quota_exceeded"}) > 0
+        expr: max(consensual_problems{job="consensual", kind=~"quota_exceeded|alarm"}) > 0
         labels: {severity: critical}
         annotations:
-          summary: The key-value store refuses writes that need more space. Delete keys, or raise the quota.
+          summary: 'The key-value store refuses writes: it is full, or an alarm is active. "consensual status" shows what to do.'
       - alert: ConsensualProblem
         expr: consensual_problems{job="consensual", kind=~"majority|voters|peers|storage|disk|memory|quota"} > 0
         for: 5m

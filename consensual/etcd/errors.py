@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 from typing import Any
 
+from consensual.machines.kv.alarms import MarkedCorrupt
 from consensual.machines.kv.machine import LEASE_EXISTS
 from consensual.machines.kv.quota import QuotaExceeded
 from consensual.machines.kv.transactions import COMPACTED, FUTURE, NO_KEY, NO_LEASE, TOO_LARGE
@@ -12,6 +13,7 @@ from consensual.raft.errors import ConsensualError
 UNKNOWN, INVALID, NOT_FOUND, EXHAUSTED, FAILED_PRECONDITION = 2, 3, 5, 8, 9
 OUT_OF_RANGE, UNIMPLEMENTED, INTERNAL, UNAVAILABLE = 11, 12, 13, 14
 CANCELLED, DEADLINE_EXCEEDED, PERMISSION_DENIED, UNAUTHENTICATED = 1, 4, 7, 16
+DATA_LOSS = 15
 """Status codes of gRPC. etcd uses them in its JSON errors, too."""
 
 NO_LEADER, STOPPED = 'etcdserver: no leader', 'etcdserver: server stopped'
@@ -25,6 +27,7 @@ STATUSES: Mapping[int, int] = {
     FAILED_PRECONDITION: 412,
     OUT_OF_RANGE: 400,
     UNKNOWN: 500,
+    DATA_LOSS: 500,
     UNIMPLEMENTED: 501,
     UNAVAILABLE: 503,
     UNAUTHENTICATED: 401,
@@ -75,6 +78,8 @@ def error_of(error: ConsensualError) -> EtcdError:
     match error:
         case errors.ProcessorFailed(__cause__=QuotaExceeded()):
             return EtcdError(EXHAUSTED, NO_SPACE)
+        case MarkedCorrupt() | errors.ProcessorFailed(__cause__=MarkedCorrupt()):
+            return EtcdError(DATA_LOSS, 'etcdserver: corrupt cluster')
         case errors.TooLarge() | errors.ProcessorFailed(__cause__=errors.TooLarge()):
             return invalid('request is too large')
         case errors.InvalidParameters():

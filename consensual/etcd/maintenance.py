@@ -21,12 +21,14 @@ from consensual.etcd.errors import (
 )
 from consensual.etcd.requests import choice, flag, integer, message_reader, unsigned
 from consensual.etcd.responses import (
+    alarm_members,
     alarms_of,
     member_id_of,
     members_of,
     status_of,
     without_defaults,
 )
+from consensual.machines.kv.alarms import SET_ALARM
 from consensual.raft import errors
 
 GET, ACTIVATE, DEACTIVATE = range(3)
@@ -155,9 +157,20 @@ class Maintenance:
     async def alarm(self, value: Any) -> dict[str, Any]:
         """List, activate or disarm alarms."""
         message = _alarm_message(value)
-        if message.get('action', GET) == ACTIVATE:
-            raise EtcdError(UNIMPLEMENTED, 'etcdserver: activating an alarm is not supported')
-        return await self.list_alarms({})
+        action, kind = message.get('action', GET), ALARMS[message.get('alarm', 0)]
+        if action == GET:
+            return await self.list_alarms(value)
+        if kind == 'NONE':
+            return {'header': await self.header()}
+        change = {'member': message.get('memberID', 0), 'alarm': kind}
+        try:
+            result = await self._node.operations.administer(
+                SET_ALARM, {**change, 'is_active': action == ACTIVATE}
+            )
+        except errors.NotInUse as error:
+            raise EtcdError(FAILED_PRECONDITION, f'etcdserver: {error}') from None
+        fields = without_defaults({'alarms': alarm_members(self._node, result)})
+        return {'header': self._header(result['revision']), **fields}
 
 
 def _find(urls: tuple[URL, ...], member: int) -> URL | None:

@@ -144,10 +144,21 @@ def size_of(node: 'raft.Node') -> int:
 
 def alarms_of(node: 'raft.Node') -> list[dict[str, str]]:
     """Return the active alarms, from the node's own state."""
-    quota = node.queries.get('quota')
-    if quota is None or not quota(None)['is_exceeded']:
-        return []
-    return [{'memberID': member_id_of(node.url), 'alarm': 'NOSPACE'}]
+    query = node.queries.get('alarms')
+    return [] if query is None else alarm_members(node, query(None))
+
+
+def alarm_members(node: 'raft.Node', result: Mapping[str, Any]) -> list[dict[str, str]]:
+    """Return the alarms in a result of the store. That of the quota gets the id of this node."""
+    return [
+        without_defaults(
+            {
+                'memberID': member_id_of(node.url) if member is None else str(member),
+                'alarm': kind,
+            }
+        )
+        for member, kind in ((each['member'], each['alarm']) for each in result['alarms'])
+    ]
 
 
 def status_of(node: 'raft.Node') -> dict[str, Any]:

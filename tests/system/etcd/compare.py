@@ -9,9 +9,9 @@ from contextlib import ExitStack
 from itertools import count
 
 from tests.system.etcd.comparison import Difference, find_difference
-from tests.system.etcd.sequences import requests
+from tests.system.etcd.sequences import requests, sequences, with_outage, with_pages
 from tests.system.etcd.server import Server
-from tests.system.etcd.stores import running_consensual, running_etcd
+from tests.system.etcd.stores import running_consensual, running_etcd, running_pair
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -26,6 +26,12 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument('--grpc', action='store_true', help='use gRPC (default: JSON)')
     parser.add_argument(
         '--sequences', type=int, default=10_000, help='number of sequences (default: 10000)'
+    )
+    parser.add_argument(
+        '--kind',
+        choices=('requests', 'pages', 'outages'),
+        default='requests',
+        help='add a list in pages, or an outage, which takes seconds (default: only requests)',
     )
     parser.add_argument('--seed', type=int, help='draw the sequences of an earlier run')
     parser.add_argument(
@@ -43,10 +49,15 @@ def main(arguments: Sequence[str]) -> int:
         help=f'draw only these requests, after some puts: {", ".join(requests)} (default: all)',
     )
     options = parser.parse_args(arguments)
+    if options.url and options.kind == 'outages':
+        parser.error('outages need clusters that this program has started: leave out --url')
     first_seed = random.randrange(2**32) if options.seed is None else options.seed
     print(f'seed {first_seed}', flush=True)
     scheme = 'grpc' if options.grpc else 'http'
     with ExitStack() as stack:
+        if options.kind == 'outages':
+            pairs = running_pair('etcd', scheme), running_pair('consensual', scheme)
+            return _show([stack.enter_context(pair) for pair in pairs], options, first_seed)
         urls = [stack.enter_context(running_etcd(scheme))]
         urls.append(options.url or stack.enter_context(running_consensual(scheme)))
         servers = [Server(url) for url in urls]
@@ -58,6 +69,8 @@ def main(arguments: Sequence[str]) -> int:
 def _show(servers: Sequence[Server], options: argparse.Namespace, first_seed: int) -> int:
     """Print each difference when it is found, then the number of sequences and the time."""
     etcd, other = servers
+    kinds = {'pages': with_pages(), 'outages': with_outage()}
+    drawn = kinds[options.kind] if options.kind in kinds else sequences(options.only)
     found: list[Difference] = []
     equal, start = count(1), time.monotonic()
 
@@ -70,7 +83,7 @@ def _show(servers: Sequence[Server], options: argparse.Namespace, first_seed: in
             etcd,
             other,
             count=options.sequences,
-            paths=options.only,
+            drawn=drawn,
             first_seed=first_seed,
             known=found,
             compared=show_progress,

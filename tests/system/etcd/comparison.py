@@ -1,14 +1,15 @@
 """Send the same sequences of requests to two servers, and find the smallest that differs."""
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from itertools import zip_longest
 from typing import Any
 
 from hypothesis import HealthCheck, Phase, Verbosity, given, seed, settings
 from hypothesis.errors import Flaky
+from hypothesis.strategies import SearchStrategy
 
-from tests.system.etcd.sequences import Request, Step, requests, sequences
+from tests.system.etcd.sequences import Request, Step, sequences
 from tests.system.etcd.server import Answers, Server
 
 DEPENDS = 'not again when repeated: it depends on time, or on what earlier sequences left behind'
@@ -72,7 +73,7 @@ def find_difference(
     *,
     count: int,
     first_seed: int = 0,
-    paths: Collection[str] = tuple(requests),
+    drawn: SearchStrategy[Sequence[Step]] | None = None,
     known: Sequence[Difference] = (),
     compared: Callable[[], None] | None = None,
 ) -> Difference | None:
@@ -80,7 +81,7 @@ def find_difference(
 
     :param count: the number of sequences
     :param first_seed: draws the same sequences when it is the same
-    :param paths: the requests that are drawn, besides puts at the start
+    :param drawn: draws the sequences; by default, they consist of all kinds of requests
     :param known: differences of these kinds end a sequence, and are not returned again
     :param compared: called after each sequence
     """
@@ -97,8 +98,8 @@ def find_difference(
         suppress_health_check=list(HealthCheck),
         verbosity=Verbosity.quiet,
     )
-    @given(sequences(paths))
-    def compare_drawn(steps: list[Request]) -> None:
+    @given(sequences() if drawn is None else drawn)
+    def compare_drawn(steps: Sequence[Step]) -> None:
         try:
             compare(steps, etcd, other)
         except Difference as difference:

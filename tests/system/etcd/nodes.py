@@ -1,4 +1,4 @@
-"""Processes of `consensual serve --grpc` that form a cluster on the loopback address."""
+"""Processes of `consensual serve` that form a cluster on the loopback address."""
 
 import json
 import os
@@ -41,7 +41,7 @@ class Nodes:
         self.folder = folder
         self.ports = [free_url().port or 0 for _ in range(size)]
         self.urls = [f'http://127.0.0.1:{port}' for port in self.ports]
-        self.endpoints = [f'127.0.0.1:{free_url().port}' for _ in range(size)]
+        self.endpoints = [f'127.0.0.1:{port}' for port in self.ports]
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
         self._options = options
 
@@ -63,14 +63,12 @@ class Nodes:
         """Start a node. If it has run before, it continues with its data."""
         command = [
             *(sys.executable, '-m', 'consensual', 'serve', '--url', self.urls[number]),
-            *('--grpc', self.endpoints[number], '--data-dir', str(self.folder / f'n{number}')),
+            *('--data-dir', str(self.folder / f'n{number}')),
             *('--peers', *self.urls, *self._options),
         ]
-        # The node must choose its own settings for grpcio, not those of the tests.
-        kept = {name: value for name, value in os.environ.items() if not name.startswith('GRPC_')}
         with self.log_of(number).open('ab') as log:
             self.processes[number] = subprocess.Popen(
-                command, stdout=log, stderr=log, env={**kept, 'PYTHONPATH': str(ROOT)}
+                command, stdout=log, stderr=log, env={**os.environ, 'PYTHONPATH': str(ROOT)}
             )
 
     def log_of(self, number: int) -> Path:
@@ -87,10 +85,7 @@ class Nodes:
         """Return the answer of the JSON API to a request; an empty one if there is none."""
         connection = HTTPConnection('127.0.0.1', self.ports[number], timeout=TIMEOUT)
         try:
-            if path == 'version':
-                connection.request('GET', '/version')
-            else:
-                connection.request('POST', f'/v3/{path}', json.dumps(body))
+            connection.request('POST', f'/v3/{path}', json.dumps(body))
             answer: dict[str, Any] = json.load(connection.getresponse())
         except (OSError, HTTPException):
             return {}
@@ -99,14 +94,11 @@ class Nodes:
         return answer
 
     def wait_until_ready(self) -> None:
-        """Wait until all running nodes answer reads, and listen on their gRPC ports."""
+        """Wait until all running nodes answer reads."""
         for number in self.processes:
             wait_for(
                 f'node {number}',
-                lambda number=number: (
-                    'grpc_port' in self.ask(number, 'version')
-                    and 'header' in self.ask(number, 'kv/range', {'key': 'YQ=='})
-                ),
+                lambda number=number: 'header' in self.ask(number, 'kv/range', {'key': 'YQ=='}),
             )
 
     def leader(self) -> int:

@@ -37,7 +37,20 @@ class Watch(NamedTuple):
     messages: int
 
 
-Step = Request | Expiry | Watch
+class Pages(NamedTuple):
+    """Read all keys in pages, at the revision of the first. One of `between` follows each page."""
+
+    first: Mapping[str, Any]
+    between: tuple[Request, ...]
+
+
+class Outage(NamedTuple):
+    """Send these requests while the cluster has no majority."""
+
+    requests: tuple[Request, ...]
+
+
+Step = Request | Expiry | Watch | Pages | Outage
 
 _keys = st.sampled_from([b'a', b'aa', b'b', b'\0', b'\xff', b''])
 _ends = st.sampled_from([b'\0', b'b', b'c', b'a', b'aa', b'\xff', b'', b'\0\0'])
@@ -178,3 +191,42 @@ def sequences(paths: Collection[str] = tuple(requests)) -> st.SearchStrategy[lis
         st.lists(_request_to('kv/put'), max_size=4),
         st.lists(mixture.flatmap(_request_to), min_size=1, max_size=6),
     )
+
+
+_present_keys = st.sampled_from([b'a', b'aa', b'b', b'c', b'\0', b'\xff'])
+_writes = st.builds(
+    lambda key, value: Request('kv/put', {'key': key, 'value': value}), _present_keys, _values
+)
+_changes = st.one_of(
+    _writes, *map(_request_to, ('kv/put', 'kv/deleterange', 'kv/txn', 'kv/compaction'))
+)
+
+
+def _after_changes(steps: st.SearchStrategy[Step]) -> st.SearchStrategy[list[Step]]:
+    """Draw some keys and changes, then one of the steps, then further changes."""
+    return st.builds(
+        lambda written, before, step, after: [*written, *before, step, *after],
+        st.lists(_writes, min_size=3, max_size=8),
+        st.lists(_changes, max_size=4),
+        steps,
+        st.lists(_changes, max_size=2),
+    )
+
+
+def with_pages() -> st.SearchStrategy[list[Step]]:
+    """Draw a list in pages, with writes and compactions before it and between its pages."""
+    first = _with_options({'limit': st.integers(1, 3)}, revision=_revisions, keys_only=_flags)
+    return _after_changes(st.builds(Pages, first, st.lists(_changes, max_size=5).map(tuple)))
+
+
+def with_outage() -> st.SearchStrategy[list[Step]]:
+    """Draw an outage with many requests that need no majority, as each outage takes seconds."""
+    local = ranges.map(lambda body: {**body, 'serializable': True})
+    reads = st.lists(st.fixed_dictionaries({'request_range': local}), min_size=1, max_size=2)
+    transaction = st.fixed_dictionaries(
+        {'success': reads}, optional={'compare': st.lists(compares, max_size=2), 'failure': reads}
+    )
+    request = st.builds(Request, st.just('kv/range'), local) | st.builds(
+        Request, st.just('kv/txn'), transaction
+    )
+    return _after_changes(st.builds(Outage, st.lists(request, min_size=20, max_size=40).map(tuple)))

@@ -3,13 +3,14 @@
 import base64
 import binascii
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractContextManager
 from typing import Any
 
 from tests.system.etcd.connection import Answer, Connection
 from tests.system.etcd.examples import EVERYTHING
 from tests.system.etcd.grpc_connection import GrpcConnection
-from tests.system.etcd.sequences import LEASES, Body, Expiry, Request, Step, Watch
+from tests.system.etcd.sequences import LEASES, Body, Expiry, Outage, Pages, Request, Step, Watch
 
 # Put after each sequence: when its event has arrived, all events of the sequence have. It is
 # deleted before the next sequence, which increases the revision. So a sequence may compact the
@@ -21,6 +22,9 @@ Answers = tuple[list[Any], list[Any]]
 
 DELAY = 60
 """Seconds that a sequence may take: by so many, the remaining times of leases may differ."""
+
+PAGE_LIMIT = 20
+"""More pages than a sequence has keys."""
 
 IDS = {'cluster_id', 'member_id', 'raft_term'}
 
@@ -43,9 +47,16 @@ class Server:
 
     :param url: the URL of the server, without /v3; or `grpc://HOST:PORT`
     :param timeout: seconds to wait for each answer
+    :param without_majority: its block runs while the server has no majority; for `Outage`
     """
 
-    def __init__(self, url: str, timeout: float = 5) -> None:
+    def __init__(
+        self,
+        url: str,
+        timeout: float = 5,
+        without_majority: Callable[[], AbstractContextManager[None]] | None = None,
+    ) -> None:
+        self._without_majority = without_majority
         self._url = url
         self._timeout = timeout
         self._connection = connect(url, timeout)
@@ -105,7 +116,28 @@ class Server:
                 return self._wait_for_expiry(lease)
             case Watch(requests, messages):
                 return self._watch_once(requests, messages)
+            case Pages(first, between):
+                return 200, self._read_pages(first, between)
+            case Outage(requests):
+                assert self._without_majority is not None
+                with self._without_majority():
+                    return 200, self._ask_all(requests)
         return self._ask(step)
+
+    def _read_pages(self, first: Mapping[str, Any], between: Sequence[Request]) -> list[Answer]:
+        """Return the answers for the pages, and for the requests between them."""
+        answers: list[Answer] = []
+        body, others = {**EVERYTHING, **first}, iter(between)
+        for _ in range(PAGE_LIMIT):
+            answers.append(answer := self._ask(Request('kv/range', body)))
+            if answer[0] != 200 or not answer[1].get('more'):
+                break
+            if isinstance(revision := body.get('revision', 0), int) and revision <= 0:
+                body['revision'] = str(_revision(answer))  # a text is sent as it is
+            body['key'] = base64.b64decode(answer[1]['kvs'][-1]['key']) + b'\0'
+            if (request := next(others, None)) is not None:
+                answers.append(self._ask(request))
+        return answers
 
     def _wait_for_expiry(self, lease: int) -> Answer:
         deadline = time.monotonic() + 4 * self._timeout

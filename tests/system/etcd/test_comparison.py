@@ -8,9 +8,9 @@ from hypothesis import settings
 
 from tests.system.etcd.comparison import compare, find_difference
 from tests.system.etcd.examples import WATCHES
-from tests.system.etcd.sequences import Request, Step
+from tests.system.etcd.sequences import Request, Step, with_outage, with_pages
 from tests.system.etcd.server import Answers, Server
-from tests.system.etcd.stores import ETCD, running_consensual, running_etcd
+from tests.system.etcd.stores import ETCD, running_consensual, running_etcd, running_pair
 
 LEADER = {'name': b'e', 'key': b'e/1a', 'rev': 4, 'lease': 26}
 
@@ -81,6 +81,22 @@ def test_consensual_gives_the_answers_of_etcd_by_grpc() -> None:
 def test_locks_and_elections_by_json_have_the_answers_of_etcd(consensual: Server) -> None:
     with running_etcd() as url, closing(Server(url, timeout=30)) as etcd:
         compare(ELECTIONS, etcd, consensual)
+
+
+@pytest.mark.more
+@pytest.mark.skipif(ETCD is None, reason='etcd is not installed')
+def test_pages_between_writes_and_compactions_are_those_of_etcd(consensual: Server) -> None:
+    with running_etcd() as url, closing(Server(url, timeout=30)) as etcd:
+        count = settings().max_examples
+        assert find_difference(etcd, consensual, count=count, drawn=with_pages()) is None
+
+
+@pytest.mark.long
+@pytest.mark.skipif(ETCD is None, reason='etcd is not installed')
+@pytest.mark.parametrize('scheme', ['http', 'grpc'])
+def test_answers_and_events_in_an_outage_are_those_of_etcd(scheme: str) -> None:
+    with running_pair('etcd', scheme) as etcd, running_pair('consensual', scheme) as other:
+        assert find_difference(etcd, other, count=5, drawn=with_outage()) is None
 
 
 @pytest.mark.more

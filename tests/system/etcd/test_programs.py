@@ -1,4 +1,4 @@
-"""Real clients of the gRPC API, against three processes of `consensual serve --grpc`."""
+"""Real clients of the gRPC API, against three processes of `consensual serve`."""
 
 import asyncio
 import json
@@ -108,10 +108,37 @@ def test_etcdctl_finds_the_members(nodes: Nodes) -> None:
 
 
 @needs_etcdctl
+def test_etcdctl_maintains_the_cluster(nodes: Nodes) -> None:
+    at = nodes.endpoints
+    revision = json.loads(etcdctl(at, 'put hashed 1 -w json'))['header']['revision']
+    nodes.wait_until_ready()  # each node has applied the put
+    hashes = json.loads(etcdctl(at, f'endpoint hashkv --rev {revision} -w json'))
+    assert [each['HashKV']['hash'] for each in hashes] == [hashes[0]['HashKV']['hash']] * 3
+    assert etcdctl(at, 'defrag').count('Finished defragmenting') == 3
+    target = (nodes.leader() + 1) % 3
+    member = int(nodes.ask(target, 'maintenance/status')['header']['member_id'])
+    assert etcdctl(at, f'move-leader {member:x}').startswith('Leadership transferred')
+    assert nodes.leader() == target
+    nodes.ask(0, 'maintenance/alarm', {'action': 'ACTIVATE', 'alarm': 'NOSPACE', 'memberID': 7})
+    assert etcdctl(at, 'put hashed 2').endswith('database space exceeded')
+    for line in 'alarm list', 'alarm disarm':
+        assert etcdctl(at, line).split() == ['memberID:7', 'alarm:NOSPACE']
+    assert etcdctl(at, 'put hashed 2') == 'OK\n'
+
+
+@needs_etcdctl
+def test_etcdctl_removes_a_member(tmp_path: Path) -> None:
+    with Nodes(tmp_path) as nodes:
+        member = int(nodes.ask(2, 'maintenance/status')['header']['member_id'])
+        assert ' removed from cluster ' in etcdctl(nodes.endpoints[:1], f'member remove {member:x}')
+        assert len(etcdctl(nodes.endpoints[:1], 'member list').splitlines()) == 2
+
+
+@needs_etcdctl
 def test_snapshot_of_a_large_state_is_a_backup_that_a_new_cluster_restores(
     nodes: Nodes, tmp_path: Path
 ) -> None:
-    """The node forks for it while grpcio runs. The values are as large as etcd allows."""
+    """The node forks for it. The values are as large as etcd allows."""
     random, file = Random(0), tmp_path / 'backup.db'
     for number in range(2):
         value = random.randbytes(1_500_000)

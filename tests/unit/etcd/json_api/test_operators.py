@@ -188,3 +188,43 @@ async def test_write_without_a_cluster_counts_as_a_failed_proposal() -> None:
     async with Stores('a', idle='b') as cluster, served(cluster['b']) as client:
         await asyncio.gather(*(ask(client, 'kv/put', {'key': A}) for _ in range(2)))
         assert (await metrics_of(client))['etcd_server_proposals_failed_total'] == 2
+
+
+@pytest.mark.parametrize(
+    ('kind', 'refusal', 'ready'),
+    [
+        ('NOSPACE', (429, error(8, 'etcdserver: mvcc: database space exceeded')), 200),
+        ('CORRUPT', (500, error(15, 'etcdserver: corrupt cluster')), 503),
+    ],
+)
+async def test_alarm_restricts_all_members_until_it_is_disarmed(
+    kind: str, refusal: Any, ready: int
+) -> None:
+    alarm = {'memberID': str(2**64 - 1), 'alarm': kind}
+    listed = 200, {'alarms': [alarm]}
+    async with Stores('ab') as cluster, served(cluster['a']) as a, served(cluster['b']) as b:
+        assert await ask(a, 'maintenance/alarm', {'action': 'ACTIVATE', **alarm}) == listed
+        assert await ask(b, 'maintenance/alarm', {}) == listed
+        assert await ask(b, 'kv/put', {'key': A}) == refusal
+        assert await health_of(b) == (200, 'up', 'false', f'ALARM {kind}')
+        assert await health_of(b, f'?exclude={kind}') == (200, 'up', 'true', '')
+        assert (await get(b, '/readyz?exclude=serializable_read'))[0] == ready
+        errors = (await ask(b, 'maintenance/status'))[1]['errors']
+        assert errors == [f'memberID:{2**64 - 1} alarm:{kind} ']
+        assert await ask(b, 'maintenance/alarm', {'action': 'DEACTIVATE', **alarm}) == listed
+        assert await ask(a, 'maintenance/alarm', {}) == (200, {})
+        assert await ask(a, 'kv/put', {'key': A}) == (200, {})
+
+
+async def test_hash_of_a_revision_is_the_same_on_all_members_and_after_further_writes() -> None:
+    async with Stores('ab') as cluster, served(cluster['a']) as a, served(cluster['b']) as b:
+        await ask(a, 'kv/put', {'key': A})
+        first = await ask(a, 'maintenance/hashkv')
+        await ask(b, 'kv/put', {'key': A})
+        assert await ask(b, 'maintenance/hashkv', {'revision': 2}) == first
+        assert (await ask(b, 'maintenance/hash'))[1]['hash'] != first[1]['hash']
+        future = await ask(b, 'maintenance/hashkv', {'revision': 9})
+        assert future == (
+            400,
+            error(11, 'etcdserver: mvcc: required revision is a future revision'),
+        )
