@@ -7,6 +7,7 @@ production: the file only grows, and its directory is never synced. Use `SQLiteS
 import asyncio
 import fcntl
 import os
+import sys
 from contextlib import ExitStack
 from pathlib import Path
 from zlib import crc32
@@ -51,7 +52,10 @@ class LinesStorage:
     def _append(self, line: bytes) -> None:
         self._file.write(line)
         self._file.flush()
-        os.fsync(self._file.fileno())
+        if sys.platform == 'darwin':  # there, fsync leaves the data in the cache of the drive
+            fcntl.fcntl(self._file, fcntl.F_FULLFSYNC)
+        else:
+            os.fsync(self._file.fileno())
 
     def close(self) -> None:
         self._opened.close()

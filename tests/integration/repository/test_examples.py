@@ -55,7 +55,7 @@ def test_how_to_guides_show_the_examples_as_they_are() -> None:
     guides = set(folder.glob('*.md')) - {folder / 'client.md'}  # it has another counter.py
     shown = dict(found for guide in guides for found in block.findall(guide.read_text('utf-8')))
     copies = [program for program in PROGRAMS if program.name in shown]
-    assert len(copies) == 13
+    assert len(copies) == 10
     assert [each.name for each in copies if shown[each.name] != each.read_text('utf-8')] == []
 
 

@@ -1,10 +1,28 @@
-"""The program in README.md is one that other tests run, and its links refer to existing files."""
+"""The programs in README.md run, and its links refer to existing files."""
 
 import re
 from pathlib import Path
 
-ROOT = Path(__file__).parents[3]
+import pytest
+
+from tests.support.pages import ROOT, follow, run
+
 README = ROOT / 'README.md'
+
+
+@pytest.mark.more
+@pytest.mark.parametrize(
+    ('command', 'output'),
+    [
+        pytest.param('python mails.py', 'sent to ann@example.org\n', id='queue'),
+        pytest.param('python nodes.py', 'hello\n' * 3, id='node'),
+        pytest.param('python -m pytest -q test_stock.py', r'.*\n1 passed in .*\n', id='faults'),
+    ],
+)
+def test_program_runs(command: str, output: str, tmp_path: Path) -> None:
+    follow(README.read_text(encoding='utf-8'), tmp_path)
+    printed = run(command, tmp_path)
+    assert re.fullmatch(output, printed), printed
 
 
 def test_first_program_is_that_of_the_quick_start() -> None:
@@ -18,6 +36,6 @@ def test_first_program_is_that_of_the_quick_start() -> None:
 
 
 def test_links_in_the_readme_refer_to_existing_files() -> None:
-    targets = re.findall(r'\]\((?!http)([^)#]+)\)', README.read_text(encoding='utf-8'))
+    targets = re.findall(r'\]\((?!http)([^)#]+)[)#]', README.read_text(encoding='utf-8'))
     assert targets
     assert [target for target in targets if not (ROOT / target).exists()] == []

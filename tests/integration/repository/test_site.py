@@ -28,6 +28,20 @@ PUBLIC = 'objects', 'raft', 'http', 'machines', 'storage', 'testing'
 MODULES = {'raft': {'communication', 'plain', 'errors'}}
 """Public names that are modules. Their contents are documented, not the modules."""
 
+RELEASED = re.findall(
+    r'\S+',
+    """
+    architecture client comparison concepts demo design divergence etcd guarantees
+    how-to/control-plane how-to/embed how-to/frameworks how-to/job how-to/kubernetes
+    how-to/leader how-to/monitor how-to/object how-to/postgresql how-to/repair
+    how-to/state-machine how-to/storage how-to/three-hosts how-to/transport http machines
+    migration operations random-tests reference/adapters reference/errors reference/http
+    reference/node reference/objects reference/ports reference/testing rest simulator storage
+    testing
+    """,
+)
+"""The addresses of pages in earlier releases."""
+
 
 class Page(HTMLParser):
     """The links in an HTML page, and the anchors that links can refer to."""
@@ -87,6 +101,11 @@ def broken_links(site: Path) -> Iterator[str]:
 @pytest.mark.more
 def test_site_has_no_broken_links(site: Path) -> None:
     assert sorted(broken_links(site)) == []
+
+
+@pytest.mark.more
+def test_each_page_of_a_release_exists_or_redirects(site: Path) -> None:
+    assert [name for name in RELEASED if not (site / name / 'index.html').exists()] == []
 
 
 @pytest.mark.more
