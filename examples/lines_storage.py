@@ -1,7 +1,6 @@
 """A custom storage: appends each write to a file, as a line of JSON with a checksum.
 
-lines_node.py uses it, and docs/guides/storage.md tests it with the suite for storages. Not for
-production: the file only grows, and its directory is never synced. Use `SQLiteStorage` instead.
+Not for production: the file only grows, and its directory is never synced. See lines_node.py.
 """
 
 import asyncio
@@ -45,7 +44,6 @@ class LinesStorage:
         return memory.load()
 
     async def write(self, write: Write) -> None:
-        """Return when the write is on the disk. If this raises, the node stops."""
         text = msgspec.json.encode(write) + b'\n'
         await asyncio.to_thread(self._append, b'%08x ' % crc32(text) + text)
 
