@@ -8,6 +8,7 @@ import sys
 from math import inf
 from typing import Any
 
+from consensual.cli import kv_transfer
 from consensual.cli.admin import (
     json_argument,
     print_json,
@@ -112,6 +113,8 @@ def add_to(commands: Any) -> None:
     )
     parser.add_argument('--limit', type=number_of_keys, metavar='N', help='exit after N changes')
     add_options(parser, watch_)
+
+    kv_transfer.add_to(subcommands)
 
 
 def _add_subcommand(subcommands: Any, name: str, text: str) -> Any:

@@ -122,6 +122,11 @@ class _Range(Struct, forbid_unknown_fields=True):
     limit: Annotated[int, Meta(ge=1, le=RANGE_LIMIT)] = RANGE_DEFAULT
 
 
+class _Records(Struct, forbid_unknown_fields=True):
+    prefix: str = ''
+    start: str = ''  # one character for each byte, like the keys of the result
+
+
 class _Changes(Struct, forbid_unknown_fields=True):
     prefix: str = ''
     since: Annotated[int, Meta(ge=0)] | None = None
@@ -238,6 +243,7 @@ class KeyValueStore:
         self.queries: Mapping[str, Processor] = {
             'get': self._get,
             'range': self._range,
+            'records': self._records,
             'read': self._read,
             'lease': self._lease,
             'leases': self._leases,
@@ -467,6 +473,25 @@ class KeyValueStore:
                 items.append({'key': name, **_view(parse_record(text))})
                 size += len(text)
         return {'items': items, 'more': has_more, 'revision': self._store.revision}
+
+    def _records(self, parameters: Any) -> Any:
+        """Return a page of keys as they are stored, with the seconds that remain of their `ttl`.
+
+        `next` is the `start` of the next page, or None. `count` is the number of all keys.
+        """
+        request, store = decode('records', parameters, _Records), self._store
+        self._check_alarms()
+        prefix, size, next_key = to_latin(request.prefix), 0, None
+        records: dict[str, str] = {}
+        for key in store.keys(max(prefix, request.start), end_of(prefix)):
+            if len(records) == RANGE_DEFAULT or size > RANGE_SIZE:
+                next_key = key
+                break
+            records[key] = store.records[key]
+            size += len(key) + len(records[key])
+        ttls = {key: left for key in records if (left := store.remaining_time(key)) is not None}
+        page = {'records': records, 'ttls': ttls, 'next': next_key}
+        return {**page, 'count': len(store.records), 'revision': store.revision}
 
     def _read(self, parameters: Any) -> Any:
         """Run a transaction that only reads."""

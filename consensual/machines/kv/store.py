@@ -248,6 +248,11 @@ class Store:
         text = self.records.get(key)
         return None if text is None else parse_record(text)
 
+    def remaining_time(self, key: str) -> float | None:
+        """Return the seconds until a key with a `ttl` expires; None for any other key."""
+        end = self._key_ends.instants.get(key)
+        return None if end is None else max(0.0, end - self.time)
+
     def write(self, key: str, value: str, lease: str = '0', ttl: float | None = None) -> int:
         """Set the value of a key. Return the revision.
 

@@ -1,0 +1,325 @@
+"""`kv export` and `kv import`: the keys of the key-value store as JSON Lines.
+
+Clients of etcd can store any bytes, so a line has one of two forms for its key, and one of three
+for its value. The export chooses the first form that keeps every byte::
+
+    {"key": "colour", "value": {"red": 255}, "ttl": 60}
+    {"key": "greeting", "text": "not JSON"}
+    {"key_base64": "/w==", "value_base64": "AP8="}
+"""
+
+import argparse
+import io
+import shutil
+import sys
+import tempfile
+from asyncio import CancelledError
+from collections.abc import Generator, Sequence
+from contextlib import ExitStack, closing, suppress
+from itertools import count
+from typing import Annotated, Any, BinaryIO
+
+import msgspec
+from msgspec import Meta, Raw, Struct
+
+from consensual.cli.rest_client import (
+    DONE,
+    FAILED,
+    MISUSED,
+    UNAVAILABLE,
+    UNKNOWN,
+    RequestError,
+    RestClient,
+    add_options,
+)
+from consensual.cli.terminal import printable, printable_json, progress
+from consensual.cli.text_input import ENCODINGS, path_of
+from consensual.machines.kv.store import from_latin, parse_record
+from consensual.machines.parameters import ENCODED_LIMIT, KEY_LIMIT, Seconds, check_key
+from consensual.raft import BulkCall
+from consensual.raft import parameters as codec
+from consensual.raft.errors import BulkFailed, InvalidParameters, NoLeader, Overloaded
+
+LINE_LIMIT = 16 << 20
+"""Characters of a line. The largest value needs less, even if each byte is escaped."""
+
+SHOWN_FAILURES = 10
+"""How many lines that the store has rejected are named. The rest are counted."""
+
+TIMEOUT = 30.0
+"""Default of --timeout, in seconds: for each round of an import, and each page of an export."""
+
+BAR_WIDTH = 24
+
+_encode = msgspec.json.Encoder().encode
+
+
+class Line(Struct, forbid_unknown_fields=True, omit_defaults=True):
+    """One key with its value. `version` is ignored, so that the output of `kv range` fits, too."""
+
+    key: str | None = None
+    key_base64: Annotated[bytes, Meta(min_length=1)] | None = None
+    value: Raw = Raw()
+    text: str | None = None
+    value_base64: bytes | None = None
+    ttl: Seconds | None = None
+    version: int | None = None
+
+    def __post_init__(self) -> None:
+        """Raise `ValueError` unless the fields describe one key and one value."""
+        if (self.key is None) is (self.key_base64 is None):
+            raise ValueError('give one of `key` and `key_base64`')
+        if bool(self.value) + (self.text is not None) + (self.value_base64 is not None) != 1:
+            raise ValueError('give one of `value`, `text` and `value_base64`')
+        if self.key is not None:
+            check_key(self.key)
+        if self.ttl is not None and (self.key is None or not self.value):
+            raise ValueError('`ttl` needs `key` and `value`')
+
+    def to_command(self) -> tuple[str, Raw]:
+        """Return the command that writes the key. Raises `InvalidParameters` if it is too large."""
+        if self.key is not None and self.value:
+            ttl = {} if self.ttl is None else {'ttl': self.ttl}
+            return _checked('put', {'key': self.key, 'value': self.value, **ttl}, codec.SIZE_LIMIT)
+        key = self.key_base64 if self.key is None else self.key.encode()
+        value = self.value_base64 if self.text is None else self.text.encode()
+        put = {'op': 'put', 'key': key, 'value': bytes(self.value) if value is None else value}
+        return _checked('base64_transaction', {'success': [put]}, ENCODED_LIMIT)
+
+
+_decode_line = msgspec.json.Decoder(Line).decode
+
+
+def _checked(action: str, parameters: Any, size_limit: int) -> tuple[str, Raw]:
+    data = _encode(parameters)
+    codec.check(action, data.decode(), size_limit)
+    return action, Raw(data)
+
+
+def add_to(subcommands: Any) -> None:
+    """Add both subcommands to those of `kv`."""
+    parser = subcommands.add_parser(
+        'export',
+        help='print keys and values as JSON Lines, for `kv import`',
+        description='Print keys and values as JSON Lines in UTF-8, for `kv import`.\n\n'
+        'Every byte of keys and values is kept. Versions and the leases of etcd are not. A time\n'
+        "to live is what remained at the cluster's latest command. Keys are read in pages: for\n"
+        'the state of one moment, use `consensual backup`.',
+    )
+    parser.add_argument(
+        'prefix',
+        nargs='?',
+        default='',
+        metavar='PREFIX',
+        help='export only keys that begin with it (default: all)',
+    )
+    add_options(parser, export, timeout=TIMEOUT)
+
+    parser = subcommands.add_parser(
+        'import',
+        help='write the keys and values of a file in JSON Lines',
+        description='Write the keys of a file in JSON Lines, in order. Other keys are kept.\n\n'
+        'A line looks like {"key": "a", "value": 1}, optionally with "ttl" in seconds. For other\n'
+        'data, use "text" or "value_base64", and "key_base64". If a line is invalid, nothing is\n'
+        'written.',
+    )
+    parser.add_argument('file', metavar='FILE', help='the file, or - for standard input')
+    add_options(parser, import_, timeout=TIMEOUT)
+    connect_and_import = parser.get_default('run')
+
+    def check_and_import(options: argparse.Namespace) -> int:
+        # Before the event loop runs. Within it, Ctrl-C does not interrupt a read.
+        with ExitStack() as stack:
+            try:
+                options.source = Source(_open(options.file, stack))
+            except (OSError, ValueError) as error:
+                _warn(f'nothing was imported: {error}')
+                return MISUSED
+            except KeyboardInterrupt:
+                return 130  # 128 + SIGINT, as in shells
+            status: int = connect_and_import(options)
+            return status
+
+    parser.set_defaults(run=check_and_import)
+
+
+def _warn(text: str) -> None:
+    print(f'consensual: {printable(text)}', file=sys.stderr)
+
+
+def _bar(verb: str, done: int, total: int | None, unit: str = 'keys') -> str:
+    """Return the line that shows the progress; without a bar if the total is not known."""
+    if not total:
+        return f'{verb} {done:,} {unit}'
+    share = min(1.0, done / total)
+    bar = '#' * int(share * BAR_WIDTH)
+    return f'{verb} [{bar:-<{BAR_WIDTH}}] {int(share * 100):3}%  {done:,} of {total:,} {unit}'
+
+
+# Export.
+
+
+async def export(client: RestClient, options: argparse.Namespace) -> int:
+    """Print all keys with the prefix, and say on standard error what the lines do not have."""
+    exported = leased = 0
+    start: str | None = ''
+    total: int | None = None
+    first_revision = revision = None
+    with ExitStack() as stack:
+        if not (is_terminal := sys.stdout.isatty()):  # the bar would mix with the lines
+            stack.enter_context(progress(lambda: _bar('exporting', exported, total)))
+        while start is not None:
+            parameters = {'prefix': options.prefix, 'start': start}
+            page = await client.ask('POST', '/records', parameters, timeout=options.timeout)
+            lines = []
+            for key, text in page['records'].items():
+                record = parse_record(text)
+                lines.append(_line_of(key, record.value, page['ttls'].get(key)))
+                leased += record.lease != '0'
+            _write(lines, is_terminal=is_terminal)
+            exported, total = exported + len(lines), None if options.prefix else page['count']
+            start, revision = page['next'], page['revision']
+            first_revision = first_revision or revision
+    sys.stdout.flush()
+    if leased:
+        _warn(f'{leased} keys have a lease, which is not exported: imported, they will not expire')
+    if revision != first_revision:
+        _warn('the store has changed during the export, so the keys are not those of one moment')
+    return DONE
+
+
+def _line_of(key: str, value: str, ttl: float | None) -> bytes:
+    """Return the line for a key and a value, which have one character for each byte."""
+    name, text, data = from_latin(key), from_latin(value), value.encode('latin-1')
+    fields: dict[str, Any] = {'key': name}
+    if name is None or len(key) > KEY_LIMIT:
+        fields = {'key_base64': key.encode('latin-1')}
+    if ttl is not None:  # only `put` and `cas` set it, so this is JSON, and these are white space
+        value_in_one_line = Raw(data.replace(b'\n', b' ').replace(b'\r', b' '))
+        return _encode(fields | {'value': value_in_one_line, 'ttl': max(round(ttl, 3), 0.001)})
+    if text is None:
+        return _encode(fields | {'value_base64': data})
+    if text == text.strip() and '\n' not in text and '\r' not in text:
+        with suppress(InvalidParameters):
+            codec.check('put', text)  # by itself, because `1,"ttl":2` is no value
+            return bytes(_checked('put', fields | {'value': Raw(data)}, codec.SIZE_LIMIT)[1])
+    return _encode(fields | {'text': text})
+
+
+def _write(lines: list[bytes], *, is_terminal: bool) -> None:
+    if is_terminal:
+        for line in lines:
+            print(printable_json(line.decode(), sys.stdout.encoding or 'utf-8'))
+    else:  # a file or another process gets UTF-8, whatever the locale is
+        sys.stdout.buffer.write(b''.join(line + b'\n' for line in lines))
+
+
+# Import.
+
+
+class Source:
+    """The lines of a file, which are all checked first. Raises `ValueError` for a bad one.
+
+    total: the number of lines that are not empty.
+    """
+
+    def __init__(self, file: BinaryIO) -> None:
+        self._file, self._start = file, file.tell()
+        mark = file.read(3)
+        self._encoding = next((name for bom, name in ENCODINGS if mark.startswith(bom)), 'UTF-8')
+        self.total = 0
+        with progress(lambda: _bar('checking', self.total, None, 'lines')):
+            for _ in self.commands():
+                self.total += 1
+
+    def commands(self) -> Generator['Numbered', None, None]:
+        """Yield the command of each line that is not empty."""
+        self._file.seek(self._start)
+        # Bytes that cannot be decoded become surrogates, so that the error has the right line.
+        errors = 'surrogatepass' if self._encoding == 'UTF-16' else 'surrogateescape'
+        reader = io.TextIOWrapper(self._file, self._encoding, errors, newline='\n')
+        try:
+            for number in count(1):
+                try:
+                    if not (line := reader.readline(LINE_LIMIT)):
+                        return
+                    if (command := _command_of(line)) is not None:
+                        command.number = number
+                        yield command
+                except UnicodeError:
+                    text = f'line {number} is not {self._encoding}: save the file as UTF-8'
+                    raise ValueError(text) from None
+                except (ValueError, RecursionError, msgspec.MsgspecError) as error:
+                    raise ValueError(f'line {number} is invalid: {error!s:.300}') from None
+        finally:
+            reader.detach()  # or it would close the file
+
+
+class Numbered(tuple[str, Raw]):
+    """A command, as a pair for `execute_many`. number: that of its line."""
+
+    number: int
+
+
+def _command_of(line: str) -> Numbered | None:
+    if len(line) == LINE_LIMIT:
+        raise ValueError(f'it has {LINE_LIMIT} characters or more: write one key in each line')
+    # Files that were joined by `cat` have a byte order mark in the middle.
+    text = line.removeprefix('\ufeff').strip()
+    return Numbered(_decode_line(text.encode()).to_command()) if text else None
+
+
+def _open(name: str, stack: ExitStack) -> BinaryIO:
+    """Return the input as a file that can be read twice."""
+    file = sys.stdin.buffer if name == '-' else stack.enter_context(path_of(name).open('rb'))
+    if file.seekable():
+        return file
+    copy = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115 - the stack closes it
+    shutil.copyfileobj(file, copy)
+    copy.seek(0)
+    return copy
+
+
+async def import_(rest_client: RestClient, options: argparse.Namespace) -> int:
+    """Write the keys of `options.source`. If that fails, say up to which line it has got."""
+    from consensual.http import Client  # noqa: PLC0415 - needs aiohttp, which is optional
+
+    await rest_client.ask('GET', '/status')  # fail early if no node responds or the token is wrong
+    source: Source = options.source
+    failures: list[str] = []
+    done = rejected = last = 0
+    async with Client(
+        rest_client.urls, token=rest_client.token, ssl=rest_client.context, timeout=options.timeout
+    ) as client:
+        with closing(source.commands()) as commands:
+            call: BulkCall[Any] = client.execute_many(commands)
+            try:
+                with progress(lambda: _bar('importing', done, source.total)):
+                    async for outcome in call:
+                        done, last = done + 1, outcome.command.number
+                        rejected += outcome.error is not None
+                        if outcome.error is not None and rejected <= SHOWN_FAILURES:
+                            failures.append(f'line {last} was rejected: {outcome.error}')
+            except BulkFailed as error:
+                is_unavailable = not done and isinstance(error.__cause__, NoLeader | Overloaded)
+                status = UNKNOWN if error.unknown else UNAVAILABLE if is_unavailable else FAILED
+                text = f'{_describe_end(last, error.unknown)}: {error.__cause__}'
+                raise RequestError(text, status) from error
+            except CancelledError:
+                _warn(f'interrupted: {_describe_end(last, call.unknown)}')
+                raise
+            finally:
+                for failure in failures:
+                    _warn(failure)
+    print(f'imported {done - rejected} keys')
+    if rejected:
+        raise RequestError(f'{rejected} of {done} lines were rejected', FAILED)
+    return DONE
+
+
+def _describe_end(last: int, unknown: Sequence[Numbered]) -> str:
+    """Say how far an import has got. last: the number of the last line with an outcome."""
+    done = f'the import got up to line {last}' if last else 'no line is known to be imported'
+    if not unknown:
+        return f'{done}, and no later line was written'
+    return f'{done}; later lines up to {unknown[-1].number} may be written now, later or never'

@@ -1,0 +1,211 @@
+"""`kv export` and `kv import`: nothing is lost without a word, and a bad line is named."""
+
+import io
+import json
+import os
+import sys
+from base64 import b64encode
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from consensual import Node, Overloaded
+from consensual.cli import kv_transfer, terminal
+from consensual.machines.kv import machine
+from consensual.machines.kv.store import parse_record
+from consensual.machines.parameters import REQUEST_LIMIT
+from tests.unit.cli.served_cluster import Output, cluster_served, consensual
+
+pytestmark = pytest.mark.asyncio
+
+GOOD = '{"key": "a", "value": 1}'
+
+VALUES = [
+    *(b'null', b'"\xc3\xa9"', b'1.10', b'1e999', b'{"a":1, "a":2}', b'[' * 100 + b']' * 100),
+    *(
+        b'',
+        b' 1',
+        b'[\n1]',
+        b'not JSON',
+        b'1,"ttl":2',
+        b'"\\ud800"',
+        b'\xff\x00',
+        b'"\xe2\x80\xa8"',
+    ),
+]
+"""JSON that decoding would change, and bytes that a client of etcd can store."""
+
+
+async def put_bytes(node: Node, key: bytes, value: bytes, **fields: Any) -> None:
+    put = {'op': 'put', 'key': b64encode(key).decode(), 'value': b64encode(value).decode()}
+    await node.execute('base64_transaction', {'success': [put | fields]})
+
+
+async def values_of(node: Node) -> dict[str, str]:
+    found = await node.query('read', {'success': [{'op': 'range', 'key': '\0', 'end': '\0'}]})
+    return {key: parse_record(text).value for key, text in found['responses'][0]['records'].items()}
+
+
+async def import_bytes(node: Node, data: bytes, folder: Path, *flags: object) -> int:
+    (folder / 'keys.jsonl').write_bytes(data)
+    return await consensual('kv', 'import', folder / 'keys.jsonl', '--node', node.url, *flags)
+
+
+@pytest.mark.parametrize(
+    'values',
+    [
+        VALUES,
+        pytest.param(
+            [b'\xff' * (REQUEST_LIMIT - 2000), b'"' + b'x' * (1 << 20) + b'"'],
+            marks=pytest.mark.more,
+        ),
+    ],
+    ids=['odd', 'largest'],
+)
+async def test_export_then_import_keeps_every_byte(
+    values: list[bytes], tmp_path: Path, capsys: Output, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(machine, 'RANGE_DEFAULT', 4)
+    async with cluster_served(1) as (source,), cluster_served(1) as (target,):
+        for number, value in enumerate(values):
+            for key in b'\xc3\xa9\n', b'\xff', b'long' * 300:
+                await put_bytes(source, b'%s%d' % (key, number), value)
+        assert await consensual('kv', 'export', '--node', source.url) == 0
+        lines, warnings = capsys.readouterr()
+        assert await import_bytes(target, lines.encode(), tmp_path) == 0
+        assert (warnings, capsys.readouterr()) == ('', (f'imported {3 * len(values)} keys\n', ''))
+        assert await values_of(target) == await values_of(source)
+
+
+async def test_export_has_the_time_to_live_and_names_the_leases(
+    tmp_path: Path, capsys: Output
+) -> None:
+    async with cluster_served(1) as (node,):
+        await put_bytes(node, b'a/1', b'1', lease=(await node.execute('grant', {'ttl': 900}))['id'])
+        await node.execute('put', {'key': 'b', 'value': 3})
+        await node.execute('put', {'key': 'a/2', 'value': [2], 'ttl': 900})
+        assert await consensual('kv', 'export', 'a/', '--node', node.url) == 0
+        lines, warnings = capsys.readouterr()
+        leased, expiring = map(json.loads, lines.splitlines())
+        assert (leased, expiring['value']) == ({'key': 'a/1', 'value': 1}, [2])
+        assert '1 keys have a lease' in warnings
+        await node.execute('delete', {'key': 'a/2'})
+        assert await import_bytes(node, lines.encode(), tmp_path) == 0
+        assert (await node.query('records', {}))['ttls'] == {'a/2': pytest.approx(900, abs=300)}
+
+
+async def test_export_says_if_the_store_changes_meanwhile(
+    capsys: Output, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ask = kv_transfer.RestClient.ask
+
+    async def write_and_ask(client: Any, *arguments: Any, **options: Any) -> Any:
+        await ask(client, 'POST', '/put', {'key': 'a', 'value': 1})
+        return await ask(client, *arguments, **options)
+
+    monkeypatch.setattr(machine, 'RANGE_DEFAULT', 1)
+    monkeypatch.setattr(kv_transfer.RestClient, 'ask', write_and_ask)
+    async with cluster_served(1) as (node,):
+        await node.execute('put', {'key': 'b', 'value': 2})
+        assert await consensual('kv', 'export', '--node', node.url) == 0
+        assert 'has changed during the export' in capsys.readouterr().err
+
+
+@pytest.mark.parametrize('encoding', ['utf-8', 'utf-8-sig', 'utf-16'])
+async def test_import_takes_marks_crlf_and_empty_lines_from_a_pipe(
+    encoding: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    text = f'{GOOD}\r\n\r\n  \n{{"key": "a", "value": "é", "version": 7}}\n{{"key":"b","text":"x"}}'
+    reading, writing = os.pipe()
+    os.write(writing, text.encode(encoding))
+    os.close(writing)
+    async with cluster_served(1) as (node,):
+        with os.fdopen(reading, encoding='ascii') as pipe:
+            monkeypatch.setattr(sys, 'stdin', pipe)
+            assert await consensual('kv', 'import', '-', '--node', node.url) == 0
+        items = (await node.query('range', {'prefix': ''}))['items']
+        assert [(item['key'], item['value']) for item in items] == [('a', 'é'), ('b', 'x')]
+
+
+BAD_LINES = {
+    'not JSON': b'{"key": "b", ',
+    'no object': b'[1]',
+    'no value': b'{"key": "b"}',
+    'two values': b'{"key": "b", "value": 1, "text": "1"}',
+    'empty key': b'{"key": "", "value": 1}',
+    'unknown field': b'{"key": "b", "value": 1, "\\u001b[2J": 5}',
+    'ttl': b'{"key": "b", "value": 1, "ttl": 0}',
+    'ttl of a text': b'{"key": "b", "text": "x", "ttl": 5}',
+    'base64': b'{"key": "b", "value_base64": "!"}',
+    'encoding': b'{"key": "\xe9", "value": 1}',
+    'deep': b'{"key": "b", "value": %s}' % (b'[' * 200 + b']' * 200),
+    'large': b'{"key": "b", "value": "%s"}' % (b'x' * (1 << 20)),
+}
+
+
+@pytest.mark.parametrize('name', BAD_LINES)
+async def test_bad_line_is_named_and_nothing_is_written(
+    name: str, tmp_path: Path, capsys: Output
+) -> None:
+    async with cluster_served(1) as (node,):
+        assert await import_bytes(node, f'{GOOD}\n\n'.encode() + BAD_LINES[name], tmp_path) == 2
+        error = capsys.readouterr().err
+        assert error.startswith('consensual: nothing was imported: line 3 is ')
+        assert error.removesuffix('\n').isprintable()
+        assert await values_of(node) == {}
+
+
+async def test_lines_that_the_store_rejects_are_named(
+    tmp_path: Path, capsys: Output, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse_b(_: Any, key: str, *__: Any, **___: Any) -> int:
+        return 1 // (key != 'b')
+
+    monkeypatch.setattr(machine.Store, 'write', refuse_b)
+    async with cluster_served(1) as (node,):
+        data = f'{GOOD}\n\n{{"key": "b", "value": 2}}\n{GOOD}'.encode()
+        assert await import_bytes(node, data, tmp_path) == 1
+        output, errors = capsys.readouterr()
+        assert (output, 'line 3 was rejected' in errors) == ('imported 2 keys\n', True)
+
+
+@pytest.mark.more
+async def test_import_that_loses_the_majority_names_the_unknown_lines(
+    tmp_path: Path, capsys: Output, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with cluster_served(2, election_timeout=60.0) as (leader, _):
+        execute_round = leader.client_sessions.execute_round
+
+        def stall_after_the_first(*arguments: Any, sequence: int, **numbers: Any) -> Any:
+            if sequence:
+                monkeypatch.setattr(leader.sender, 'urls', [])
+            return execute_round(*arguments, sequence=sequence, **numbers)
+
+        monkeypatch.setattr(leader.client_sessions, 'execute_round', stall_after_the_first)
+        assert await import_bytes(leader, f'{GOOD}\n\n'.encode() * 3, tmp_path, '--timeout', 3) == 4
+        error = capsys.readouterr().err
+        assert 'got up to line 1; later lines up to 3 may be written' in error
+        monkeypatch.undo()
+
+
+async def test_progress_is_shown_on_a_terminal(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    class Terminal(io.StringIO):
+        def isatty(self) -> bool:
+            return True
+
+    async with cluster_served(1) as (node,):
+        execute_round = node.client_sessions.execute_round
+
+        def once_shown(*arguments: Any, **numbers: Any) -> Any:
+            if 'importing' not in screen.getvalue():
+                raise Overloaded('the client retries')
+            return execute_round(*arguments, **numbers)
+
+        monkeypatch.setattr(node.client_sessions, 'execute_round', once_shown)
+        monkeypatch.setattr(terminal, 'INTERVAL', 0.01)
+        monkeypatch.setattr(sys, 'stderr', screen := Terminal())
+        assert await import_bytes(node, GOOD.encode(), tmp_path) == 0
+        assert f'importing [{"-" * kv_transfer.BAR_WIDTH}]   0%  0 of 1 keys' in screen.getvalue()
