@@ -32,6 +32,7 @@ from consensual.cli.text_input import (
     read_text,
     typed,
 )
+from consensual.machines.kv.history import Retention
 from consensual.raft.errors import InvalidParameters
 from consensual.raft.validation import hide_credentials
 from consensual.tls import TLS
@@ -135,6 +136,20 @@ def size(value: int | str) -> int:
     return int(count)
 
 
+def retention(value: int | str) -> Retention:
+    """Return revisions from a whole number, or a time from a text such as '10m'.
+
+    Raises `ValueError`.
+    """
+    if re.fullmatch(r'[1-9][0-9]{0,17}', text := str(value)):
+        return Retention(revisions=int(text))
+    if re.fullmatch(r'[0-9.]{1,18}[smhd]', text):
+        return Retention(seconds=duration(text))
+    raise ValueError(
+        f"invalid history {value!r}: use a number of revisions, or a time like '10m' or '1h'"
+    )
+
+
 def data_directory(text: str, base: Path = Path()) -> Path:
     """Return the path of a data directory, like `path_of`. Raises `ValueError` for an empty text.
 
@@ -184,6 +199,9 @@ DURATION = Kind(
 )
 NUMBER = Kind({'type': float}, 'a number', (int, float), float)
 SIZE = Kind({'type': as_argument(size)}, "a number or a text like '2GiB'", (int, str), size)
+RETENTION = Kind(
+    {'type': as_argument(retention)}, "a number or a text like '10m'", (int, str), retention
+)
 COUNT = Kind({'type': int}, 'a whole number', (int,), int)
 TEXT = Kind({'type': as_argument(typed)}, 'a string', (str,), typed)
 PATH = Kind({'type': path_argument}, 'a string', (str,), Path)
@@ -293,6 +311,15 @@ class Config:
         'size of the key-value store beyond which it refuses to grow, such as 500MB; the same on '
         'every node (default: what fits into the memory of the smallest voter)',
         'SIZE',
+        default=None,
+    )
+    history: Retention | None = setting(
+        RETENTION,
+        'how long the key-value store keeps changes, for watchers and for reads of earlier '
+        'revisions: a number of revisions, or a time such as 10m; the same on every node. It keeps '
+        'at most 500,000 changes and 128 MiB, in the space that the quota leaves free (default: '
+        '10,000 changes)',
+        'REVISIONS|DURATION',
         default=None,
     )
     heartbeat: float = setting(

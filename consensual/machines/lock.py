@@ -225,7 +225,7 @@ class Table:
     only some expired records, so that no command takes long. Nodes may do this at different
     commands, which changes no result.
 
-    time: the time of the latest command, in seconds of the cluster's clock (see `Context.time`).
+    time: the time of the latest command, in seconds.
     """
 
     def __init__(self) -> None:
@@ -258,7 +258,7 @@ class Table:
         return self.expires_at(key) - self.time
 
     def expires_at(self, key: str) -> float:
-        """Return when an existing key expires, by the cluster's clock."""
+        """Return when an existing key expires."""
         return self._expiries.instants[key]
 
     def write(self, key: str, value: Any, index: int, ttl: float) -> None:
@@ -381,11 +381,11 @@ class Lock:
         holder {name}: {owner, token}, or None.
         lease {name, owner?}: {end, time}, or None if that owner should request the lock now. `end`
             is when the owner can get the lock if nothing else happens. `time` is the time of the
-            latest command. Both are in seconds of the cluster's clock. Without `owner`, the result
+            latest command. Both are in seconds of `Context.lease_time`. Without `owner`, the result
             is for callers of `acquire`.
         grant {name}: {lease, token}, or None unless a lease holds the lock.
 
-    A lock is held for `ttl` seconds of the cluster's clock (see `Context.time`), unless it is
+    A lock is held for `ttl` seconds in which there is a leader (`Context.lease_time`), unless it is
     renewed or released before. A token is `Context.index` of the command that acquired the lock, so
     each holder has a higher token than all earlier holders. A new cluster that starts with old data
     may use indexes again, so it adds a large offset; see `raft.core.epochs`. The protected resource
@@ -433,7 +433,7 @@ class Lock:
 
     @property
     def time(self) -> float:
-        """The time of the latest command, in seconds of the cluster's clock."""
+        """The time of the latest command, in seconds; see `Context.lease_time`."""
         return self._table.time
 
     def lease_end(self, name: str, owner: str = ANYONE) -> float | None:
@@ -483,8 +483,9 @@ class Lock:
         self._jobs = Table()  # by the name of a job that is not due: when its last run started
 
     def _start_command(self, context: Context) -> None:
-        self._table.advance(context.time)
-        self._queues.remove_ended(context.time)
+        # Rounding can turn the lease time back, which must not revive a lock that has expired.
+        self._table.advance(max(self.time, context.lease_time))
+        self._queues.remove_ended(self.time)
 
     def _acquire(self, parameters: Any, *, context: Context) -> Any:
         """Grant the lock if it is free, or renew it if the same owner holds it already.
@@ -509,13 +510,13 @@ class Lock:
         holder = self._table.find(name)
         if holder is None:
             turn = self._queues.turn(name, slot)
-            if turn is not None and turn > context.time:
+            if turn is not None and turn > self.time:
                 self._queues.add(name, slot)
                 return {
                     'acquired': False,
                     'owner': _name_of(self._queues.first(name)),
                     'token': 0,
-                    'remaining': turn - context.time,
+                    'remaining': turn - self.time,
                 }
             # The caller becomes the owner of the free lock, and this command's number the token.
             holder = context.index + first_number(context), owner
@@ -611,14 +612,14 @@ class Lock:
         if lease is None or (turn := self._queues.turn(name, lease)) is None:
             return
         holder = self._table.find(name)
-        if holder is None and turn <= context.time:
+        if holder is None and turn <= self.time:
             self._table.write(name, lease, context.index + first_number(context), TTL_LIMIT)
             self._queues.remove_up_to(name, lease)
             self._queues.set_free_at(name, self._table.expires_at(name))
             context.cancel(self._timer_key(name))
         elif holder is None or not isinstance(holder[1], int):
             key = self._timer_key(name)
-            context.call_later(turn - context.time, self._wake_action, {'name': name}, key=key)
+            context.call_later(turn - self.time, self._wake_action, {'name': name}, key=key)
 
     def _timer_key(self, name: str) -> str:
         return f'{self._wake_action} {blake2b(name.encode(), digest_size=16).hexdigest()}'

@@ -297,12 +297,12 @@ class HandlerCall:
     is_active: True until the handler returns. A task that the handler creates inherits
         `current_handler`, but may call the node once the handler has returned.
     entry: the log entry of the command.
-    index, changes: see `Context`.
+    index, changes, downtime: see `Context`.
     scope: the part of a replicated object whose command runs. Each has its own keys of timers.
     scheduler: carries out the methods of `Context`. Without a node, use a `ManualScheduler`.
     """
 
-    __slots__ = 'changes', 'entry', 'index', 'is_active', 'scheduler', 'scope'
+    __slots__ = 'changes', 'downtime', 'entry', 'index', 'is_active', 'scheduler', 'scope'
 
     def __init__(self, scheduler: 'Scheduler | None' = None) -> None:
         self.scheduler = scheduler
@@ -311,12 +311,13 @@ class HandlerCall:
         self.index = 0
         self.entry: Entry | None = None
         self.changes: frozenset[str] = frozenset()
+        self.downtime = 0.0
 
     def context(self) -> Context:
         """Return the `Context` of the command. Raises `RuntimeError` if none is being applied."""
         if not self.is_active or self.entry is None:
             raise RuntimeError('context() can be called only by a command, while it is applied')
-        return Context(self.index, self.entry.term, self.entry.time, self.changes)
+        return Context(self.index, self.entry.term, self.entry.time, self.changes, self.downtime)
 
 
 def is_in_handler() -> bool:

@@ -13,6 +13,7 @@ from consensual.raft.core.configuration import (
 )
 from consensual.raft.core.epochs import TERMS, first_number
 from consensual.raft.core.log import (
+    DOWNTIME,
     Command,
     Founding,
     NoOp,
@@ -26,6 +27,7 @@ from consensual.raft.core.routing import assign_to_node
 from consensual.raft.core.versions import PROTOCOL_2, PROTOCOL_3, Program
 
 __all__ = [
+    'DOWNTIME',
     'PROTOCOL_2',
     'PROTOCOL_3',
     'Address',

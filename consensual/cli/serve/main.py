@@ -45,10 +45,9 @@ from consensual.cli.rest_client import (
 from consensual.cli.serve.joining import join_or_create_cluster, read_backup_to_restore
 from consensual.cli.serve.listeners import Listeners, describe_insecure, load_grpc
 from consensual.cli.serve.logs import protect_streams, set_up_logging
-from consensual.cli.serve.quota import check_quota, keep_quota
+from consensual.cli.serve.quota import check_quota, is_store, keep_quota
 from consensual.cli.signals import on_shutdown_signal
 from consensual.cli.text_input import path_argument
-from consensual.machines.kv.quota import SET_QUOTA
 from consensual.raft import Node, Sender
 from consensual.raft.errors import ConsensualError, StorageError
 from consensual.raft.problem_log import log_problems
@@ -289,12 +288,13 @@ async def serve(config: Config, secrets: Secrets, machine: Any) -> int:
         insecure=config.insecure,
         grpc=(has_grpc := load_grpc(config, machine)),
     )
-    if has_quota := SET_QUOTA in node.processors and 'quota' in node.queries:
-        node.add_check(lambda: check_quota(node, config.quota))
-    elif config.quota is not None:
+    if has_quota := is_store(node):
+        node.add_check(lambda: check_quota(node, config.quota, config.history))
+    elif config.quota is not None or config.history is not None:
+        name = 'history' if config.quota is None else 'quota'
         raise ConfigError(
-            f'quota needs the key-value store, but state-machine is {config.state_machine}: remove '
-            'one of the two settings'
+            f'{name} needs the key-value store, but state-machine is {config.state_machine}: '
+            'remove one of the two settings'
         )
     # Read the TLS files now. By the time the node joins, they may have been replaced or removed.
     context = config.tls.client_context() if config.tls else None
@@ -318,7 +318,7 @@ async def serve(config: Config, secrets: Secrets, machine: Any) -> int:
             'logging problems': log_problems(node),
         }
         if has_quota:
-            work['setting the quota'] = keep_quota(node, config.quota)
+            work['setting the quota'] = keep_quota(node, config.quota, config.history)
         background = [_start_task(name, each) for name, each in work.items()]
         del backup  # it may be large, and this function runs as long as the node
         ends = asyncio.create_task(shutdown.wait()), asyncio.create_task(_wait_until_stopped(node))

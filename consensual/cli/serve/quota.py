@@ -1,12 +1,13 @@
-"""Chooses the quota of the key-value store, and reports a store that is nearly full.
+"""Chooses the quota and the history of the key-value store, and reports the store's problems.
 
-The leader writes its choice to the log; see `machines.kv.quota`.
+The leader writes its choices to the log; see `machines.kv.quota` and `machines.kv.history`.
 """
 
 import asyncio
 from collections.abc import Iterator
 from contextlib import suppress
 
+from consensual.machines.kv.history import SET_RETENTION, Retention
 from consensual.machines.kv.quota import SET_QUOTA
 from consensual.raft import Gauge, Node, Problem
 from consensual.raft.errors import ConsensualError
@@ -35,10 +36,18 @@ def quota_for(memory: int) -> int:
     return max((memory - RESERVE) // COPIES, LEAST_QUOTA)
 
 
-def check_quota(node: Node, setting: int | None = None) -> Iterator[Problem | Gauge]:
+def is_store(node: Node) -> bool:
+    """Return whether a node has the commands and queries that this module uses."""
+    has_commands = {SET_QUOTA, SET_RETENTION} <= node.processors.keys()
+    return has_commands and {'quota', 'retention', 'alarms'} <= node.queries.keys()
+
+
+def check_quota(
+    node: Node, setting: int | None = None, history: Retention | None = None
+) -> Iterator[Problem | Gauge]:
     """Yield the size of the store and its problems; see `Node.add_check`.
 
-    setting: the quota in the configuration of this node, if it has one.
+    setting, history: the quota and the history in the configuration of this node, if it has them.
     """
     for alarm in node.queries['alarms'](None)['alarms']:
         if alarm['member'] is not None:
@@ -50,6 +59,11 @@ def check_quota(node: Node, setting: int | None = None) -> Iterator[Problem | Ga
     if quota['limit'] is None:
         return
     yield Gauge('quota_bytes', quota['limit'])
+    if Retention(**node.queries['retention'](None)) != (history or Retention()):
+        text = f'{node.status.id} is configured for another history than the store keeps.'
+        yield Problem(
+            'quota', text, "The leader's setting counts: give all nodes the same --history."
+        )
     advice = 'Delete keys. Or give all nodes more memory, and raise --quota if you have set it.'
     name = f'its quota of {quota["limit"]:,} bytes'
     if setting not in (None, quota['limit']):
@@ -63,10 +77,11 @@ def check_quota(node: Node, setting: int | None = None) -> Iterator[Problem | Ga
         yield Problem('quota', f'The store uses more than {NEARLY_FULL:.0%} of {name}.', advice)
 
 
-async def keep_quota(node: Node, setting: int | None) -> None:
-    """Set the quota whenever this node is the leader, and the log has another. Never return.
+async def keep_quota(node: Node, setting: int | None, history: Retention | None = None) -> None:
+    """Set quota and history whenever this node is the leader, and the log has others. Never return.
 
-    setting: bytes; None to follow the memory of the smallest voter.
+    setting: the quota in bytes; None to follow the memory of the smallest voter.
+    history: None for the default.
     """
     has_changed = asyncio.Event()
 
@@ -80,7 +95,7 @@ async def keep_quota(node: Node, setting: int | None) -> None:
             has_changed.clear()
             pause = INTERVAL
             try:
-                await _update(node, setting)
+                await _update(node, setting, history or Retention())
             except ConsensualError as error:
                 node.logger.debug('the quota is not set yet: %s', error)
                 pause = RETRY_DELAY
@@ -89,13 +104,15 @@ async def keep_quota(node: Node, setting: int | None) -> None:
                     await has_changed.wait()
 
 
-async def _update(node: Node, setting: int | None) -> None:
-    """Write the quota to the log if that is due. Raises `ConsensualError`."""
+async def _update(node: Node, setting: int | None, history: Retention) -> None:
+    """Write the history and the quota to the log if that is due. Raises `ConsensualError`."""
     if node.status.role != 'leader':
         return
     present = await node.query('quota')  # afterwards, the status has the latest protocol version
     if node.status.in_use.partition(',')[0] in ('consensual 1', 'consensual 2'):
         return
+    if Retention(**node.queries['retention'](None)) != history:
+        await node.operations.administer(SET_RETENTION, history._asdict())
     limit = await _automatic_quota(node, present['requested']) if setting is None else setting
     # With a setting, the floor of an automatic quota must go, too.
     if limit is not None and limit != present['requested' if setting is None else 'limit']:

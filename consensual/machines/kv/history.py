@@ -9,7 +9,7 @@ decide what it keeps, the strongest first:
    gives way to the data, and a deletion, which frees as much as it adds, pushes nothing out.
 2. It keeps the changes of the last `GRACE` seconds, in up to `HISTORY_LENGTH` revisions. So a
    watcher that is up to date gets a revision of any size.
-3. It keeps what its `Retention` says.
+3. It keeps what its `Retention` says, within `LONGEST` changes and `SIZE_WITH_QUOTA` characters.
 
 The numbers in this module decide outcomes of commands. A change needs a new protocol version.
 """
@@ -33,8 +33,8 @@ HISTORY_LENGTH, HISTORY_SIZE = 10_000, 1 << 24
 The size is the number of characters of the changed keys and of their previous records.
 """
 
-SIZE_WITH_QUOTA = 1 << 28
-"""Replaces `HISTORY_SIZE` as the default in a store with a quota, which protects the memory."""
+SIZE_WITH_QUOTA = 1 << 27
+"""Replaces `HISTORY_SIZE` where a quota protects the memory. Any such history fits a snapshot."""
 
 LONGEST = 500_000
 """Changes that the history keeps at most, whatever its `Retention`. A scan takes about 50 ms."""
@@ -197,9 +197,9 @@ class ChangeHistory:
         time, revision: those of the store.
         room: the bytes that the quota leaves free; None without a quota.
         """
-        aged = self._mark(time, revision, max(GRACE, retention.seconds))
+        self._mark(time, revision, max(GRACE, retention.seconds))
         if not self.has_leftovers:  # otherwise the size is that of dropped changes, too
-            oldest = self._oldest_wanted(revision, aged, retention, has_quota=room is not None)
+            oldest = self._oldest_wanted(time, revision, retention, has_quota=room is not None)
             if room is not None:
                 excess = self.size - HISTORY_SIZE - max(0, room)
                 oldest = max(oldest, self._oldest_without(excess, ITEM_SIZE))
@@ -210,30 +210,39 @@ class ChangeHistory:
         if self.has_leftovers:
             self._due = 0.0, 0, 0
 
-    def _mark(self, time: float, revision: int, seconds: float) -> int:
-        """Record the present revision. Return one that was reached `seconds` ago; 0 if unknown."""
+    def _mark(self, time: float, revision: int, seconds: float) -> None:
+        """Record the present revision. Forget the marks that `_reached_by` will not need.
+
+        seconds: how far back it will look.
+        """
         marks = self._marks
         if not marks or marks[-1][1] < revision:
             marks.append((time, revision))
-        while len(marks) > 1 and marks[1][0] <= time - seconds:
+        while len(marks) > 1 and (
+            marks[1][0] <= time - seconds or marks[1][1] < self.compacted_revision
+        ):
             marks.popleft()
-        return marks[0][1] if marks[0][0] <= time - seconds else 0
+
+    def _reached_by(self, time: float) -> int:
+        """Return a revision that the store had reached by that time; 0 if none is known."""
+        position = bisect_right(self._marks, (time, inf))
+        return self._marks[position - 1][1] if position else 0
 
     def _oldest_wanted(
-        self, revision: int, aged: int, retention: Retention, *, has_quota: bool
+        self, time: float, revision: int, retention: Retention, *, has_quota: bool
     ) -> int:
-        """Return the oldest revision to keep by the rules 2 and 3. `aged` is from `_mark`."""
-        length = LONGEST
+        """Return the oldest revision to keep by the rules 2 and 3."""
+        oldest = self._oldest_without(
+            self._size - (SIZE_WITH_QUOTA if has_quota else HISTORY_SIZE), 0
+        )
         if retention.seconds:
-            oldest = aged
+            oldest = max(oldest, self._reached_by(time - retention.seconds))
         elif retention.revisions:
-            oldest = revision - retention.revisions
-        else:
-            length, size = HISTORY_LENGTH, SIZE_WITH_QUOTA if has_quota else HISTORY_SIZE
-            oldest = self._oldest_without(self._size - size, 0)
+            oldest = max(oldest, revision - retention.revisions)
+        length = LONGEST if any(retention) else HISTORY_LENGTH
         if len(self._keys) > length:
             oldest = max(oldest, self._revisions[-length - 1] + 1)
-        return min(oldest, max(aged, revision - HISTORY_LENGTH) + 1)
+        return min(oldest, max(self._reached_by(time - GRACE), revision - HISTORY_LENGTH) + 1)
 
     def _oldest_without(self, excess: int, item_size: int) -> int:
         """Return the revision of a compaction that frees `excess`, or at least `STEP` changes.

@@ -149,6 +149,10 @@ class _LeaseId(Struct, forbid_unknown_fields=True):
     id: LeaseId
 
 
+class _LeaseAt(_LeaseId):
+    time: float = 0.0  # `Operations.lease_time`; by default, that of the latest command
+
+
 class _Compact(Struct, forbid_unknown_fields=True):
     revision: Annotated[int, Meta(ge=0)]
 
@@ -513,8 +517,9 @@ class KeyValueStore:
         return {'revision': self._store.revision, **result}
 
     def _lease(self, parameters: Any) -> Any:
-        lease = str(decode('lease', parameters, _LeaseId).id)
-        ttl, remaining = self._store.lease(lease) or (None, None)
+        request = decode('lease', parameters, _LeaseAt)
+        lease = str(request.id)
+        ttl, remaining = self._store.lease(lease, request.time) or (None, None)
         return {
             'ttl': ttl,
             'remaining': remaining,

@@ -89,6 +89,7 @@ class Store:
     """Records by key, leases, and the latest changes.
 
     time: the time of the latest command, in seconds of the cluster's clock (see `Context.time`).
+    downtime: `Context.downtime` of the latest command. It postpones leases, but not a key's `ttl`.
     revision: the revision of the latest change.
     records: the record of each key as text, see `parse_record`. Change it only with the methods.
     quota: the limit of `size`; None without one. `KeyValueStore` checks and replaces it.
@@ -113,7 +114,7 @@ class Store:
 
     def reset(self) -> None:
         """Delete everything."""
-        self.time = 0.0
+        self.time = self.downtime = 0.0
         self.revision = 1
         self._counts_revisions = False
         self._index = 0  # of the present command
@@ -127,7 +128,7 @@ class Store:
         self._order = SortedKeys[str]()
         self._key_ends = ExpiryTimes()  # when keys with a `ttl` of their own expire
         self._leases: dict[str, float] = {}  # the time to live of each lease
-        self._lease_ends = ExpiryTimes()
+        self._lease_ends = ExpiryTimes()  # without the downtime
         self._lease_keys: dict[str, set[str]] = {}  # the keys of each lease that has keys
         self._history = ChangeHistory()
 
@@ -157,10 +158,10 @@ class Store:
         if context.term >= TERMS or (counts_revisions and not self._counts_revisions):
             self._start_numbering(context, counts_revisions=counts_revisions)
         time = self.time = context.time
-        self._index = context.index
+        self._index, self.downtime = context.index, context.downtime
         key_end, lease_end = self._key_ends.earliest, self._lease_ends.earliest
         if (key_end is not None and key_end <= time) or (
-            lease_end is not None and lease_end <= time
+            lease_end is not None and lease_end + self.downtime <= time
         ):
             if PROTOCOL_2 in context.changes:
                 self._delete_some_expired()
@@ -217,7 +218,7 @@ class Store:
         """
         remaining = EXPIRY_LIMIT
         while remaining > 0:
-            lease_end = self._lease_ends.earliest
+            lease_end = self._next_lease_end
             self._is_changed = False  # each expiry has a revision of its own
             # A key comes first if it expires before the next lease, or at the same time.
             until = self.time if lease_end is None else min(self.time, lease_end)
@@ -225,11 +226,17 @@ class Store:
                 self._remove(keys[0])
                 remaining -= 1
             elif lease_end is not None and lease_end <= self.time:
-                (lease,) = self._lease_ends.pop_expired(self.time, 1)
+                (lease,) = self._lease_ends.pop_expired(inf, 1)
                 remaining -= max(1, len(self._lease_keys.get(lease, ())))
                 self._end_lease(lease)
             else:
                 break
+
+    @property
+    def _next_lease_end(self) -> float | None:
+        """When the next lease ends, by the cluster's clock; None if there is no lease."""
+        earliest = self._lease_ends.earliest
+        return None if earliest is None else earliest + self.downtime
 
     @property
     def next_expiry(self) -> float | None:
@@ -238,7 +245,7 @@ class Store:
             return 0.0  # due now: the leader's command `expire` then starts the counting
         if self._history.has_leftovers:
             return 0.0  # each command frees some
-        ends = [end for end in (self._key_ends.earliest, self._lease_ends.earliest) if end]
+        ends = [end for end in (self._key_ends.earliest, self._next_lease_end) if end]
         return min(ends, default=None)
 
     # records
@@ -375,7 +382,7 @@ class Store:
     def grant(self, lease_id: str, ttl: float) -> None:
         """Create a lease, or start an existing one anew with that time to live, in seconds."""
         self._leases[lease_id] = ttl
-        self._lease_ends.put(lease_id, self.time + ttl)
+        self._lease_ends.put(lease_id, self.time - self.downtime + ttl)
 
     def revoke(self, lease_id: str) -> None:
         """End an existing lease now."""
@@ -388,13 +395,17 @@ class Store:
         for key in sorted(self._lease_keys.get(lease_id, ())):
             self.delete(key)
 
-    def lease(self, lease_id: str) -> Lease | None:
-        """Return a lease; None if it does not exist."""
+    def lease(self, lease_id: str, lease_time: float = 0.0) -> Lease | None:
+        """Return a lease; None if it does not exist.
+
+        lease_time: the present `Context.lease_time`, if it is later than the latest command.
+        """
         ttl = self._leases.get(lease_id)
         if ttl is None:
             return None
         # A lease can have expired, and wait until a command deletes it.
-        return Lease(ttl, max(0.0, self._lease_ends.instants[lease_id] - self.time))
+        now = max(lease_time, self.time - self.downtime)
+        return Lease(ttl, max(0.0, self._lease_ends.instants[lease_id] - now))
 
     def leases(self) -> list[str]:
         """Return the ids of all leases, the oldest first."""
@@ -424,6 +435,7 @@ class Store:
             'alarms': [[*alarm] for alarm in self.alarms],
             'retention': any(self.retention) and [*self.retention],
             'requested_compaction': self.requested_compaction,
+            'downtime': self.downtime,
         }
         return {
             'format': FORMAT,
@@ -470,7 +482,7 @@ class Store:
         self.records, self._order = records, order
         self._characters = characters
         self.quota, self.alarms, self.retention = added.quota, added.alarms, added.retention
-        self.requested_compaction = added.requested_compaction
+        self.requested_compaction, self.downtime = added.requested_compaction, added.downtime
         self._key_ends = key_ends
         self._leases, self._lease_keys = value['leases'], lease_keys
         self._lease_ends = lease_ends
@@ -502,6 +514,7 @@ class _Additions(Struct):
     alarms: list[Alarm] = []
     retention: Retention = Retention()
     requested_compaction: int = 0
+    downtime: float = 0.0
 
 
 def _read_additions(value: dict[str, Any]) -> _Additions | None:

@@ -19,6 +19,9 @@ ENTRY_OVERHEAD = 64
 BATCH_MARK = '*'
 """The first character of the parameters of a batch; see `command_batches`."""
 
+DOWNTIME = '@consensual.downtime'
+"""The name of a marker that takes the place of a `NoOp`; see `replication.append_no_op`."""
+
 Natural = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 """A term, an index or a count. Messages with other values are invalid."""
 

@@ -10,7 +10,7 @@ from math import inf
 from consensual.raft.core import departure, terms
 from consensual.raft.core.configuration import VoterGroups
 from consensual.raft.core.events import RequestId
-from consensual.raft.core.log import Entry, Log, NoOp, Payload
+from consensual.raft.core.log import DOWNTIME, Command, Entry, Log, NoOp, Payload
 from consensual.raft.core.messages import (
     Accepted,
     AppendEntries,
@@ -26,6 +26,7 @@ from consensual.raft.core.quorum import has_quorum
 from consensual.raft.core.roles import Leader
 from consensual.raft.core.routing import is_member
 from consensual.raft.core.state import State
+from consensual.raft.core.versions import LEASES
 from consensual.raft.errors import InvariantViolated
 
 # Leader
@@ -69,8 +70,16 @@ def append_no_op(state: State) -> None:
     """Append a no-op, so that a new leader soon has a committed entry of its own term (§8).
 
     Until then it cannot commit the entries of earlier terms, nor serve reads.
+
+    From protocol version 3 on, a marker takes the place of the no-op. It says for how long there
+    was no leader, so that leases do not count that time. Example: the last heartbeat was at 50 s,
+    and this node is elected at 61 s. All leases last 11 s longer.
     """
-    append_as_leader(state, [NoOp()])
+    latest = max(state.led_until, state.log.time_at(state.log.last_index))
+    downtime = round(cluster_time(state) - latest, 3)
+    if state.release >= LEASES and downtime > 0:
+        return append_as_leader(state, [Command(0, 0, 0, DOWNTIME, str(downtime))])
+    return append_as_leader(state, [NoOp()])
 
 
 def handle_propose(state: State, call: RequestId, request: Propose) -> None:
@@ -119,6 +128,7 @@ def send_heartbeats(state: State, leader: Leader) -> None:
         )
         return terms.become_follower(state)
     leader.heartbeat_deadline = state.now + state.settings.heartbeat
+    state.led_until = cluster_time(state)
     for progress in leader.peers.values():
         if progress.in_flight.remove_lost(
             state.now,
@@ -400,6 +410,8 @@ def handle_append_entries(state: State, call: RequestId, request: AppendEntries)
         )
         return state.durability.reply_when_durable(call, reply)
     _append_missing(state, request)
+    if log.last_term == request.term:  # otherwise the log lacks the downtime before this leader
+        state.led_until = request.leader_time
     # This message proves that the logs match up to its last entry, and no further: later entries
     # here may come from an earlier leader. Example: the log ends with entry 9. After an empty
     # message with prev_log_index 7, this node must not commit entries 8 and 9 of its log, even if

@@ -204,6 +204,7 @@ class State:
     has_all_configurations: False if a configuration with this node may have been compacted away in
         an earlier run.
     clock_offset: the cluster's time minus `now`; see `replication.cluster_time`.
+    led_until: the latest time of the cluster at which this node knew that a leader was at work.
     write_started_at: when the driver was given the latest write.
     discovery, discovery_deadline: the latest round of requests to the other nodes while a cluster
         is being bootstrapped, and when the next round is due.
@@ -232,6 +233,7 @@ class State:
         'is_watched',
         'last_checked_configuration',
         'latest_configuration',
+        'led_until',
         'log',
         'me',
         'next_to_apply',
@@ -281,6 +283,7 @@ class State:
         self.commit_index = min(max(commit_index, self.snapshot_index), self.log.last_index)
         self.next_to_apply = self.commit_index + 1
         self.clock_offset = self.log.time_at(self.log.last_index) - now
+        self.led_until = 0.0
         self.configurations = [_NO_CONFIGURATION]
         self.last_checked_configuration = _NO_CONFIGURATION
         if self.snapshot is not None:
@@ -365,7 +368,7 @@ class State:
         self.has_all_configurations = True
         self.durability.log_erased()
         self.commit_index, self.next_to_apply = 0, 1
-        self.clock_offset = -self.now
+        self.clock_offset, self.led_until = -self.now, 0.0
         self.drop_configurations(1)
         self.forget_identity()
         self.role = Detached()

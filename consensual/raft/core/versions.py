@@ -39,6 +39,9 @@ PROTOCOL_2, PROTOCOL_3 = 'consensual 2', 'consensual 3'
 OPTIONAL_COMMANDS = ENVIRONMENTS = 3
 """The first protocol version that runs without an active command, and has `Program.environment`."""
 
+LEASES = 3
+"""The first protocol version that has timers and leases, and records the downtime for them."""
+
 
 class Program(Struct, frozen=True, array_like=True, gc=False):
     """A version: what a node understands, or what is active in a cluster.

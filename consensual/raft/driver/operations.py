@@ -16,6 +16,7 @@ from consensual.raft.core.events import (
     ResetRequested,
     SoloRequested,
 )
+from consensual.raft.core.replication import cluster_time
 from consensual.raft.core.state import Settings
 from consensual.raft.driver.apply.applier import Applier
 from consensual.raft.driver.background.joining import restore
@@ -243,6 +244,19 @@ class Operations:
         restore(run.runtime, backup)
         last_index = run.runtime.state.log.last_index  # of the new leader's no-op
         await _await_completion(run.read_requests.until_applied(last_index), 'the restore')
+
+    @property
+    def lease_time(self) -> float:
+        """This node's estimate of the `Context.lease_time` of a command that is sent now.
+
+        It is 0 while the node is stopped, and too high until the node has applied an entry of the
+        present leader.
+        """
+        if (run := self._lifecycle.run) is None:
+            return 0.0
+        state = run.runtime.state
+        time = cluster_time(state) + run.runtime.loop.time() - state.now
+        return time - self._applier.schedule.downtime
 
     @property
     def may_fork(self) -> bool:

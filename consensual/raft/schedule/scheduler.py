@@ -21,7 +21,7 @@ from consensual.raft.built_in import (
     RENEW_LEASES,
     RUN_DUE,
 )
-from consensual.raft.core.versions import Program
+from consensual.raft.core.versions import LEASES, Program
 from consensual.raft.errors import (
     InvalidParameters,
     InvariantViolated,
@@ -41,9 +41,6 @@ from consensual.raft.handlers import (
 from consensual.raft.interfaces import Context, EncodeCall
 from consensual.raft.schedule.state import Schedule, Timer
 from consensual.raft.schema.compatibility import commands_of
-
-PROTOCOL = 3
-"""The protocol version that added timers and leases."""
 
 MAX_KEY_SIZE = 1024
 """Maximum size of the key of a timer, in bytes of UTF-8."""
@@ -162,9 +159,9 @@ class Scheduler:
     def _check_active(self, method: str) -> Program:
         """Return the active version. Raises `NotInUse` if it has no timers and leases."""
         active = self._find_active()
-        if active is None or active.release < PROTOCOL:
+        if active is None or active.release < LEASES:
             raise NotInUse(
-                f'{method} cannot be used, because consensual {PROTOCOL} is not active yet: '
+                f'{method} cannot be used, because consensual {LEASES} is not active yet: '
                 'upgrade all members, then run `consensual upgrade`'
             )
         if self._taken_names:
@@ -308,7 +305,7 @@ class Scheduler:
 
 
 def _built_in(function: Callable[..., Any], parameters_type: Any) -> CommandHandler:
-    return CommandHandler(function, decode=json.Decoder(parameters_type).decode, release=PROTOCOL)
+    return CommandHandler(function, decode=json.Decoder(parameters_type).decode, release=LEASES)
 
 
 def _check_key(key: object) -> None:

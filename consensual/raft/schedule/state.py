@@ -10,6 +10,9 @@ process has one group for each `ttl` that it uses. Example, with a `ttl` of 10 s
     5 s   the group is renewed     until 15 s
     15 s  lease 41 expires         group 41 loses its name, so nothing renews or joins it any more
     15 s  lease 45 expires         group 41 is removed
+
+Nobody can renew a lease while there is no leader, so that time does not count for leases. Their
+deadlines are stored without it (`Context.lease_time`), and one addition postpones them all.
 """
 
 from collections import OrderedDict
@@ -63,6 +66,7 @@ class _Group:
 
     id: the id of its first lease. It tells the group from an earlier one with the same name.
     name: chosen by the process that holds the leases; None once one of them has expired.
+    deadline: without the downtime; see `Context.lease_time`.
     leases: an ordered set, the oldest first.
     """
 
@@ -105,7 +109,13 @@ class StoredSerial(Struct, array_like=True, tag='serial'):
     last: int
 
 
-StoredRecord = StoredTimer | StoredGroup | StoredLease | StoredSerial
+class StoredDowntime(Struct, array_like=True, tag='downtime'):
+    """`Schedule.downtime`, unless it is 0."""
+
+    seconds: float
+
+
+StoredRecord = StoredTimer | StoredGroup | StoredLease | StoredSerial | StoredDowntime
 
 _encode = json.Encoder().encode
 _decode_records = json.Decoder(list[StoredRecord]).decode
@@ -115,9 +125,12 @@ class Schedule:
     """The timers and leases on one node. No method scans them, except for `lines`.
 
     Outside of this package, use only the properties and the `has_…` methods.
+
+    downtime: see `Context.downtime`. The applier adds to it.
     """
 
     def __init__(self) -> None:
+        self.downtime = 0.0
         self._timers: SortedKeys[Timer] = SortedKeys((), _LOWEST)
         self._timers_by_key: dict[str, Timer] = {}
         self._timer_count = self._timers_size = 0
@@ -135,6 +148,11 @@ class Schedule:
     def is_empty(self) -> bool:
         """Whether there is no timer and no lease."""
         return not self._timer_count and not self._groups
+
+    @property
+    def has_state(self) -> bool:
+        """Whether a snapshot needs it: it is not empty, or has downtime."""
+        return bool(self.downtime) or not self.is_empty
 
     @property
     def timer_count(self) -> int:
@@ -156,7 +174,13 @@ class Schedule:
         """When the next timer or lease is due; infinity if there is none."""
         if self.is_empty:
             return inf
-        return min(each[0] for each in (self._timers.first, self._deadlines.first) if each)
+        timer = self._timers.first
+        return min(inf if timer is None else timer.time, self._first_deadline()[0])
+
+    def _first_deadline(self) -> tuple[float, int]:
+        """Return when the next group is due, and its id; infinity if there is none."""
+        deadline, group = self._deadlines.first or (inf, 0)
+        return deadline + self.downtime, group
 
     def has_timer(self, key: str) -> bool:
         """Return whether a timer with that key waits."""
@@ -171,14 +195,14 @@ class Schedule:
         timers = takewhile(lambda timer: timer.time <= time, self._timers.between(_LOWEST))
         count = sum(1 for _ in islice(timers, limit))
         for deadline, group in self._deadlines.between(_LOWEST):
-            if deadline > time or count >= limit:
+            if deadline + self.downtime > time or count >= limit:
                 break
             count += len(self._groups[group].leases)
         return min(count, limit)
 
     def find_due(self, time: float) -> Timer | int | None:
         """Return the earliest timer or lease if it is due at that time; otherwise None."""
-        timer, (deadline, group) = self._timers.first, self._deadlines.first or (inf, 0)
+        timer, (deadline, group) = self._timers.first, self._first_deadline()
         if timer is not None and timer.time <= min(time, deadline):
             return timer
         return next(iter(self._groups[group].leases)) if deadline <= time else None
@@ -237,7 +261,7 @@ class Schedule:
         if self.lease_count >= MAX_LEASES:
             return 0
         if (group := self._groups_by_name.get(name)) is None:
-            self._add_group(group := _Group(lease, name, ttl, time + ttl))
+            self._add_group(group := _Group(lease, name, ttl, time - self.downtime + ttl))
         else:
             group.ttl = max(group.ttl, ttl)  # no lease may end before its holder expects it
             self.renew(name, time)
@@ -252,7 +276,7 @@ class Schedule:
         if (group := self._groups_by_name.get(name)) is None:
             return 0
         self._deadlines.remove((group.deadline, group.id))
-        group.deadline = time + group.ttl
+        group.deadline = time - self.downtime + group.ttl
         self._deadlines.add((group.deadline, group.id))
         return group.id
 
@@ -298,6 +322,8 @@ class Schedule:
         yield b']'
 
     def _records(self) -> Iterator[StoredRecord]:
+        if self.downtime:
+            yield StoredDowntime(self.downtime)
         for time, serial, key, action, text in self._timers.between(_LOWEST):
             yield StoredTimer(time, serial, key, action, Raw(text))
         for group in self._groups.values():
@@ -321,3 +347,5 @@ class Schedule:
                         self._add_lease(lease, self._groups[group])
                     case StoredSerial(last):
                         self._serial = last
+                    case StoredDowntime(seconds):
+                        self.downtime = seconds

@@ -8,11 +8,13 @@ from typing import Any
 import pytest
 
 from consensual._host.resources import MemoryUse
-from consensual.cli.config import size
+from consensual.cli.config import retention, size
 from consensual.cli.serve.quota import INTERVAL, check_quota, keep_quota, quota_for
 from consensual.etcd import EtcdApi
 from consensual.etcd.errors import EXHAUSTED, NO_SPACE, error_of
 from consensual.machines import KeyValueStore, QuotaExceeded
+from consensual.machines.kv.alarms import SET_ALARM
+from consensual.machines.kv.history import Retention
 from consensual.raft import Problem
 from consensual.raft.driver import reports
 from consensual.raft.errors import InvalidParameters, ProcessorFailed
@@ -25,11 +27,13 @@ GIB = 1 << 30
 
 
 @asynccontextmanager
-async def stores(names: str, setting: int | None) -> AsyncIterator[Cluster]:
+async def stores(
+    names: str, setting: int | None, history: Retention | None = None
+) -> AsyncIterator[Cluster]:
     async with Cluster('', heartbeat=0.5) as cluster:
         nodes = [cluster.make(name, state_machine=KeyValueStore()) for name in names]
         await join(cluster, names)
-        tasks = [asyncio.create_task(keep_quota(node, setting)) for node in nodes]
+        tasks = [asyncio.create_task(keep_quota(node, setting, history)) for node in nodes]
         try:
             yield cluster
         finally:
@@ -90,6 +94,31 @@ async def test_full_store_is_an_error_a_problem_and_an_alarm() -> None:
         (differing,) = (it for it in check_quota(node, 5000) if isinstance(it, Problem))
         assert 'configured for 5,000 bytes' in differing.text
         await api.close()
+
+
+async def test_leader_writes_its_history_to_the_log_and_a_node_with_another_reports_that() -> None:
+    async with stores('ab', 1000, history := Retention(seconds=600.0)) as cluster:
+        await until_limit(cluster, 1000)
+        assert await cluster['b'].query('retention') == {'revisions': 0, 'seconds': 600.0}
+        assert not [it for it in check_quota(cluster['b'], 1000, history) if type(it) is Problem]
+        (differing,) = (it for it in check_quota(cluster['b']) if isinstance(it, Problem))
+        assert '--history' in differing.advice
+
+
+async def test_history_is_revisions_or_a_time() -> None:
+    assert [*map(retention, [7, '7', '1.5m'])] == [Retention(7), Retention(7), Retention(0, 90.0)]
+    for text in '0', '-1', '1.5', '0s', '..s', 'long', '', '9' * 400, '9' * 400 + 's':
+        with pytest.raises(ValueError, match='invalid'):
+            retention(text)
+
+
+async def test_alarm_of_an_operator_is_a_problem() -> None:
+    async with stores('a', 1000) as cluster:
+        parameters = {'member': 0, 'alarm': 'CORRUPT', 'is_active': True}
+        with pytest.raises(InvalidParameters):
+            await cluster['a'].execute(SET_ALARM, parameters)
+        await cluster['a'].operations.administer(SET_ALARM, parameters)
+        assert [it.kind for it in check_quota(cluster['a']) if isinstance(it, Problem)] == ['alarm']
 
 
 async def test_no_caller_can_set_the_quota() -> None:

@@ -7,6 +7,7 @@ from yarl import URL
 
 from consensual.http.client.blocking import BlockingClient
 from consensual.http.client.client import Client, ClientClosed
+from consensual.machines.kv.history import HISTORY_LENGTH, TRIMMED
 from tests.unit.cli.served_cluster import cluster_served
 
 pytestmark = pytest.mark.asyncio
@@ -29,6 +30,17 @@ async def test_watch_goes_on_at_the_next_leader_without_a_gap() -> None:
             if number % 4 == 3:
                 seen += [(await anext(changes)).value for _ in range(4)]
         assert seen == list(range(20))
+
+
+async def test_watcher_gets_a_deletion_larger_than_the_history_between_two_polls() -> None:
+    count = HISTORY_LENGTH + 2 * TRIMMED
+    async with cluster_served(1) as (node,), Client([node.url]) as client:
+        puts = [{'op': 'put', 'key': f'a{number}'} for number in range(count)]
+        since = (await node.execute('transaction', {'success': puts}))['revision']
+        await node.execute('transaction', {'success': [{'op': 'delete', 'key': 'a', 'end': 'b'}]})
+        await node.execute('put', {'key': 'b', 'value': 1})
+        changes = client.watch('a', since=since)
+        assert sum([(await anext(changes)).is_deleted for _ in range(count)]) == count
 
 
 async def test_watch_without_since_begins_with_the_next_change() -> None:

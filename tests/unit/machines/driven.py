@@ -17,7 +17,7 @@ class DrivenMachine:
     def __init__(self, machine: Any) -> None:
         self.machine = machine
         self.index = 0
-        self.time = 0.0
+        self.time = self.downtime = 0.0
         self.term = 1
         self.in_use: frozenset[str] = frozenset()
 
@@ -32,7 +32,7 @@ class DrivenMachine:
     def apply(self, action: str, parameters: Any) -> Any:
         """Apply a command. As in a node, the processor's own `decode` is used if it has one."""
         self.index += 1
-        context = Context(self.index, term=self.term, time=self.time, changes=self.in_use)
+        context = Context(self.index, self.term, self.time, self.in_use, self.downtime)
         processor = self.machine.processors[action]
         decode = getattr(processor, 'decode', json.loads)
         return processor(decode(json.dumps(parameters, ensure_ascii=False)), context=context)
@@ -49,6 +49,7 @@ class DrivenMachine:
         machine.restore(json.loads(json.dumps(self.machine.snapshot())))
         other = DrivenMachine(machine)
         other.index, other.time, other.in_use = self.index, self.time, self.in_use
+        other.downtime = self.downtime
         return other
 
 

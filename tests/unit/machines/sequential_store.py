@@ -26,7 +26,7 @@ RELATIONS = {'=': operator.eq, '!=': operator.ne, '<': operator.lt, '>': operato
 
 
 class IndexedStore(KeyValueStore):
-    """A store whose results contain the log index of the command, for `LogOfCommands`."""
+    """A store whose results have the command's index and downtime, for `LogOfCommands`."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -35,7 +35,8 @@ class IndexedStore(KeyValueStore):
 
 def _indexed(processor: Processor) -> Processor:
     def process(parameters: Any, *, context: Context) -> Any:
-        return {'index': context.index, 'result': processor(parameters, context=context)}
+        result = processor(parameters, context=context)
+        return {'index': context.index, 'downtime': context.downtime, 'result': result}
 
     if hasattr(processor, 'decode'):
         process.decode = processor.decode  # type: ignore[attr-defined]
@@ -60,13 +61,13 @@ class SequentialStore:
 
     records: the fields of each key, in the order in which `as_text` returns them.
     ends: when keys with a time to live of their own expire.
-    leases: the time to live and the end of each lease.
+    leases: the time to live and the end of each lease, without the downtime.
     past: the records at each revision.
     changes: all changes since the beginning.
     """
 
     def __init__(self) -> None:
-        self.time = 0.0
+        self.time = self.downtime = 0.0
         self.revision = 1
         self.compacted_revision = 0
         self.records: dict[str, dict[str, Any]] = {}
@@ -75,14 +76,14 @@ class SequentialStore:
         self.past: dict[int, dict[str, dict[str, Any]]] = {1: {}}
         self.changes: tuple[Written, ...] = ()
 
-    def apply(self, action: str, parameters: Any, time: float) -> Any:
+    def apply(self, action: str, parameters: Any, time: float, downtime: float) -> Any:
         """Let things expire whose time has come, each by itself, then apply a command.
 
         The earliest ones come first, until so many keys are deleted that the next command goes on.
         """
-        self.time = time
+        self.time, self.downtime = time, downtime
         keys: list[tuple[float, int, Any]] = [(end, 0, key) for key, end in self.ends.items()]
-        leases = [(end, 1, lease) for lease, (_, end) in self.leases.items()]
+        leases = [(end + downtime, 1, lease) for lease, (_, end) in self.leases.items()]
         deleted = 0
         for end, is_lease, name in sorted([*keys, *leases]):
             if end > time or deleted >= key_value_store.EXPIRY_LIMIT:
@@ -197,14 +198,14 @@ class SequentialStore:
         """Create a lease."""
         if id in self.leases:
             return {'error': 'lease already exists'}
-        self.leases = {**self.leases, id: (ttl, self.time + ttl)}
+        self.leases = {**self.leases, id: (ttl, self.time - self.downtime + ttl)}
         return {'id': id, 'ttl': ttl, 'revision': self.revision}
 
     def keep_alive(self, id: int) -> Any:  # noqa: A002
         """Start the time of a lease anew."""
         ttl, _ = self.leases.get(id, (None, None))
         if ttl is not None:
-            self.leases = {**self.leases, id: (ttl, self.time + ttl)}
+            self.leases = {**self.leases, id: (ttl, self.time - self.downtime + ttl)}
         return {'ttl': ttl, 'revision': self.revision}
 
     def revoke(self, id: int) -> Any:  # noqa: A002
@@ -240,7 +241,7 @@ class SequentialStore:
         ttl, end = self.leases.get(id, (None, None))
         return {
             'ttl': ttl,
-            'remaining': None if end is None else max(0, end - self.time),
+            'remaining': None if end is None else max(0, end - (self.time - self.downtime)),
             'keys': self.keys_of(id),
             'revision': self.revision,
         }
@@ -286,8 +287,9 @@ class LogOfCommands(Model[int]):
             action, text = applied.key
             parameters = json.loads(text)
             store = copy(store)
-            expected = store.apply(action, parameters, applied.time)
-            result = json.loads(str(applied.outcome))['result']
+            outcome = json.loads(str(applied.outcome))
+            expected = store.apply(action, parameters, applied.time, outcome['downtime'])
+            result = outcome['result']
             self._positions[index] = len(self.commands)
             self.commands.append(Command(action, parameters, applied.time, result, store, expected))
 

@@ -6,7 +6,7 @@ from msgspec import Struct
 
 from consensual.cli.demo.cluster import Replica
 from consensual.cli.demo.web.controls import NODE_LIMIT, Controls
-from consensual.raft import Entry, NodeStatus, Stored
+from consensual.raft import Entry, NodeStatus, Stored, records
 from consensual.raft.records import Command, NoOp, OpenSession, payload_count, split
 
 ENTRIES_SHOWN = 40
@@ -83,12 +83,12 @@ def _last_entries(stored: Stored) -> list[ShownEntry]:
 
 def _shown_entry(index: int, entry: Entry) -> ShownEntry:
     match entry.payload:
+        case NoOp() | Command(session=0, action=records.DOWNTIME):
+            return ShownEntry(index, entry.term, 'no-op', '')
         case Command(session=0):  # no client has this session: a node has added the entry
             return ShownEntry(index, entry.term, 'check', '')
         case Command() as command:
             return ShownEntry(index, entry.term, 'command', ' '.join(split(command)[1]))
-        case NoOp():
-            return ShownEntry(index, entry.term, 'no-op', '')
         case OpenSession():
             return ShownEntry(index, entry.term, 'session', '')
     return ShownEntry(index, entry.term, 'configuration', '')

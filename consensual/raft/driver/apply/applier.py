@@ -19,7 +19,14 @@ from consensual._host.logs import describe_error, protect
 from consensual.raft.built_in import RENEW_LEASES, RUN_DUE
 from consensual.raft.core.command_batches import unpack
 from consensual.raft.core.effects import Snapshot
-from consensual.raft.core.log import Command, Entry, OpenSession, Reconfiguration, payload_count
+from consensual.raft.core.log import (
+    DOWNTIME,
+    Command,
+    Entry,
+    OpenSession,
+    Reconfiguration,
+    payload_count,
+)
 from consensual.raft.core.sessions import CAPACITY, Session, Sessions
 from consensual.raft.driver.apply.capture import Capture, StateCaptures
 from consensual.raft.driver.apply.checksums import OutcomeChecksums
@@ -534,6 +541,7 @@ class Applier:
             self.applied_index = index
             return None
         self._handler_call.changes = self.machine.changes
+        self._handler_call.downtime = self._scheduler.schedule.downtime
         try:
             awaitable = commands.run(self.handlers, self._handler_call, loop.time, end)
         finally:  # if a command stops the node, the callers of earlier ones still get their results
@@ -552,6 +560,8 @@ class Applier:
                     for component in self.components:
                         component.command_rejected(command, reason)
         if session is None:
+            if batch.action == DOWNTIME and not batch.session:
+                self.schedule.downtime += float(batch.parameters)
             self._sessions.batched += payload_count(batch) - 1
             return None
         return EntryCommands(index, entry, batch, session, index + self.batched, self.checksums)

@@ -86,7 +86,8 @@ class EntryCommands:
 
         If a handler is asynchronous, return what must be awaited. Pass its outcome to `add`.
 
-        call: this method marks it as active while a handler runs. The caller sets its `changes`.
+        call: this method marks it as active while a handler runs. The caller sets its `changes`
+            and `downtime`.
 
         Raises `UnknownAction` before a command that this node cannot apply.
         """
@@ -107,7 +108,9 @@ class EntryCommands:
             call.is_active, call.index = True, first_number + position
             try:
                 if handler.takes_context:
-                    context = Context(call.index, entry.term, entry.time, call.changes)
+                    context = Context(
+                        call.index, entry.term, entry.time, call.changes, call.downtime
+                    )
                     value = handler.function(decoded, context=context)
                 else:
                     value = handler.function(decoded)

@@ -1,8 +1,8 @@
 """Encodes a snapshot's data: the state machine's state, the sessions and the schedule, as JSON.
 
 The sessions contain the outcomes of commands, so that a retry is not applied again; see
-`core.sessions`. The schedule has the timers and leases. It is left out if it is empty, which it
-always is before protocol version 3.
+`core.sessions`. The schedule has the timers, the leases and the downtime. It is left out without
+any of them, as always before protocol version 3.
 
 The JSON encoder holds the GIL, so a large value would block the event loop, even from a worker
 thread. Therefore the text is encoded and decoded in short lines, between which the loop can run.
@@ -98,7 +98,7 @@ def session_lines(sessions: Sessions[Outcome], schedule: Schedule | None = None)
         outcomes = [_to_stored(sequence, it) for sequence, it in session.outcomes.items()]
         stored = StoredSession(session_id, session.lowest_pending, outcomes)
         yield (b',' if number else b'') + _encode(stored)
-    if schedule is None or schedule.is_empty:
+    if schedule is None or not schedule.has_state:
         yield MIDDLE
     else:
         yield from chain([BEFORE_SCHEDULE], schedule.lines(), [AFTER_SCHEDULE])
@@ -107,9 +107,9 @@ def session_lines(sessions: Sessions[Outcome], schedule: Schedule | None = None)
 def lines_to_compare(schedule: Schedule) -> tuple[Iterable[bytes], Iterable[bytes]]:
     """Return the lines before and after the state that make it the array [schedule, state].
 
-    There are none if the schedule is empty, so that the digest is that of earlier releases.
+    There are none if the schedule has no state, so that the digest is that of earlier releases.
     """
-    if schedule.is_empty:
+    if not schedule.has_state:
         return (), ()
     return chain([b'[', b''], schedule.lines(), [b',']), [b']']
 

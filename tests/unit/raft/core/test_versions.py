@@ -12,7 +12,7 @@ from consensual.raft.core.events import (
     RestoreRequested,
     SoloRequested,
 )
-from consensual.raft.core.log import Reconfiguration
+from consensual.raft.core.log import DOWNTIME, Command, NoOp, Reconfiguration
 from consensual.raft.core.messages import (
     Accepted,
     AppendEntries,
@@ -71,6 +71,18 @@ def report(leader: Core, *programs: Program | None, age: float = 0.0, hold: bool
         for name, each in zip('abc', programs, strict=False)
     }
     leader.step(ProgramsReported(leader.state.latest_configuration.index, reports))
+
+
+@pytest.mark.parametrize('release', [2, 3])
+def test_new_leader_records_the_downtime_from_protocol_3_on(release: int) -> None:
+    """It counts from the last heartbeat, and not from the last entry."""
+    node = core(program(release=3), program(release=release))
+    node.ask(append_entries(term=1, prev=(1, 1), time=5000.0))
+    heard_at = node.clock.now
+    node.clock.now += 11
+    node.win('b')
+    marker = Command(0, 0, 0, DOWNTIME, str(round(node.clock.now - heard_at, 3)))
+    assert node.entries[-1].payload == (marker if release == 3 else NoOp())
 
 
 def in_use(node: Core) -> Program | None:
