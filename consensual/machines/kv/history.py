@@ -350,4 +350,4 @@ class ChangeHistory:
 
 
 def _total_size(keys: list[str], befores: list[str | None]) -> int:
-    return sum(map(len, keys)) + sum(len(before) for before in befores if before is not None)
+    return sum(map(len, keys)) + sum(map(len, filter(None, befores)))

@@ -300,7 +300,7 @@ class KeyValueStore:
     def _put(self, parameters: Any, *, context: Context) -> Any:
         request = decode_text('put', parameters, _put_decoder)
         self._store.start_command(context, counts_revisions=False)
-        return {'version': self._write(request)}
+        return {'version': self._write(to_latin(request.key), request.value, request.ttl)}
 
     def _delete(self, parameters: Any, *, context: Context) -> Any:
         request = decode('delete', parameters, _Key)
@@ -318,19 +318,16 @@ class KeyValueStore:
         if not _is_as_expected(record, request):
             version = None if record is None else int(record.mod_revision)
             return {'succeeded': False, 'version': version}
-        return {'succeeded': True, 'version': self._write(request)}
+        return {'succeeded': True, 'version': self._write(key, request.value, request.ttl)}
 
-    def _write(self, request: _Put | _Cas) -> int:
-        return self._write_value(to_latin(request.key), str(request.value, 'latin-1'), request.ttl)
-
-    def _write_value(self, key: str, value: str, ttl: float | None = None) -> int:
-        store, quota = self._store, self._store.quota
+    def _write(self, key: str, data: Raw | bytes, ttl: float | None = None) -> int:
+        store, quota, value = self._store, self._store.quota, str(data, 'latin-1')
         if store.alarms:
             check_alarms(store.alarms, adds_data=True)
         # Far from the limit, the present value need not be looked up.
         if quota is not None and store.size + len(key) + len(value) + ITEM_SIZE > quota.limit:
             self._check_room(store.growth_by(key, len(value)))
-        return store.write(key, value, ttl=ttl)
+        return store.write(key, value, '0', ttl)
 
     def _check_alarms(self, *, adds_data: bool = False) -> None:
         if self._store.alarms:
@@ -357,7 +354,7 @@ class KeyValueStore:
         """Do the same as a `base64_transaction` with one plain put. Return only the revision."""
         request = decode_text('base64_put', parameters, _base64_put_decoder)
         self._store.start_command(context)
-        return self._write_value(request.key.decode('latin-1'), request.value.decode('latin-1'))
+        return self._write(request.key.decode('latin-1'), request.value)
 
     def _base64_transaction(self, parameters: Any, *, context: Context) -> Any:
         """Do the same as `transaction`, with keys and values as base64. The result is the same."""
