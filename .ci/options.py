@@ -22,6 +22,7 @@ def make_row(name: str) -> str:
     usage = f'--no-{name}' if SETTINGS[name].default is True else f'--{name}'
     if 'type' in keywords:
         usage += f' {keywords.get("metavar", name.upper())}{"…" if "nargs" in keywords else ""}'
+    usage = usage.replace('|', ' or ')  # it would end the cell
     text = CODE.sub(lambda match: f'`{match[1]}`' if match[1] else match[0], keywords['help'])
     return f'| `{usage}` | {text} |\n'
 
