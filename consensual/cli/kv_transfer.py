@@ -36,7 +36,6 @@ from consensual.cli.terminal import printable, printable_json, progress
 from consensual.cli.text_input import ENCODINGS, path_of
 from consensual.machines.kv.store import from_latin, parse_record
 from consensual.machines.parameters import ENCODED_LIMIT, KEY_LIMIT, Seconds, check_key
-from consensual.raft import BulkCall
 from consensual.raft import parameters as codec
 from consensual.raft.errors import BulkFailed, InvalidParameters, NoLeader, Overloaded
 
@@ -292,7 +291,7 @@ async def import_(rest_client: RestClient, options: argparse.Namespace) -> int:
         rest_client.urls, token=rest_client.token, ssl=rest_client.context, timeout=options.timeout
     ) as client:
         with closing(source.commands()) as commands:
-            call: BulkCall[Any] = client.execute_many(commands)
+            call = client.execute_many(commands)
             try:
                 with progress(lambda: _bar('importing', done, source.total)):
                     async for outcome in call:

@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Coroutine, Iterable, Iterator
 from math import ceil
 from time import monotonic
-from typing import Any, Generic, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
 from msgspec import Struct
 
@@ -26,7 +26,12 @@ from consensual.raft.errors import (
 )
 from consensual.raft.handlers import Outcome
 
-R = TypeVar('R')
+if TYPE_CHECKING:  # pairs have no type from which to infer that of the results
+    from typing_extensions import TypeVar as TypeVarWithDefault
+
+    R = TypeVarWithDefault('R', default=Any)
+else:
+    R = TypeVar('R')
 R_co = TypeVar('R_co', covariant=True)
 
 MAX_LENGTH, GROWTH = 2048, 16

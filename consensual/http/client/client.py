@@ -52,7 +52,7 @@ from consensual.http.client.protocol import (
 from consensual.machines import KeyChange, watch
 from consensual.raft import NodeStatus
 from consensual.raft import parameters as codec
-from consensual.raft.bulk import AnyCommand, BulkCall, Commands, Round, SendRound
+from consensual.raft.bulk import AnyCommand, BulkCall, Commands, R, Round, SendRound
 from consensual.raft.errors import (
     CallerError,
     ClusterError,
@@ -345,8 +345,8 @@ class Client(Locks):
         return await self._call('command', action, parameters, timeout)
 
     def execute_many(
-        self, commands: Commands[AnyCommand[S]], *, timeout: float | None = None
-    ) -> BulkCall[S]:
+        self, commands: Commands[AnyCommand[R]], *, timeout: float | None = None
+    ) -> BulkCall[R]:
         """Apply many commands in order, each once; yield a `CommandOutcome` for each.
 
         `async for outcome in client.execute_many(('add', n) for n in numbers):`

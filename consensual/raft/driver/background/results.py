@@ -40,6 +40,9 @@ SMALL = 1024
 COUNTED_SIZE = 1
 """Counting of a session starts with results of this many characters. Numbers and None have 0."""
 
+COUNTED_LENGTH = 64
+"""It also starts with this many results at once, which a bulk call leaves behind."""
+
 RETRY_DELAY = 1.0
 """The fewest seconds after which an acknowledgement that was not applied is sent again."""
 
@@ -111,7 +114,7 @@ class RetainedResults(Component):
         """Count the results of commands that were applied."""
         kept = self._sessions.get(applied.session)
         if kept is None:
-            if applied.size < COUNTED_SIZE:
+            if applied.size < COUNTED_SIZE and len(applied.sequences) < COUNTED_LENGTH:
                 return
             kept = self._sessions[applied.session] = KeptSize()
             if len(self._sessions) > self._runtime.settings.session_limit:

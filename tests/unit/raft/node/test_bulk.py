@@ -4,6 +4,7 @@ import asyncio
 import pickle
 from collections.abc import AsyncIterator, Iterator
 from itertools import count
+from random import Random
 from typing import Any
 
 import pytest
@@ -13,6 +14,7 @@ from consensual import (
     InvalidParameters,
     NodeStopped,
     NoLeader,
+    NotInUse,
     OutcomeUnknown,
     ProcessorFailed,
     TooLarge,
@@ -20,13 +22,15 @@ from consensual import (
     WaitingInsideProcessor,
 )
 from consensual.raft import MessageKind
-from consensual.raft.bulk import MAX_LENGTH, MAX_SIZE
+from consensual.raft.bulk import MAX_LENGTH, MAX_SIZE, Round
 from tests.support.bulk import Report
 from tests.support.cluster import HEARTBEAT, Cluster, Deliver, answer, cut, lose_reply
 from tests.support.limits import set_limits
 from tests.support.marks import in_virtual_time
 from tests.support.waiting import until
 from tests.unit.objects.clusters import use_protocol
+from tests.unit.raft.node.snapshotting_cluster import SnapshottingCluster
+from tests.unit.raft.node.test_divergence import NOTICED, Counters, restart_after_a_wrong_state
 
 pytestmark = in_virtual_time
 
@@ -195,6 +199,49 @@ async def test_cancelled_call_reports_what_is_unknown_and_sends_no_more() -> Non
             await anext(call)
         await asyncio.sleep(HEARTBEAT)
         assert cluster.ledgers['a'].entries == [*range(18)]
+
+
+async def test_command_that_is_not_active_ends_the_call_after_those_before_it() -> None:
+    commands = [*adding(4), ('new', 4), ('add', 5)]
+    async with Cluster('abc') as cluster:
+        upgraded = cluster.recover('b', processors={'new': str})
+        error = (await Report().fill(upgraded.execute_many(commands))).error
+        assert error is not None
+        assert isinstance(error.__cause__, NotInUse)
+        assert (error.applied, error.unknown, error.unsent) == (4, [], commands[4:])
+
+
+async def test_outcomes_wait_until_a_suspect_state_is_found_right() -> None:
+    async with Counters() as cluster:
+        node, report = await restart_after_a_wrong_state(cluster, 0), Report()
+        filling = asyncio.create_task(report.fill(node.execute_many([('count', 0)], timeout=900)))
+        await asyncio.sleep(NOTICED)
+        assert (report.results, cluster.counters['d'].value) == ([], 2)
+        cluster.network.heal()
+        assert (await filling).results == [2]
+
+
+async def test_node_with_the_same_seed_does_not_use_the_session_of_its_earlier_run() -> None:
+    async with Cluster('abc', processors={'sleep': asyncio.sleep}) as cluster:
+        await cluster['a'].execute('sleep', 1.0)  # b then requests a session during its replay
+        for start in 0, 3:
+            node = cluster.recover('b', random=Random(2))
+            await Report().fill(node.execute_many(adding(start + 3, start)))
+        assert cluster.ledgers['b'].entries == [*range(6)]
+
+
+async def test_small_results_of_a_round_are_dropped_when_its_client_leaves() -> None:
+    async with SnapshottingCluster('a', processors={'number': int}) as cluster:
+        node, round_ = cluster['a'], Round(['number'] * 500, ['1'] * 500)
+        sessions = node.client_sessions
+        session = await sessions.open_session(5.0).future
+        await sessions.execute_round(
+            round_, session=session, sequence=0, lowest=0, timeout=5
+        ).future
+        sessions.close_session(session)
+        await asyncio.sleep(HEARTBEAT)
+        await node.take_snapshot()
+        assert node.metrics().snapshot_size < 500
 
 
 async def test_two_tasks_cannot_wait_for_one_call() -> None:
