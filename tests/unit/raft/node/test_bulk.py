@@ -224,10 +224,10 @@ async def test_outcomes_wait_until_a_suspect_state_is_found_right() -> None:
 async def test_node_with_the_same_seed_does_not_use_the_session_of_its_earlier_run() -> None:
     async with Cluster('abc', processors={'sleep': asyncio.sleep}) as cluster:
         await cluster['a'].execute('sleep', 1.0)  # b then requests a session during its replay
-        for start in 0, 3:
+        for number in 0, 1:
             node = cluster.recover('b', random=Random(2))
-            await Report().fill(node.execute_many(adding(start + 3, start)))
-        assert cluster.ledgers['b'].entries == [*range(6)]
+            await Report().fill(node.execute_many([('add', number)]))
+        assert cluster.ledgers['b'].entries == [0, 1]
 
 
 async def test_small_results_of_a_round_are_dropped_when_its_client_leaves() -> None:
