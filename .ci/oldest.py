@@ -13,7 +13,10 @@ import sys
 from environment import LOCK, ROOT, create, install_packages, python_of
 
 FOLDER = ROOT / 'build' / 'oldest'
-TOOLS = 'hypothesis', 'looptime', 'psutil', 'pytest', 'pytest-asyncio', 'pytest-xdist', 'trustme'
+TOOLS = (
+    *('grpcio', 'hypothesis', 'looptime', 'psutil', 'trustme'),
+    *('pytest', 'pytest-asyncio', 'pytest-xdist'),
+)
 STEPS = {
     'requirements.txt': (
         'tests/unit/raft/node/test_construction.py',

@@ -8,11 +8,11 @@ permissions:
 jobs:
   tests:
     runs-on: ubuntu-latest
-    timeout-minutes: 45
+    timeout-minutes: 60
     strategy:
       fail-fast: false
       matrix:
-        python: ['3.11', '3.12', '3.13', '3.14']
+        python: ['3.11', '3.12', '3.13', '3.14', '3.15']
     steps:
       - uses: actions/checkout@v4
         with:
@@ -30,3 +30,36 @@ jobs:
           PYTHON: python
       - run: python .ci/oldest.py
         if: matrix.python == '3.11'
+  free-threaded:
+    runs-on: ubuntu-latest
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v4
+      - uses: mamba-org/setup-micromamba@v2
+      - run: python3 .ci/platforms.py --no-skip free-threaded
+  other-systems:
+    runs-on: ${{ matrix.system }}
+    timeout-minutes: 30
+    strategy:
+      fail-fast: false
+      matrix:
+        system: [windows-latest, macos-latest]
+        python: ['3.11', '3.15']
+    env:
+      PYTHON: python
+    defaults:
+      run:
+        shell: pwsh
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-python@v5
+        with:
+          python-version: ${{ matrix.python }}
+          cache: pip
+          cache-dependency-path: requirements*.txt
+      - run: ./run-demo.ps1
+      - run: ./run-tests.ps1
+      - run: >-
+          ./run-tests.ps1
+          tests/integration/processes/test_documented_program.py
+          tests/integration/processes/test_every_system.py

@@ -104,8 +104,9 @@ class Program:
         return status
 
     async def kill(self) -> None:
-        """Kill the process by SIGKILL."""
-        self.signal(signal.SIGKILL)
+        """Kill the process by SIGKILL, or by TerminateProcess on Windows."""
+        assert self._process is not None
+        self._process.kill()
         await self.ended()
 
     async def terminate(self) -> int:
@@ -117,7 +118,10 @@ class Program:
         """Kill the process and its child processes, unless it has ended."""
         if self._process is not None:
             with suppress(ProcessLookupError):
-                os.killpg(self._process.pid, signal.SIGKILL)
+                if hasattr(os, 'killpg'):
+                    os.killpg(self._process.pid, signal.SIGKILL)
+                else:
+                    self._process.kill()
             await self.ended()
 
 

@@ -52,7 +52,7 @@ def test_settings_of_bump2version_have_the_version_of_the_code() -> None:
 
 
 def test_ci_runs_the_test_script_on_all_supported_versions() -> None:
-    (job,) = load_yaml(ROOT / '.github' / 'workflows' / 'ci.yml')['jobs'].values()
+    job = load_yaml(ROOT / '.github' / 'workflows' / 'ci.yml')['jobs']['tests']
     assert './run-tests.sh' in [step.get('run') for step in job['steps']]
     versions = job['strategy']['matrix']['python']
     setup = (ROOT / 'setup.py').read_text(encoding='utf-8')

@@ -1,6 +1,8 @@
 """`run-tests.sh` and `run-tests.ps1` run all steps, and fail if one of them fails.
 
-The programs that they call are replaced by a script that only records its arguments.
+`run-demo.sh` and `run-demo.ps1` pass on their arguments and the exit status.
+
+The programs that the scripts call are replaced by a script that only records its arguments.
 """
 
 import os
@@ -74,3 +76,24 @@ def test_all_steps_run_and_a_failed_one_gives_the_exit_status(
 def test_further_arguments_are_passed_on(script: list[str], option: str) -> None:
     _, (call,) = run_script(script, option, 'tests/unit', '-k', 'a or b')
     assert call.endswith(' <tests/unit> <-k> <a or b>')
+
+
+@pytest.mark.parametrize(
+    ('arguments', 'passed'),
+    [
+        ([], ''),
+        (['--web'], ' <--web>'),
+        (['a b.txt', '--nodes', '3'], ' <--input> <a b.txt> <--nodes> <3>'),
+    ],
+)
+def test_demo_gets_its_arguments_and_gives_the_exit_status(
+    script: list[str], arguments: list[str], passed: str
+) -> None:
+    *interpreter, tests = script
+    root, name = Path(tests).parent, Path(tests).name.replace('tests', 'demo')
+    (root / '.venv' / 'installed-requirements-demo.txt').touch()
+    demo = [*interpreter, str(shutil.copy(ROOT / name, root))]
+    assert run_script(demo, *arguments, failing='python') == (
+        3,
+        [f'python <-m> <consensual> <demo>{passed}'],
+    )

@@ -1,0 +1,226 @@
+"""Run tests on other builds of Python: `python .ci/platforms.py [STEP ...] [-- PYTEST ARGUMENTS]`.
+
+    newest          the first tier and the programs, on the newest Python
+    free-threaded   the tests with threads, on a Python without the GIL
+    windows         the first tier and the programs, on Python for Windows under wine
+
+The default is all steps. The programs are the demo, that of the README, and `consensual serve`.
+Each Python comes from conda-forge, by micromamba, and is kept in `build/`. `.ci/tools` installs
+wine. A step is skipped, with a message, if its Python cannot be installed.
+
+Wine is not Windows: it refuses connections at once, and no virus scanner holds its files open.
+"""
+
+# ruff: noqa: T201 - a program that prints
+import argparse
+import os
+import platform
+import re
+import shutil
+import subprocess
+import sys
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+
+from environment import LOCK, ROOT
+from run_tests import SELECTIONS, plan_runs
+
+BUILD = ROOT / 'build'
+NEWEST, FREE_THREADED = '3.15', '3.14'
+WINDOWS = '3.12'
+"""The last version whose clock ticks only every 15.6 ms on Windows."""
+
+PROGRAMS = (
+    'tests/integration/processes/test_documented_program.py',
+    'tests/integration/processes/test_every_system.py',
+)
+WITH_THREADS = re.compile(r'Thread|Blocking|to_thread|SQLiteStorage')
+NOT_NEEDED = 'import-linter', 'mypy', 'ruff', 'types-'
+"""Beginnings of the lines in requirements-tests.txt that only the checks need."""
+
+TIMEOUT = 1200
+"""Seconds that one command may take."""
+
+LINKER = 'x86_64-w64-mingw32-ld'
+FORWARDER = 'LIBRARY bcryptprimitives.dll\nEXPORTS\nProcessPrng = advapi32.SystemFunction036\n'
+"""Defines a library that extensions written in Rust need for random numbers, and that wine 8.0
+lacks. Its function is forwarded to `RtlGenRandom`, which has the same parameters."""
+
+Command = Sequence[str | Path]
+
+
+class Skipped(Exception):
+    """A step cannot run on this machine. The message says why."""
+
+
+def run(command: Command, variables: dict[str, str] | None = None, *, quiet: bool = False) -> bool:
+    """Run a command; return whether it has succeeded. If `quiet`, print only a failure's output."""
+    environment = os.environ | {'PYTHONDONTWRITEBYTECODE': ''} | (variables or {})
+    log = BUILD / 'platforms.log'  # not a pipe, which the services of wine would keep open
+    with log.open('wb') as output:
+        try:
+            has_passed = not subprocess.call(
+                command,
+                cwd=ROOT,
+                env=environment,
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=output,
+                timeout=TIMEOUT,
+            )
+        except subprocess.TimeoutExpired:
+            has_passed = False
+            print(f'== ended after {TIMEOUT} s:', *command)
+    if not (quiet and has_passed):
+        print(log.read_text('utf-8', 'replace'), end='', flush=True)
+    return has_passed
+
+
+def require(*programs: str) -> None:
+    """Raise `Skipped` if a program is not installed."""
+    if missing := [name for name in programs if shutil.which(name) is None]:
+        raise Skipped(f'not installed: {", ".join(missing)}')
+
+
+def install_python(name: str, *specification: str) -> Path:
+    """Install a Python, unless that was done before; return its folder. Raises `Skipped`."""
+    folder = BUILD / name
+    if not (folder / 'is-complete').exists():
+        require('micromamba')
+        shutil.rmtree(folder, ignore_errors=True)
+        channel = '--override-channels', '--channel', 'conda-forge'
+        create = 'micromamba', 'create', '--yes', '--prefix', folder, *channel, *specification
+        if not run(create, quiet=True):
+            raise Skipped(f'micromamba cannot install {" ".join(specification)}')
+        (folder / 'is-complete').touch()
+    return folder
+
+
+def install_packages(python: str | Path, *options: str | Path, without: Sequence[str] = ()) -> bool:
+    """Install the packages that the first tier needs; return whether that has succeeded."""
+    files = ROOT / 'requirements.txt', ROOT / 'requirements-tests.txt'
+    lines = [line for file in files for line in file.read_text(encoding='utf-8').splitlines()]
+    names = [line for line in lines if not line.startswith(('#', '-', *NOT_NEEDED, *without))]
+    pip = python, '-m', 'pip', 'install', '--no-compile', '--only-binary', ':all:'
+    return run([*pip, '--constraint', LOCK, *options, *names], quiet=True)
+
+
+def run_tests(python: Command, arguments: list[str], variables: dict[str, str] | None) -> bool:
+    """Run the first tier and the programs, or only pytest with the arguments if there are any."""
+    pytest = *python, '-m', 'pytest', '--color=no', *SELECTIONS['']
+    commands = [
+        [*pytest, *plan_runs('')[0]],
+        [*pytest, *PROGRAMS],
+        [*python, '-m', 'consensual', 'demo'],
+    ]
+    results = [
+        run(each, variables) for each in ([[*pytest, *arguments]] if arguments else commands)
+    ]
+    return all(results)
+
+
+def on_newest(arguments: list[str]) -> bool:
+    """Run the step `newest`; return whether it has passed."""
+    python = install_python(f'python-{NEWEST}', f'python={NEWEST}', 'pip') / 'bin' / 'python'
+    return install_packages(python) and run_tests([python], arguments, None)
+
+
+def on_free_threaded(arguments: list[str]) -> bool:
+    """Run the step `free-threaded`; return whether it has passed.
+
+    If an extension needs the GIL, Python turns it on with a warning, which fails the tests.
+    """
+    specification = f'python={FREE_THREADED}', 'python-freethreading', 'pip'
+    python = install_python(f'python-{FREE_THREADED}t', *specification) / 'bin' / 'python'
+    files = [
+        str(path.relative_to(ROOT))
+        for path in sorted((ROOT / 'tests' / 'unit').rglob('test_*.py'))
+        if WITH_THREADS.search(text := path.read_text(encoding='utf-8')) and 'grpc' not in text
+    ]
+    # grpcio has no wheels for this build.
+    return install_packages(python, without=['grpcio']) and run_tests(
+        [python], arguments or [*plan_runs('')[0], *files], None
+    )
+
+
+def on_windows(arguments: list[str]) -> bool:
+    """Run the step `windows`; return whether it has passed."""
+    if (sys.platform, platform.machine()) != ('linux', 'x86_64'):
+        raise Skipped('it needs Linux on x86-64')
+    require('wine', 'wineserver', LINKER)
+    folder = install_python(f'windows-{WINDOWS}', '--platform', 'win-64', f'python={WINDOWS}')
+    (folder / 'DLLs' / '_wmi.pyd').unlink(missing_ok=True)  # optional, and crashes wine 8.0
+    (folder / 'forwarder.def').write_text(FORWARDER, encoding='utf-8')
+    library = folder / 'bcryptprimitives.dll'
+    link = LINKER, '--shared', '--entry=0', '--output', library, folder / 'forwarder.def'
+    target = '--target', folder / 'Lib' / 'site-packages', '--upgrade'
+    wheels = '--platform', 'win_amd64', '--python-version', WINDOWS
+    # pip evaluates environment markers for this system, so it would miss these two.
+    markers = 'colorama', 'tzdata'
+    if not (run(link, quiet=True) and install_packages(sys.executable, *target, *wheels, *markers)):
+        return False
+    with started_wine(folder) as variables:
+        return run_tests(['wine', folder / 'python.exe'], arguments, variables)
+
+
+@contextmanager
+def started_wine(python: Path) -> Iterator[dict[str, str]]:
+    """Start a wine of its own; yield its environment variables. Raises `Skipped`."""
+    variables = {
+        'WINEPREFIX': str(BUILD / 'wine'),
+        'WINEDEBUG': '-all',
+        'WINEDLLOVERRIDES': 'mscoree,mshtml,winemenubuilder.exe=',  # no downloads, no menu entries
+        'WINEPATH': f'Z:{python};Z:{python / "Library" / "bin"}',
+        'PYTHONPATH': f'Z:{ROOT}',
+        'LC_ALL': 'C.UTF-8',  # for file names
+    }
+    (BUILD / 'wine').mkdir(exist_ok=True)
+    steps = (
+        ['wineserver', '--persistent'],
+        ['wine', 'wineboot', '--init'],
+        ['wine', 'winecfg', '-v', 'win10'],
+        ['wine', python / 'python.exe', '-c', 'import asyncio, sqlite3, ssl'],
+    )
+    try:
+        if not all(run(step, variables, quiet=True) for step in steps):
+            raise Skipped('wine cannot run Python here')
+        yield variables
+    finally:
+        for option in '--kill', '--wait':  # only the processes of this prefix
+            run(['wineserver', option], variables, quiet=True)
+
+
+STEPS = {'newest': on_newest, 'free-threaded': on_free_threaded, 'windows': on_windows}
+
+
+def main(arguments: list[str]) -> int:
+    """Run every step, also after a failed one; return 1 if one has failed, and 0 otherwise."""
+    end = arguments.index('--') if '--' in arguments else len(arguments)
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument('steps', nargs='*', metavar='STEP')
+    parser.add_argument('--no-skip', action='store_true', help='fail if a step cannot run')
+    options = parser.parse_args(arguments[:end])
+    if unknown := set(options.steps) - set(STEPS):
+        parser.error(f'no such step: {", ".join(unknown)}; choose from {", ".join(STEPS)}')
+    BUILD.mkdir(exist_ok=True)
+    results, status = [], 0
+    for name in options.steps or STEPS:
+        print(f'== {name}', flush=True)
+        start = time.monotonic()
+        try:
+            has_passed = STEPS[name](arguments[end + 1 :])
+            result = f'{"passed" if has_passed else "FAILED"} in {time.monotonic() - start:.0f} s'
+        except Skipped as reason:
+            has_passed, result = not options.no_skip, f'skipped: {reason}'
+        status |= not has_passed
+        results.append(f'== {name}: {result}')
+    print(*results, sep='\n')
+    return status
+
+
+if __name__ == '__main__':
+    sys.exit(main(sys.argv[1:]))
