@@ -73,7 +73,7 @@ def _positive(kind: Callable[[str], float]) -> Callable[[str], float]:
 
 def _run_soak(first: int, count: int, seconds: float, trace_directory: Path) -> int:
     """Run `count` simulations from the seed `first` on, print the results, return the status."""
-    total, start = Report(), time.monotonic()
+    total, start = Report(), time.perf_counter()
     last_progress, seed = start, first
     try:
         for seed in range(first, first + count):
@@ -91,8 +91,8 @@ def _run_soak(first: int, count: int, seconds: float, trace_directory: Path) -> 
                 print(f'to see the trace: python -m consensual replay {path}')
                 print(f'to repeat it: {_soak_command(seed, 1, seconds)}')
                 return 1
-            if time.monotonic() > last_progress + PROGRESS_INTERVAL:
-                last_progress = time.monotonic()
+            if time.perf_counter() > last_progress + PROGRESS_INTERVAL:
+                last_progress = time.perf_counter()
                 print(f'… {seed + 1 - first} of {count}: {total}', file=sys.stderr, flush=True)
     except KeyboardInterrupt:
         remaining = first + count - seed
@@ -101,7 +101,7 @@ def _run_soak(first: int, count: int, seconds: float, trace_directory: Path) -> 
     except Exception:
         print(f'seed {seed} crashed; to repeat it: {_soak_command(seed, 1, seconds)}', flush=True)
         raise
-    elapsed = time.monotonic() - start
+    elapsed = time.perf_counter() - start
     print(total)
     print(f'{total.node_seconds / elapsed:.0f} node-seconds per second of real time')
     print('violations: 0')

@@ -43,7 +43,7 @@ def test_flags_override_the_config_file(tmp_path: Path) -> None:
         bind='0.0.0.0:9000',
         join=(URL('http://b:8000'), URL('http://c:8000')),
         heartbeat=0.2,
-        token_file=Path('/run/token'),
+        token_file=Path(tmp_path.anchor, 'run', 'token'),
         operator_token_file=tmp_path / 'operator',
         allow_host=('proxy.example',),
         log_json=True,

@@ -171,6 +171,7 @@ async def test_error_of_a_background_task_is_logged_while_the_node_runs(
     assert (was_logged, errors) == (True, [error])
 
 
+@pytest.mark.skipif(sys.platform == 'win32', reason='Windows needs a privilege for links')
 async def test_link_of_a_program_is_used_although_its_target_is_missing(tmp_path: Path) -> None:
     """The disk may not be mounted. The node must not begin with a new file on another disk."""
     link = tmp_path / '127.0.0.1-7000.db'

@@ -1,6 +1,7 @@
 """Config files, token files and options, as editors, web pages and word processors change them."""
 
 import codecs
+import sys
 from pathlib import Path
 
 import pytest
@@ -74,6 +75,7 @@ def test_windows_path_in_double_quotes_is_refused(tmp_path: Path, setting: str, 
     assert config_of({}, path).data_dir == tmp_path / text
 
 
+@pytest.mark.skipif(sys.platform == 'win32', reason='Windows allows no such name')
 def test_folder_with_a_control_character_that_exists_is_still_used(tmp_path: Path) -> None:
     """An earlier release may have created it, so it may have the data of the node."""
     (tmp_path / '.\new').mkdir()

@@ -13,6 +13,7 @@ import pytest
 from consensual.etcd import EtcdApi
 from consensual.etcd.grpc import GrpcServer, messages
 from tests.support.marks import in_virtual_time
+from tests.support.tasks import running_tasks
 from tests.unit.etcd import frames as f
 from tests.unit.etcd.frames import PREFACE, PUT, RANGE, WATCH, Requests, Wire, frame, message
 from tests.unit.etcd.json_api.test_etcd_api import Stores
@@ -152,9 +153,9 @@ async def test_connections_share_a_bounded_turn(monkeypatch: pytest.MonkeyPatch)
 async def test_calls_of_a_lost_connection_are_cancelled_a_few_at_a_time() -> None:
     async with serving() as server:
         wire = await connect(server)
-        before = asyncio.all_tasks()
+        before = running_tasks()
         await wire.send(b''.join(wire.requests.begin(PUT) for _ in range(60)))
-        tasks = asyncio.all_tasks() - before
+        tasks = running_tasks() - before
         wire.abort()
         counts = []
         for _ in range(4):
@@ -321,12 +322,12 @@ async def test_any_frames_raise_nothing_and_leave_nothing(
     statuses = set()
     async with serving() as server:
         await asyncio.sleep(0.01)
-        tasks = asyncio.all_tasks()
+        tasks = running_tasks()
         for seed in range(first, first + 25):
             statuses |= await fuzz(server, seed)
             await asyncio.sleep(0.01)
             errors = [each for each in caplog.records if each.levelno >= logging.ERROR]
-            assert (seed, errors, asyncio.all_tasks() - tasks) == (seed, [], set())
+            assert (seed, errors, running_tasks() - tasks) == (seed, [], set())
         monkeypatch.setattr('consensual.etcd.grpc.server.CALL_LIMIT', 1)  # so none is still open
         wire = await connect(server)
         assert wire.status(await call(wire, PUT, key=b'a')) == '0'

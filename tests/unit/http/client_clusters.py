@@ -20,6 +20,7 @@ from consensual.testing.free_ports import free_url
 from tests.support.cluster import Network
 from tests.support.ledger import Ledger
 from tests.support.storages import FaultyStorage
+from tests.support.tasks import running_tasks
 from tests.support.waiting import until
 from tests.unit.http.serving import Open
 
@@ -76,7 +77,7 @@ class ServedCluster:
         self.members = [ServedNode(self.network, access or Open(), **options) for _ in range(size)]
 
     async def __aenter__(self) -> Self:
-        self._tasks = asyncio.all_tasks()
+        self._tasks = running_tasks()
         first, *others = self.members
         error = await first.node.solo()
         if others and not error:
@@ -96,7 +97,7 @@ class ServedCluster:
     async def __aexit__(self, _: object, error: BaseException | None, __: object) -> None:
         await self.stop()
         if error is None:
-            assert not asyncio.all_tasks() - self._tasks, 'a task is left'
+            assert not running_tasks() - self._tasks, 'a task is left'
 
     @property
     def seeds(self) -> list[URL]:

@@ -13,6 +13,7 @@ from consensual.http.rest import streams as event_streams
 from consensual.http.rest.routes import Rest
 from consensual.http.rest.streams import EventStreams
 from tests.support.cluster import Cluster
+from tests.support.tasks import running_tasks
 from tests.unit.http.serving import Open, ask, served
 
 pytestmark = pytest.mark.asyncio
@@ -83,7 +84,7 @@ async def test_streams_end_when_the_node_stops() -> None:
 async def test_streams_end_when_the_server_shuts_down() -> None:
     """Open streams do not delay the shutdown, and leave no task."""
     async with Cluster('a') as cluster:
-        before = asyncio.all_tasks()
+        before = running_tasks()
         app = web.Application()
         Rest(cluster['a'], Open()).install(app)
         server = TestServer(app)
@@ -96,7 +97,7 @@ async def test_streams_end_when_the_server_shuts_down() -> None:
             assert (await reader.read()).endswith(b'0\r\n\r\n')
         writer.close()
         await writer.wait_closed()
-        assert asyncio.all_tasks() == before
+        assert running_tasks() == before
 
 
 @pytest.mark.more

@@ -23,6 +23,7 @@ from consensual.http import Receiver, Sender, receiver
 from consensual.machines import KeyValueStore
 from consensual.raft import Node
 from consensual.testing.free_ports import free_url
+from tests.support.tasks import running_tasks
 from tests.unit.http.raw_connections import PATIENCE, RawConnection
 
 pytestmark = pytest.mark.asyncio
@@ -181,12 +182,12 @@ def serve(monkeypatch: pytest.MonkeyPatch, is_short: bool) -> Serve:  # noqa: AR
 
         monkeypatch.setattr(FastPathProtocol, 'data_received', count_received)
         monkeypatch.setattr(web.RequestHandler, 'data_received', count_parsed)
-        tasks, errors = asyncio.all_tasks(), []
+        tasks, errors = running_tasks(), []
         asyncio.get_running_loop().set_exception_handler(lambda _, error: errors.append(error))
         async with server.receiver, server.node:
             await server.node.operations.solo()
             yield server
-        if left := asyncio.all_tasks() - tasks:
+        if left := running_tasks() - tasks:
             assert not (await asyncio.wait(left, timeout=PATIENCE))[1]
         assert not errors
 
@@ -467,10 +468,15 @@ async def test_answers_do_not_pile_up_for_a_client_that_does_not_read(
     """The client sends each request after the previous one was handled, so it does not pipeline."""
     transports, is_handled, is_paused = [], asyncio.Event(), asyncio.Event()
     pause, send = FastPathProtocol.pause_writing, backpressure.Backpressure.send
+    resume = FastPathProtocol.resume_writing
 
     def pause_writing(protocol: FastPathProtocol) -> None:
         is_paused.set()
         pause(protocol)
+
+    def resume_writing(protocol: FastPathProtocol) -> None:
+        is_paused.clear()  # on Windows, a write that is about to complete can cause a short pause
+        resume(protocol)
 
     def note_answer(unread: Any, request: web.Request, response: web.Response) -> Any:
         transports.append(request.transport)
@@ -478,6 +484,7 @@ async def test_answers_do_not_pile_up_for_a_client_that_does_not_read(
         return send(unread, request, response)
 
     monkeypatch.setattr(FastPathProtocol, 'pause_writing', pause_writing)
+    monkeypatch.setattr(FastPathProtocol, 'resume_writing', resume_writing)
     monkeypatch.setattr(backpressure.Backpressure, 'send', note_answer)
     read = post('/v3/kv/range', pair('a'))
     async with (
@@ -489,6 +496,7 @@ async def test_answers_do_not_pile_up_for_a_client_that_does_not_read(
             is_handled.clear()
             await server.send(connection, read)
             await asyncio.wait_for(is_handled.wait(), PATIENCE)
+            await server.keys()  # lets a short pause end
             count += 1
         for _ in range(20):
             await server.send(connection, read)

@@ -19,6 +19,7 @@ from consensual.storage import MemoryStorage
 from tests.support.cluster import ELECTION_TIMEOUT, Cluster, Undescribed, join, lose_reply
 from tests.support.ledger import LedgerWithoutSnapshots
 from tests.support.storages import Gate
+from tests.support.tasks import running_tasks
 from tests.support.waiting import until
 from tests.unit.http.serving import Open, answer_of, ask, served
 from tests.unit.raft.node.snapshotting_cluster import SnapshottingCluster
@@ -329,9 +330,9 @@ async def test_command_is_cancelled_when_its_client_disconnects() -> None:
     async with Cluster('ab') as cluster, served(cluster['b']) as client:
         cluster.network.cut_off('b')
         await until(lambda: cluster['b'].status.leader is None)
-        before = asyncio.all_tasks()
+        before = running_tasks()
         _, writer = await asyncio.open_connection(client.host, client.port)
         writer.write(b'POST /add?timeout=60 HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\n1')
-        await until(lambda: len(asyncio.all_tasks() - before) >= 2)  # connection and request
+        await until(lambda: len(running_tasks() - before) >= 2)  # connection and request
         writer.transport.abort()
-        await until(lambda: not asyncio.all_tasks() - before, 30)  # before the command times out
+        await until(lambda: not running_tasks() - before, 30)  # before the command times out

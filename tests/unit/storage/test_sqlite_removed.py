@@ -18,7 +18,10 @@ from consensual.storage.sqlite.files import wal_of
 from tests.support.waiting import until
 from tests.unit.storage.sqlite_files import append, command
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [
+    pytest.mark.asyncio,
+    pytest.mark.skipif(os.name != 'posix', reason='Windows cannot remove a file that is open'),
+]
 
 REMOVALS: dict[str, Callable[[Path], object]] = {
     'directory': lambda path: shutil.rmtree(path.parent),

@@ -170,7 +170,7 @@ def test_long_soak_reports_its_progress(capsys: Output, monkeypatch: pytest.Monk
         (['soak', '--seconds', 'inf'], 'argument --seconds: inf is not a positive number'),
         (['soak', '--seconds', 'nan'], 'argument --seconds: nan is not a positive number'),
         (['soak', '--from-seed', 'x'], "argument --from-seed: invalid int value: 'x'"),
-        (['soak', '--traces', 'no/such/folder'], '--traces: no/such/folder is not a directory'),
+        (['soak', '--traces', 'no-such-folder'], '--traces: no-such-folder is not a directory'),
         (['soak', '--minutes', '1'], 'unrecognized arguments: --minutes 1'),
     ],
 )

@@ -4,6 +4,7 @@ Each start of a node begins another *life*. Lives are numbered from 1.
 """
 
 import asyncio
+import sys
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Optional, get_args
@@ -409,7 +410,7 @@ def test_closed_recorder_ignores_further_records(tmp_path: Path) -> None:
     assert recorder.path.read_text() == HEADER + '\n'
 
 
-@pytest.mark.skipif(not Path('/dev/full').exists(), reason='needs a disk that is always full')
+@pytest.mark.skipif(sys.platform != 'linux', reason='needs a disk that is always full')
 def test_full_disk_ends_the_recording_but_not_the_node() -> None:
     """The first `close` of the recorder raises the error."""
     recorder = TraceRecorder('/dev/full', overwrite=True)

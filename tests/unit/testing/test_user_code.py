@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import sys
 import time
 from collections import defaultdict
 from datetime import date
@@ -147,6 +148,7 @@ def test_clock_of_a_log_record_is_not_named_as_the_cause_of_a_difference() -> No
     ]
 
 
+@pytest.mark.skipif(sys.platform == 'win32', reason='Windows has no time.tzset')
 def test_command_that_uses_the_date_of_its_host_is_found() -> None:
     """All nodes run on the same day here, so each has another time zone."""
     time_zone = time.tzname
