@@ -89,13 +89,14 @@ async def test_relative_path_is_resolved_when_the_storage_is_created(
 ) -> None:
     """Characters that have a meaning in URIs are part of the file name."""
     monkeypatch.chdir(tmp_path)
-    storage = SQLiteStorage('ünï cödé?mode=memory#1.db')
+    name = 'ünï cödé%41#1.db' if sys.platform == 'win32' else 'ünï cödé?mode=memory#1.db'
+    storage = SQLiteStorage(name)
     monkeypatch.chdir('/')
     assert await storage.load() is None
     await storage.write(append(1))
     await close(storage)
-    assert files_beside(storage.path) == ['ünï cödé?mode=memory#1.db']
-    assert repr(storage) == f"SQLiteStorage('{tmp_path}/ünï cödé?mode=memory#1.db')"
+    assert files_beside(storage.path) == [name]
+    assert repr(storage) == f'SQLiteStorage({str(tmp_path / name)!r})'
     assert repr(SQLiteStorage(storage.path)) == repr(storage)
 
 
