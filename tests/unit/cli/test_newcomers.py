@@ -160,7 +160,7 @@ def test_error_names_the_file_in_use(folder: Path, capsys: Output) -> None:
     assert status == 1
 
 
-@pytest.mark.skipif(os.getuid() == 0, reason='root may write everywhere')
+@pytest.mark.skipif(os.name != 'posix' or os.getuid() == 0, reason='needs file modes that apply')
 def test_error_names_the_file_that_cannot_be_written(folder: Path, capsys: Output) -> None:
     (folder / 'data').mkdir(mode=0o500)
     status, error = run_line(f'{SERVE} data', capsys)
