@@ -31,7 +31,7 @@ from errno import EADDRINUSE, EADDRNOTAVAIL, EAFNOSUPPORT
 from functools import partial
 from socket import AI_PASSIVE, SHUT_RDWR, create_server, socket
 from traceback import clear_frames
-from typing import cast
+from typing import Any, cast
 from weakref import WeakValueDictionary
 
 from aiohttp import web
@@ -202,7 +202,7 @@ class Port:
         while True:
             try:
                 for _ in range(BATCH):
-                    connection, address = await loop.sock_accept(listener)
+                    connection, address = await _next_connection(listener)
                     close_in_children(connection)
                     if self._unauthorised.is_full():
                         self._unauthorised.close_oldest()
@@ -346,6 +346,16 @@ class _Undecided(Protocol):
     def connection_lost(self, _: Exception | None) -> None:
         self._timer.cancel()
         self._switch.undecided.discard(self._transport)
+
+
+async def _next_connection(listener: socket) -> tuple[socket, Any]:
+    """Accept a connection. Unlike `sock_accept` of uvloop, wait only if there is none yet."""
+    try:
+        connection, address = listener.accept()
+    except BlockingIOError:
+        return await get_running_loop().sock_accept(listener)
+    connection.setblocking(False)
+    return connection, address
 
 
 async def _listen(host: str, port: int) -> list[socket]:

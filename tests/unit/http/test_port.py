@@ -11,7 +11,7 @@ import sys
 from collections.abc import AsyncIterator
 from contextlib import ExitStack, asynccontextmanager
 from select import select
-from socket import create_server, socket
+from socket import create_connection, create_server, socket
 from typing import Any
 
 import pytest
@@ -233,6 +233,31 @@ async def test_port_does_not_wait_for_a_node_of_the_same_process() -> None:
         with pytest.raises(OSError, match='Stop that node first') as raised:
             await Port('127.0.0.1', url.port or 0, None).open(asyncio.Protocol)
         assert raised.value.errno == errno.EADDRINUSE
+
+
+async def test_waiting_connections_are_accepted_in_one_iteration_of_the_loop() -> None:
+    """Otherwise each client of a busy node would wait an iteration for each client before it."""
+    port, protocols, counts = free_url().port or 0, [], set()
+    closed = asyncio.Semaphore(0)
+
+    class Counted(asyncio.Protocol):
+        def __init__(self) -> None:
+            protocols.append(self)
+
+        def connection_lost(self, _: Exception | None) -> None:
+            closed.release()
+
+    listening = Port('127.0.0.1', port, None)
+    await listening.open(Counted)
+    for _ in range(UNAUTHORISED_LIMIT):
+        create_connection(('127.0.0.1', port)).close()
+    while len(protocols) < UNAUTHORISED_LIMIT:
+        await asyncio.sleep(0)
+        counts.add(len(protocols))
+    for _ in protocols:
+        await closed.acquire()
+    await listening.close()
+    assert counts - {0} == {UNAUTHORISED_LIMIT}
 
 
 @pytest.mark.skipif(sys.platform != 'linux', reason='other systems allow fewer')
