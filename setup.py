@@ -56,8 +56,9 @@ setup(
     extras_require={
         'http': http,
         'grpc': grpc,
-        # Not in `http`: uvicorn would use uvloop as soon as it is installed.
-        'serve': [*grpc, 'uvloop>=0.21; sys_platform != "win32"'],
+        # Not in `http`: uvicorn would use uvloop as soon as it is installed. Before 0.23, it
+        # delays small writes, so a leader would send its entries only after it has stored them.
+        'serve': [*grpc, 'uvloop>=0.23; sys_platform != "win32"'],
         'demo': ['aiohttp>=3.14.4', 'rich>=13'],
     },
 )
