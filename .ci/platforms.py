@@ -23,6 +23,7 @@ import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
+from threading import Thread
 
 from environment import LOCK, ROOT
 from run_tests import SELECTIONS, plan_runs
@@ -58,24 +59,39 @@ class Skipped(Exception):
 def run(command: Command, variables: dict[str, str] | None = None, *, quiet: bool = False) -> bool:
     """Run a command; return whether it has succeeded. If `quiet`, print only a failure's output."""
     environment = os.environ | {'PYTHONDONTWRITEBYTECODE': ''} | (variables or {})
-    log = BUILD / 'platforms.log'  # not a pipe, which the services of wine would keep open
-    with log.open('wb') as output:
-        try:
-            has_passed = not subprocess.call(
-                command,
-                cwd=ROOT,
-                env=environment,
-                stdin=subprocess.DEVNULL,
-                stdout=output,
-                stderr=output,
-                timeout=TIMEOUT,
-            )
-        except subprocess.TimeoutExpired:
-            has_passed = False
-            print(f'== ended after {TIMEOUT} s:', *command)
-    if not (quiet and has_passed):
-        print(log.read_text('utf-8', 'replace'), end='', flush=True)
-    return has_passed
+    # Under wine, Python does not start if its output is a file, so it is always a pipe.
+    process = subprocess.Popen(
+        command,
+        cwd=ROOT,
+        env=environment,
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+    )
+    kept: list[bytes] = []
+
+    def read() -> None:
+        while data := os.read(process.stdout.fileno(), 1 << 16):
+            (kept.append if quiet else show)(data)
+
+    reader = Thread(target=read, daemon=True)
+    reader.start()
+    try:
+        process.wait(TIMEOUT)
+    except subprocess.TimeoutExpired:
+        print(f'\n== ended after {TIMEOUT} s:', *command, flush=True)
+        process.kill()
+        process.wait()
+    reader.join(2)  # the services of wine keep the pipe open
+    if process.returncode:
+        show(b''.join(kept))
+    return not process.returncode
+
+
+def show(data: bytes) -> None:
+    """Print the output of a command."""
+    sys.stdout.buffer.write(data)
+    sys.stdout.buffer.flush()
 
 
 def require(*programs: str) -> None:
