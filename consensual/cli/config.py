@@ -317,7 +317,7 @@ class Config:
         RETENTION,
         'how long the key-value store keeps changes, for watchers and for reads of earlier '
         'revisions: a number of revisions, or a time such as 10m; the same on every node. It keeps '
-        'at most 500,000 changes and 128 MiB, in the space that the quota leaves free (default: '
+        'at most 200,000 changes and 128 MiB, in the space that the quota leaves free (default: '
         '10,000 changes)',
         'REVISIONS|DURATION',
         default=None,

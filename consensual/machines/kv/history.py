@@ -16,7 +16,7 @@ The numbers in this module decide outcomes of commands. A change needs a new pro
 
 from bisect import bisect_left, bisect_right
 from collections import Counter, deque
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from itertools import islice
 from math import inf
 from typing import Any, NamedTuple
@@ -36,8 +36,8 @@ The size is the number of characters of the changed keys and of their previous r
 SIZE_WITH_QUOTA = 1 << 27
 """Replaces `HISTORY_SIZE` where a quota protects the memory. Any such history fits a snapshot."""
 
-LONGEST = 500_000
-"""Changes that the history keeps at most, whatever its `Retention`. A scan takes about 50 ms."""
+LONGEST = 200_000
+"""Changes that the history keeps at most, whatever its `Retention`: a read may scan them all."""
 
 GRACE = 10.0
 """Seconds that a watcher has to fetch a change before any limit but the quota drops it."""
@@ -97,7 +97,7 @@ class ChangeNumbers:
             self._end += 1
         if indexed + STEP < len(history):
             return None
-        limit = len(history) - first
+        limit = (len(history) - first) // 4  # a key takes longer than a change in a scan
         keys = [*islice(self._keys.between(low, high), limit)]
         if len(keys) == limit:
             return None
@@ -311,26 +311,25 @@ class ChangeHistory:
         first = bisect_right(self._revisions, revision)
         return self._first_befores(self._find(first, low, high))
 
-    def _first_befores(self, positions: list[int]) -> dict[str, str | None]:
+    def _first_befores(self, positions: Sequence[int]) -> dict[str, str | None]:
         """Return the record before the first of these changes, for each of their keys."""
-        return {self._keys[position]: self._befores[position] for position in reversed(positions)}
+        keys, befores = self._keys, self._befores
+        return {keys[position]: befores[position] for position in reversed(positions)}
 
     def count_after(self, revision: int) -> int:
         """Return the number of all changes after a revision."""
         return len(self._revisions) - bisect_right(self._revisions, revision)
 
-    def _find(self, first: int, low: str, high: str | None) -> list[int]:
+    def _find(self, first: int, low: str, high: str | None) -> Sequence[int]:
         """Return the list positions, from `first` on, of the changes of a range of keys."""
-        is_everything = not low and high is None
-        if len(self._keys) - first > FEW and not is_everything:
+        if not low and high is None:
+            return range(first, len(self._keys))
+        if len(self._keys) - first > FEW:
             found = self._numbers.find(self._keys, first, low, high)
             if found is not None:
                 return found
-        return [
-            position
-            for position in range(first, len(self._keys))
-            if low <= self._keys[position] and (high is None or self._keys[position] < high)
-        ]
+        later = enumerate(self._keys[first:], first)
+        return [position for position, key in later if low <= key and (high is None or key < high)]
 
     def snapshot(self) -> list[Any]:
         """Return a copy as JSON types."""

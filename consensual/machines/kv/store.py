@@ -22,7 +22,9 @@ the garbage collector would have to visit it. A command splits the text only if 
 from collections.abc import Callable, Generator, Iterator
 from copy import copy
 from heapq import merge
+from itertools import filterfalse
 from math import inf
+from operator import countOf
 from typing import Any, NamedTuple
 
 from msgspec import Struct, ValidationError, convert
@@ -372,10 +374,12 @@ class Store:
         """
         records, count = self.records, self._order.count(low, high)
         replaced = self._history.replaced_since(revision, low, high)
-        kept = ((key, records[key]) for key in self.keys(low, high) if key not in replaced)
-        earlier = sorted((key, text) for key, text in replaced.items() if text is not None)
-        count += len(earlier) - sum(key in records for key in replaced)
-        return count, merge(kept, earlier) if earlier else kept
+        if not replaced:
+            return count, ((key, records[key]) for key in self.keys(low, high))
+        deleted = sorted(filterfalse(records.__contains__, replaced))
+        count += len(deleted) - countOf(replaced.values(), None)
+        keys = merge(self.keys(low, high), deleted) if deleted else self.keys(low, high)
+        return count, ((key, text) for key in keys if (text := replaced.get(key, records.get(key))))
 
     # leases
 

@@ -213,6 +213,9 @@ def test_page_at_an_earlier_revision_looks_up_only_its_own_records() -> None:
             looked_up.append(key)
             return super().__getitem__(key)
 
+        def get(self, key: str, default: Any = None, /) -> Any:
+            return self[key] if key in self else default  # noqa: SIM401
+
     driven, store = present_store(), Store()
     revision = fill(driven, 1000)
     driven.put(key='k00003', value=1)
@@ -220,7 +223,7 @@ def test_page_at_an_earlier_revision_looks_up_only_its_own_records() -> None:
         pass
     store.records = Records(store.records)
     assert Range('k', 'l', limit=10, revision=revision).apply(store)['count'] == 1000
-    assert len(looked_up) <= 12
+    assert 9 <= len(looked_up) <= 12
 
 
 @pytest.mark.parametrize('written', ['a', 'k0'])
