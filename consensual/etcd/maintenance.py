@@ -3,6 +3,7 @@
 Each method takes the JSON value of a request, and returns the fields of the response.
 """
 
+from asyncio import Lock
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any
@@ -61,6 +62,7 @@ class Maintenance:
         self._node = node
         self._header = header
         self._until_current = until_current
+        self._hashing = Lock()  # each hash takes a slice of every loop iteration
 
     async def header(self) -> dict[str, str]:
         """Return a header with this node's revision; without one if its state cannot be read."""
@@ -88,9 +90,9 @@ class Maintenance:
             raise EtcdError(UNIMPLEMENTED, 'etcdserver: this state machine has no hash')
         revision = max(0, _hash_message(value).get('revision', 0))
         await self._until_current()
-        result = checked(
-            await self._node.query('hash', {'revision': revision}, consistency='local')
-        )
+        async with self._hashing:
+            result = await self._node.query('hash', {'revision': revision}, consistency='local')
+        checked(result)
         fields = {
             'hash': result['hash'],
             'compact_revision': str(result['compacted_revision'] or -1),
