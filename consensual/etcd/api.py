@@ -464,7 +464,9 @@ class EtcdApi:
     async def _time_to_live(self, value: Any) -> dict[str, Any]:
         message = _lease_message(value)
         lease = message.get('ID', 0)
-        result = await self._node.query('lease', {'id': lease})
+        await self._node.ensure_linearizable()  # before that, the time may include an outage
+        parameters = {'id': lease, 'time': self._node.operations.lease_time}
+        result = await self._node.query('lease', parameters, consistency='local')
         fields: dict[str, Any] = {'ID': str(lease), 'TTL': '-1'}
         if result['ttl'] is not None:
             fields['TTL'] = str(int(result['remaining']))

@@ -159,3 +159,17 @@ async def test_revision_is_split_only_for_a_watch_with_fragment(
             await api.calls['/kv/deleterange'](everything)
             found = [await messages.get() for _ in expected]
     assert [(len(each['events']), each.get('fragment')) for each in found] == expected
+
+
+async def test_remaining_time_of_a_lease_goes_down_except_in_an_outage() -> None:
+    async def remaining() -> int:
+        return int((await api.calls['/lease/timetolive']({'ID': 1}))['TTL'])
+
+    async with Stores('ab') as cluster, started(cluster['b']) as api:
+        await api.calls['/lease/grant']({'ID': 1, 'TTL': 100})
+        await asyncio.sleep(20.5)
+        assert await remaining() == 79
+        cluster.network.cut_off('b')
+        await asyncio.sleep(200)
+        cluster.network.heal()
+        assert await remaining() >= 75
