@@ -19,6 +19,11 @@ pytestmark = [pytest.mark.asyncio, pytest.mark.looptime]
 LOCAL = {'key': A, 'serializable': True}
 
 
+@pytest.fixture(autouse=True)
+def _poll_often(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr('consensual.etcd.watch.POLL_TIME', 1)
+
+
 @asynccontextmanager
 async def started(node: Node) -> AsyncIterator[EtcdApi]:
     """Yield the API of a node, without a port."""
@@ -60,7 +65,7 @@ async def cut_off_member() -> AsyncIterator[EtcdApi]:
         await cluster['a'].execute('put', {'key': 'a', 'value': 1})
         await asyncio.sleep(1)
         cluster.network.cut_off('b')
-        await asyncio.sleep(10)
+        await asyncio.sleep(1.5)
         yield api
 
 
@@ -74,20 +79,18 @@ async def test_first_local_requests_of_a_member_need_no_majority() -> None:
             assert len((await messages.get())['events']) == 1
 
 
-@pytest.mark.parametrize(
-    ('path', 'body'),
-    [
+async def test_request_with_a_linearizable_part_needs_a_majority() -> None:
+    requests = [
         ('/kv/range', {'key': A}),
         ('/kv/txn', {'compare': [{'key': A}]}),
         ('/kv/txn', {'success': [{'request_range': LOCAL}, {'request_range': {'key': A}}]}),
         ('/kv/txn', {'success': [{'request_range': LOCAL}], 'failure': [{'request_txn': {}}]}),
         ('/cluster/member/list', {'linearizable': True}),
-    ],
-)
-async def test_request_with_a_linearizable_part_needs_a_majority(path: str, body: Any) -> None:
+    ]
     async with cut_off_member() as api:
-        with pytest.raises(ClusterError):
-            await api.calls[path](body)
+        calls = (api.calls[path](body) for path, body in requests)
+        outcomes = await asyncio.gather(*calls, return_exceptions=True)
+    assert [isinstance(each, ClusterError) for each in outcomes] == [True] * len(requests)
 
 
 async def test_member_that_restarts_in_an_outage_serves_once_it_has_caught_up() -> None:
@@ -103,7 +106,7 @@ async def test_member_that_restarts_in_an_outage_serves_once_it_has_caught_up() 
             with pytest.raises(ClusterError):
                 await api.calls['/kv/range'](LOCAL)
             cluster.network.heal()
-            await asyncio.sleep(5)
+            await asyncio.sleep(2)
             cluster.network.cut_off('b')
             assert (await api.calls['/kv/range'](LOCAL))['count'] == '1'
 
@@ -112,10 +115,10 @@ async def test_node_that_is_stopped_and_started_is_still_followed() -> None:
     async with Stores('abc') as cluster, started(cluster['b']) as api:
         await asyncio.sleep(1)
         await cluster['b'].stop()
-        await asyncio.sleep(5)
+        await asyncio.sleep(3.5)
         assert api.health.with_leader.is_closed
         await cluster['b'].start()
-        await asyncio.sleep(5)
+        await asyncio.sleep(2)
         cluster.network.cut_off('b')
         assert not api.health.with_leader.is_closed
         assert 'header' in await api.calls['/kv/range'](LOCAL)
@@ -129,7 +132,7 @@ async def test_watch_outlasts_an_outage() -> None:
     ):
         cluster.network.cut_off('b')
         await cluster['a'].execute('put', {'key': 'a', 'value': 1})
-        await asyncio.sleep(60)
+        await asyncio.sleep(7)  # longer than a poll and a linearizable read
         assert messages.empty()
         cluster.network.heal()
         assert len((await messages.get())['events']) == 1
@@ -166,10 +169,10 @@ async def test_remaining_time_of_a_lease_goes_down_except_in_an_outage() -> None
         return int((await api.calls['/lease/timetolive']({'ID': 1}))['TTL'])
 
     async with Stores('ab') as cluster, started(cluster['b']) as api:
-        await api.calls['/lease/grant']({'ID': 1, 'TTL': 100})
-        await asyncio.sleep(20.5)
-        assert await remaining() == 79
+        await api.calls['/lease/grant']({'ID': 1, 'TTL': 10})
+        await asyncio.sleep(2.5)
+        assert await remaining() == 7
         cluster.network.cut_off('b')
-        await asyncio.sleep(200)
+        await asyncio.sleep(10)
         cluster.network.heal()
-        assert await remaining() >= 75
+        assert await remaining() >= 4
