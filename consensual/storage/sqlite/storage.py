@@ -1,4 +1,4 @@
-"""A storage in an SQLite file. Only a separate thread reads and writes the file.
+"""A storage in an SQLite file. By default, only a separate thread reads and writes the file.
 
 This module runs that thread and returns its results to the event loop. It contains no Raft logic.
 See `writer` for what the thread does with the file.
@@ -8,6 +8,7 @@ from asyncio import AbstractEventLoop, Future, get_running_loop
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
+from math import inf
 from os import PathLike, fsdecode
 from pathlib import Path
 from queue import Empty, SimpleQueue
@@ -36,6 +37,10 @@ SMALL_ENTRY = 512
 """Maximum bytes of an entry on whose write the event loop blocks; see `WAIT_LIMIT`.
 
 A larger entry is probably a batch of commands, and then the event loop has other work to do."""
+
+SLOW_WRITE, INLINE_PAUSE = 0.02, 10.0
+"""Seconds. After a small write that took `SLOW_WRITE`, there are no inline writes for
+`INLINE_PAUSE`. The thread's writes count, too, so a disk that stays slow blocks the loop once."""
 
 CHECK_INTERVAL = 1.0
 """Seconds without a write after which the thread checks that the files still exist.
@@ -69,8 +74,16 @@ class Job:
             if not self._claim.acquire(blocking=False):  # the job has ended just now
                 self._settle(*self._outcome.get())
 
-    def report(self, error: BaseException | None, result: Any) -> None:
-        """Pass the outcome to the event loop. Called by the thread."""
+    def run(self) -> None:
+        """Call the function, and pass its outcome to the event loop. Called by the thread."""
+        try:
+            result = self.call()
+        except BaseException as error:  # noqa: BLE001 - passed on to the caller
+            self._report(error, None)
+        else:
+            self._report(None, result)
+
+    def _report(self, error: BaseException | None, result: Any) -> None:
         if self._claim.acquire(blocking=False):
             return self._outcome.put((error, result))
         loop = self.future.get_loop()
@@ -100,6 +113,11 @@ class SQLiteStorage:
         While a node uses the file, and after the node was killed, there is also a write-ahead
         log, `<path>-wal`. The two belong together: copy, move and keep both. If the path is a
         symbolic link, the log is beside its target, as `<target>-wal` (except on Windows).
+    inline_writes: while the disk is fast, carry out small writes on the thread of the event loop.
+        That lowers the latency of a single writer. But a disk that stalls then blocks the whole
+        event loop until that write ends, so a leader loses its leadership. After one slow write,
+        the storage goes back to its thread until the disk has been fast for 10 s. Has no effect
+        while the event loop has several open storages.
 
     If the files are removed while they are open, their data is written to the path again, and all
     further writes fail.
@@ -112,7 +130,7 @@ class SQLiteStorage:
     Raises `InvalidParameters` for a path that is not a file path, such as ':memory:'.
     """
 
-    def __init__(self, path: str | PathLike[str]) -> None:
+    def __init__(self, path: str | PathLike[str], *, inline_writes: bool = False) -> None:
         text = fsdecode(path)
         if text in ('', ':memory:') or '\0' in text:
             raise InvalidParameters(
@@ -120,6 +138,7 @@ class SQLiteStorage:
                 'or use MemoryStorage to keep the data in memory only'
             )
         self.path = Path(text).absolute()
+        self._inline_writes = inline_writes
         self._writer: _Writer | None = None
         # The last writer that was shut down. It may still have the file open.
         self._previous_writer: _Writer | None = None
@@ -155,7 +174,8 @@ class SQLiteStorage:
         the write. The awaitable raises `StorageFull` or `StorageFailed`. After that, every later
         write fails, too, until the storage is closed and loaded again.
 
-        While the disk is fast, this call may wait up to `WAIT_LIMIT` for one small entry.
+        While the disk is fast, this call may wait up to `WAIT_LIMIT` for one small entry. With
+        `inline_writes`, it waits without a limit.
 
         Raises `StorageFailed` if the storage is not loaded.
         """
@@ -166,6 +186,8 @@ class SQLiteStorage:
             and len(write.entries) == 1
             and payload_size(write.entries[0].payload) <= SMALL_ENTRY
         )
+        if is_small and self._inline_writes and self._writer.can_write_inline():
+            return self._writer.write_inline(write)
         return self._writer.submit(self._writer.database.write, write, may_wait=is_small)
 
     async def stage(self, data: bytes) -> None:
@@ -239,14 +261,18 @@ class _Writer:
         self.database = Database(storage.path)
         self.jobs: Jobs = SimpleQueue()
         self._is_quick = False
+        self._slow_at = -inf  # when the last slow write ended
+        self._in_use = Lock()  # held by the thread that uses the database
+        # Numbers of jobs. The event loop changes the first one, the thread the second one.
+        self._submitted = self._started = 0
         self._writers_of_loop = _open_writers.setdefault(get_running_loop(), WeakSet())
         self._writers_of_loop.add(self)
         self._finalizer = finalize(storage, self.jobs.put, None)
         self._finalizer.atexit = False  # useless: the interpreter does not wait for the thread
         # The thread gets no reference to the storage: it would prevent its garbage collection.
         self.thread: Thread = Thread(
-            target=_run_jobs,
-            args=(self.database, self.jobs, previous.thread if previous is not None else None),
+            target=self._run_jobs,
+            args=(previous.thread if previous is not None else None,),
             name=f'{storage.path}',
             daemon=True,
         )
@@ -272,15 +298,68 @@ class _Writer:
         work = partial(call, *arguments)
         job = Job(partial(self._measure, work) if may_wait else work, is_awaited=is_awaited)
         self._is_quick &= not may_wait  # until the thread has measured this job
+        self._submitted += 1
         self.jobs.put(job)
         if is_awaited:
             job.wait()
         return job.future
 
+    def can_write_inline(self) -> bool:
+        """Return whether the disk is fast, and a write would neither overtake nor await a job."""
+        return (
+            self._started == self._submitted  # first: a job is counted while it holds the lock
+            and not self._in_use.locked()
+            and len(self._writers_of_loop) == 1
+            and monotonic() - self._slow_at >= INLINE_PAUSE
+        )
+
+    def write_inline(self, write: Write) -> 'Future[None]':
+        """Carry out a write on this thread; return a future that has its outcome already."""
+        self.database.check_process()
+        future: Future[None] = get_running_loop().create_future()
+        try:
+            with self._in_use:
+                self._measure(partial(self.database.write, write))
+        except StorageError as error:
+            future.set_exception(error)
+        else:
+            future.set_result(None)
+            if self.database.is_checkpoint_due:
+                self.submit(lambda: None)  # the thread makes it after any job
+        return future
+
     def _measure(self, work: Callable[[], None]) -> None:
         started = monotonic()
         work()
-        self._is_quick = monotonic() - started < WAIT_LIMIT
+        ended = monotonic()
+        self._is_quick = ended - started < WAIT_LIMIT
+        if ended - started >= SLOW_WRITE:
+            self._slow_at = ended
+
+    def _run_jobs(self, previous_thread: Thread | None) -> None:
+        """Run jobs until the queue yields None, then close the file.
+
+        previous_thread: the thread of the previous writer, which may still have the file open.
+        """
+        if previous_thread is not None:
+            previous_thread.join()
+        try:
+            while (job := self._next_job()) is not None:
+                with self._in_use:
+                    self._started += 1
+                    job.run()
+                    del job  # or a large write would stay in memory until the next job
+                    self.database.checkpoint_if_due()
+        finally:
+            self.database.close()  # does nothing if `SQLiteStorage.close` has queued this as a job
+
+    def _next_job(self) -> Job | None:
+        while True:
+            try:
+                return self.jobs.get(timeout=CHECK_INTERVAL)
+            except Empty:
+                with self._in_use:
+                    self.database.check_files()
 
 
 def _check_and_close(database: Database) -> None:
@@ -299,34 +378,3 @@ async def _wait_until_closed(closed: 'Future[None]', thread: Thread) -> None:
         # If this call was cancelled, the thread may still write: `join` would block the loop.
         if closed.done() and not closed.cancelled():
             thread.join()  # returns at once, because the last job is done
-
-
-def _next_job(database: Database, jobs: Jobs) -> Job | None:
-    while True:
-        try:
-            return jobs.get(timeout=CHECK_INTERVAL)
-        except Empty:
-            database.check_files()
-
-
-def _run_jobs(database: Database, jobs: Jobs, previous_thread: Thread | None) -> None:
-    """Run jobs until the queue yields None, then close the file.
-
-    previous_thread: the thread of the previous writer, which may still have the file open.
-    """
-    if previous_thread is not None:
-        previous_thread.join()
-    try:
-        while (job := _next_job(database, jobs)) is not None:
-            try:
-                result = job.call()
-            except BaseException as error:  # noqa: BLE001 - passed on to the caller
-                job.report(error, None)
-            else:
-                job.report(None, result)
-            # Drop the references, or a large write would stay in memory until the next job.
-            del job
-            result = None
-            database.checkpoint_if_due()
-    finally:
-        database.close()  # does nothing if `SQLiteStorage.close` has queued this as a job

@@ -1,6 +1,6 @@
 """An open SQLite file of a storage: loaded once, then changed by one transaction for each write.
 
-All calls must come from one thread. See `storage` for that thread.
+Only one thread at a time may make calls. See `storage` for the threads.
 """
 
 import logging
@@ -193,11 +193,14 @@ class Database:
             raise lost
         try:
             return change()
-        except Exception as error:
+        except BaseException as error:  # a signal handler may interrupt an inline write
             clear_frames(error.__traceback__)  # or a cursor in the traceback would keep the lock
             if self._connection is not None and self._connection.in_transaction:
                 with suppress(sqlite3.Error):
                     self._connection.execute('ROLLBACK')
+            if not isinstance(error, Exception):
+                self.failure = StorageFailed(f'{error!r} interrupted a write to {self._path}')
+                raise
             self.failure = to_storage_error(error, self._path, 'writing to')
             raise self.failure from error
 
@@ -210,6 +213,12 @@ class Database:
         # No write may follow, which would report it.
         logging.getLogger('consensual').error('%s', self.failure)
         return self.failure
+
+    @property
+    def is_checkpoint_due(self) -> bool:
+        """Whether `checkpoint_if_due` has work to do."""
+        limit = CHECKPOINT_FRAMES if self._is_preallocated else PREALLOCATION_FRAMES
+        return self._frames >= limit
 
     def checkpoint_if_due(self) -> None:
         """Preallocate the write-ahead log, or copy it into the main file, once it has many frames.
