@@ -328,6 +328,12 @@ class Config:
         'SECONDS',
         default=0.1,
     )
+    inline_writes: bool = setting(
+        SWITCH,
+        'carry out small writes on the thread of the event loop while the disk is fast. A single '
+        'writer waits less, but a leader whose disk stalls loses its leadership',
+        default=False,
+    )
     verify_every: float | None = setting(
         DURATION,
         'how often the leader checks that all members have the same state, such as 1h (default: '

@@ -223,7 +223,8 @@ def run(options: argparse.Namespace) -> int:
     raise_file_limit()
     limit_fragmentation()
     try:
-        return asyncio.run(serve(config, secrets, machine))
+        with asyncio.Runner(loop_factory=_new_event_loop) as runner:
+            return runner.run(serve(config, secrets, machine))
     except asyncio.CancelledError:  # by a signal during the start
         return DONE
     except (ConfigError, ConsensualError, OSError) as error:
@@ -232,6 +233,15 @@ def run(options: argparse.Namespace) -> int:
     except ImportError as error:
         print(f'serve: {error}: pip install aiohttp prometheus-client', file=sys.stderr)
         return MISUSED
+
+
+def _new_event_loop() -> asyncio.AbstractEventLoop:
+    """Return an event loop of uvloop, which needs less CPU time, if that is installed."""
+    try:
+        from uvloop import new_event_loop  # noqa: PLC0415 - the extra `serve`
+    except ImportError:
+        return asyncio.new_event_loop()
+    return new_event_loop()
 
 
 async def serve(config: Config, secrets: Secrets, machine: Any) -> int:
@@ -264,7 +274,7 @@ async def serve(config: Config, secrets: Secrets, machine: Any) -> int:
             url,
             sender=sender,
             state_machine=machine,
-            storage=SQLiteStorage(find_database(config)),
+            storage=SQLiteStorage(find_database(config), inline_writes=config.inline_writes),
             heartbeat=config.heartbeat,
             peers=peers,
             expect=config.expect,

@@ -80,7 +80,8 @@ def open_exclusive(path: Path) -> sqlite3.Connection:
         make_private(path, wal_of(path), shared_memory_of(path))
         check_wal(path)
         create_private(path)
-        connection = sqlite3.connect(path, timeout=0, isolation_level=None)
+        # With `inline_writes`, the event loop takes turns with the thread; see `storage`.
+        connection = sqlite3.connect(path, timeout=0, isolation_level=None, check_same_thread=False)
         for pragma in _OWNER_PRAGMAS:
             connection.execute(pragma)
         is_empty = _check_format(connection, path)

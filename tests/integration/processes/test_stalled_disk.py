@@ -36,7 +36,7 @@ def library(tmp_path: Path) -> Path:
 
 
 async def write_for(seconds: float, client: Client, acknowledged_at: list[float]) -> None:
-    """Write the next keys, one after another: '0', '1', …"""
+    """Write the next keys, one after another. Each is the number of writes before it."""
     end = monotonic() + seconds
     while monotonic() < end:
         await client.execute('put', {'key': f'{len(acknowledged_at)}', 'value': 1})
@@ -48,8 +48,9 @@ async def write_for(seconds: float, client: Client, acknowledged_at: list[float]
 async def test_cluster_goes_on_while_the_disk_of_its_leader_stalls(
     tmp_path: Path, library: Path, is_inline: bool
 ) -> None:
-    """The followers commit without the leader's disk. An inline write blocks the leader, so they
-    elect another one. In the end all nodes are killed, so that only their files count.
+    """The followers commit without the leader's disk, or replace a leader that is blocked.
+
+    In the end all nodes are killed, so that only their files count.
     """
     processes = [
         Process(
@@ -67,17 +68,17 @@ async def test_cluster_goes_on_while_the_disk_of_its_leader_stalls(
         stall = Path(leader.environment['STALL_FILE'])
         stall.touch()  # noqa: ASYNC240
         await write_for(STALL, client, times)
-        successor = await cluster.leader([each for each in processes if each is not leader])
         stall.unlink()  # noqa: ASYNC240
         await write_for(1, client, times)
         await wait_until(cluster.has_converged, TIMEOUT)
+        successor = await cluster.leader()
 
         await asyncio.gather(*(process.kill() for process in processes))
         await asyncio.gather(*(process.start() for process in processes))
         found = [await client.query('get', {'key': f'{key}'}) for key in range(len(times))]
 
     pause = max(later - earlier for earlier, later in pairwise(times[before - 1 :]))
-    print(f'{len(times)} writes; longest pause {pause:.2f} s; new leader: {successor is not leader}')  # noqa: T201
+    print(f'{len(times)} writes, a pause of {pause:.2f} s, re-elected: {successor is not leader}')  # noqa: T201
     assert [each and each['version'] for each in found] == [1] * len(times)
     assert pause < LONGEST_PAUSE
     assert is_inline or successor is leader
