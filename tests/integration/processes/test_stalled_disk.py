@@ -79,6 +79,7 @@ async def test_cluster_goes_on_while_the_disk_of_its_leader_stalls(
 
     pause = max(later - earlier for earlier, later in pairwise(times[before - 1 :]))
     print(f'{len(times)} writes, a pause of {pause:.2f} s, re-elected: {successor is not leader}')  # noqa: T201
-    assert [each and each['version'] for each in found] == [1] * len(times)
+    # A version is the store's revision, which begins at 1: each write was applied once, in order.
+    assert [each and each['version'] for each in found] == [*range(2, 2 + len(times))]
     assert pause < LONGEST_PAUSE
     assert is_inline or successor is leader
