@@ -1,8 +1,21 @@
 """Runs a benchmark: `python -m benchmarks NAME`."""
 
+import os
+import platform
 import sys
 
-from benchmarks import crowds, durable, machines, memory, network, pause, simulator, size, waiting
+from benchmarks import (
+    crowds,
+    durable,
+    host,
+    machines,
+    memory,
+    network,
+    pause,
+    simulator,
+    size,
+    waiting,
+)
 
 BENCHMARKS = {
     'crowds': crowds,
@@ -19,4 +32,7 @@ BENCHMARKS = {
 if len(sys.argv) < 2 or sys.argv[1] not in BENCHMARKS:
     lines = [(module.__doc__ or '').partition('\n')[0] for module in BENCHMARKS.values()]
     sys.exit('\n'.join(['usage: python -m benchmarks NAME [--help] [options]', '', *lines]))
-sys.exit(BENCHMARKS[sys.argv[1]].main(sys.argv[2:]))
+print(f'{host.describe_python()}, {os.cpu_count()} cores of {platform.machine()}.')
+with host.reporting_other_load():
+    status = BENCHMARKS[sys.argv[1]].main(sys.argv[2:])
+sys.exit(status)

@@ -9,7 +9,6 @@ import argparse
 import asyncio
 import json
 import os
-import platform
 import subprocess
 import sys
 import tempfile
@@ -291,7 +290,6 @@ def main(arguments: Sequence[str]) -> int:
     )
     options = parser.parse_args(arguments)
     raise_file_limit()
-    print(f'Python {platform.python_version()}, load {os.getloadavg()[0]:.1f}')
     problems = 0
     for name, (_, size) in RUNS.items():
         if options.only in (None, name):
@@ -311,6 +309,7 @@ def main(arguments: Sequence[str]) -> int:
 
 def serve_measured(arguments: list[str]) -> int:
     """Run `consensual serve`; print a line for each turn of the loop that needs 5 ms or more."""
+    sys.modules['uvloop'] = None  # its turns cannot be measured
     run_once = asyncio.BaseEventLoop._run_once  # type: ignore[attr-defined]  # noqa: SLF001
 
     def run_measured(loop: asyncio.AbstractEventLoop) -> None:

@@ -4,7 +4,6 @@ Each run also measures the disk, before and after the nodes. Ratios compare figu
 """
 
 import argparse
-import platform
 import statistics
 import tempfile
 from collections.abc import Sequence
@@ -12,6 +11,8 @@ from os.path import realpath
 from pathlib import Path
 
 from benchmarks import workers
+from benchmarks.host import file_system
+from benchmarks.tables import describe_runs
 
 NUMBERS = {'sequential': 5_000, 'closed64': 50_000, 'burst': 20_000}
 """Number of commands in one run, by mode: see `load.run`."""
@@ -42,8 +43,7 @@ def main(arguments: Sequence[str]) -> int:
                 f'{directory} is on {kind}, where a sync does nothing: pass --directory with a '
                 'folder on a disk'
             )
-        print(f'Python {platform.python_version()}, {platform.machine()}; in {directory},')
-        print(f'which is on {kind}; {describe_runs(options.runs)}')
+        print(f'Files on {kind}; {describe_runs(options.runs)}.')
         print(
             '| mode | commands | per second | p50 µs | p99 µs | commands per sync | '
             'syncs per node | fdatasync µs | commit µs | 3 commits µs | p50 / fdatasync '
@@ -52,27 +52,9 @@ def main(arguments: Sequence[str]) -> int:
         print('|---|' + '---:|' * 12, flush=True)
         for mode in options.modes:
             number = options.commands or NUMBERS[mode]
-            runs = [
-                workers.run('worker_durable.py', mode, number, directory)
-                for _ in range(options.runs)
-            ]
+            runs = [workers.run('durable', mode, number, directory) for _ in range(options.runs)]
             print_row(mode, number, runs)
     return 0
-
-
-def describe_runs(number: int) -> str:
-    """Return a description of the figures for the heading of a table."""
-    return 'one run' if number == 1 else f'medians of {number} runs'
-
-
-def file_system(directory: Path) -> str:
-    """Return the type of the file system that contains the directory, if the system reports it."""
-    mounts = Path('/proc/self/mounts')
-    if not mounts.exists():
-        return 'an unknown file system'
-    fields = [line.split() for line in mounts.read_text(encoding='utf-8').splitlines()]
-    inside = [field for field in fields if directory.is_relative_to(field[1])]
-    return max(inside, key=lambda field: len(field[1]))[2]
 
 
 def print_row(mode: str, number: int, runs: list[dict]) -> None:

@@ -39,7 +39,7 @@ def measure(commands: int, keys: int, directory: str) -> bool:
     samples, result = [], {}
     with (
         tempfile.TemporaryDirectory(dir=directory) as folder,
-        workers.follow('worker_growth.py', commands, keys, folder) as lines,
+        workers.follow('growth', commands, keys, folder) as lines,
     ):
         for line in lines:
             if 'done' in line:

@@ -1,21 +1,13 @@
-"""`python -m benchmarks memory`: three nodes without files, compared with consensual 0.2.3.
-
-All nodes run in one process.
-"""
+"""`python -m benchmarks memory`: three nodes without files, in one process."""
 
 import argparse
-import platform
 import statistics
-import subprocess
-import tempfile
-import venv
-from pathlib import Path
 
 from benchmarks import workers
-from benchmarks.durable import MODES, describe_runs
+from benchmarks.durable import MODES
+from benchmarks.tables import describe_runs
 
 NUMBERS = 1_000, 20_000, 100_000
-OLD_VERSION = 'consensual==0.2.3', 'yarl<2'
 
 
 def main(arguments: list[str]) -> int:
@@ -37,65 +29,33 @@ def main(arguments: list[str]) -> int:
         metavar='MODE',
         help=MODES,
     )
-    parser.add_argument('--alone', action='store_true', help='do not compare with consensual 0.2.3')
     options = parser.parse_args(arguments)
-    runs = describe_runs(options.runs)
-    print(f'Python {platform.python_version()}, {platform.machine()}; {runs}')
-    print(f'{"mode":12}{"commands":>9}{"per second":>12}{"p50 us":>11}{"p99 us":>11}', end='')
-    print(f'{"@command":>10}{"0.2.3":>10}{"ratio":>8}', flush=True)
-    with tempfile.TemporaryDirectory() as directory:
-        old_python = None if options.alone else install_old_version(Path(directory))
-        for mode in options.modes:
-            for number in options.numbers:
-                new, objects, old = [], [], []
-                for _ in range(options.runs):
-                    new.append(workers.run('worker_consensual.py', mode, number))
-                    objects.append(workers.run('worker_objects.py', mode, number))
-                    if old_python is not None:
-                        old.append(
-                            workers.run('worker_old_version.py', mode, number, python=old_python)
-                        )
-                print_row(mode, number, new, objects, old)
+    print(f'In memory; {describe_runs(options.runs)}.\n')
+    print('| mode | commands | per second | p50 µs | p99 µs | `@command` |')
+    print('|---|' + '---:|' * 5, flush=True)
+    for mode in options.modes:
+        for number in options.numbers:
+            nodes, objects = [], []
+            for _ in range(options.runs):
+                nodes.append(workers.run('memory_node', mode, number))
+                objects.append(workers.run('memory_objects', mode, number))
+            print_row(mode, number, nodes, objects)
     return 0
 
 
-def install_old_version(directory: Path) -> str:
-    """Install consensual 0.2.3 in a new virtual environment; return the path of its Python."""
-    venv.create(directory, with_pip=True)
-    python = str(directory / 'bin' / 'python')
-    subprocess.run([python, '-m', 'pip', '--quiet', 'install', *OLD_VERSION], check=True)
-    return python
-
-
-def print_row(
-    mode: str, number: int, new: list[dict], objects: list[dict], old: list[dict]
-) -> None:
-    """Print the medians of both versions. The ratios are computed for each run first.
+def print_row(mode: str, number: int, nodes: list[dict], objects: list[dict]) -> None:
+    """Print the medians of all runs. The ratio is computed for each run first.
 
     objects: the figures for commands that are methods of a replicated object. Their time is shown
         as a multiple of that of `Node.enqueue`.
     """
-    if any('error' in figures or not figures['applied_everywhere'] for figures in new + objects):
-        raise SystemExit(f'a run failed, or a node lacks commands: {mode} {number}: {new}')
-
-    def median(name: str, runs: list[dict]) -> float:
-        return statistics.median(figures[name] for figures in runs)
-
-    row = f'{mode:12}{number:9,}{median("per_second", new):12,.0f}'
-    row += f'{median("p50_us", new):11,.0f}{median("p99_us", new):11,.0f}'
-    overheads = (
-        one['per_second'] / other['per_second'] for one, other in zip(new, objects, strict=True)
+    if any('error' in figures or not figures['applied_everywhere'] for figures in nodes + objects):
+        raise SystemExit(f'a run failed, or a node lacks commands: {mode}: {nodes + objects}')
+    medians = ' | '.join(
+        f'{statistics.median(figures[name] for figures in nodes):,.0f}'
+        for name in ('per_second', 'p50_us', 'p99_us')
     )
-    row += f'{statistics.median(overheads):9.2f}x'
-    pairs = [
-        (new_run['per_second'], old_run['per_second'])
-        for new_run, old_run in zip(new, old, strict=False)
-        if 'error' not in old_run
-    ]
-    if pairs:
-        ratio = statistics.median(new_speed / old_speed for new_speed, old_speed in pairs)
-        row += f'{statistics.median(old_speed for _, old_speed in pairs):10,.0f}{ratio:7.1f}x'
-        row += f' ({len(pairs)} of {len(old)} runs finished)' if len(pairs) < len(old) else ''
-    elif old:
-        row += f'{"-":>10}  not finished within 60 s'
-    print(row, flush=True)
+    overhead = statistics.median(
+        one['per_second'] / other['per_second'] for one, other in zip(nodes, objects, strict=True)
+    )
+    print(f'| {mode} | {number:,} | {medians} | {overhead:.2f} |', flush=True)

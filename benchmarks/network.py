@@ -1,263 +1,218 @@
-"""`python -m benchmarks network`: three nodes with files on loopback, compared with other systems.
+"""`python -m benchmarks network`: three processes with files, compared with etcd and PySyncObj.
 
-Each run measures all systems, one after another. Ratios compare the medians of all runs. etcd and
-PySyncObj are only measured if they are installed. The floor is a replicated log without Raft: a
-lower bound of the cost.
+Each run measures all systems, one after another, each on a new cluster. Ratios compare the medians
+of all runs. What is not installed is left out.
 """
 
 import argparse
-import operator
-import platform
+import importlib.metadata
+import importlib.util
 import statistics
 import tempfile
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from os.path import realpath
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from benchmarks import limits
-from benchmarks.durable import describe_runs, file_system
-from benchmarks.systems import (
-    INSTALL_ETCD_CLIENT,
-    JSON_API,
-    Consensual,
-    ConsensualByGrpc,
+from benchmarks.host import file_system
+from benchmarks.network_systems import (
+    BULK,
+    BY_JSON_API,
+    CLIENT,
+    GRPC,
+    HTTP,
+    LOADS,
+    ONE_WRITER,
+    READERS,
+    SNAPSHOT_EVERY,
+    WRITERS,
+    Cluster,
     Etcd,
-    EtcdByPython,
-    Floor,
-    FloorOfParts,
+    Load,
     PySyncObj,
-    etcd_load_program,
+    PySyncObjQuick,
+    PySyncObjUnbatched,
+    Serve,
+    ServeInline,
+    Servers,
 )
+from benchmarks.tables import Figures, Target, describe_runs, format_values
 
-PARTS = ('load', 'failover', 'sizes')
-SIZES = (3, 5, 7)
 SYSTEMS = {
     system.__name__: system
-    for system in (Consensual, ConsensualByGrpc, Etcd, PySyncObj, Floor, FloorOfParts)
+    for system in (Serve, ServeInline, Etcd, Cluster, PySyncObj, PySyncObjUnbatched, PySyncObjQuick)
 }
+OPERATIONS = [*dict.fromkeys(load.operation for load in LOADS)]
 
-Figures = dict[tuple[str, str], list[float]]
+RATE, P50, P99 = 'per_second', 'p50_ms', 'p99_ms'
 
-COMPARISONS = {'≤': operator.le, '≥': operator.ge}
-
-
-class Target(NamedTuple):
-    """A ratio of two medians, or one median, and the limits that it should reach.
-
-    row, column: of the median in the table of figures.
-    baseline: column of the other median; None if the target is not a ratio.
-    sign: a key of `COMPARISONS`.
-    goal: the limit to reach.
-    aim: a better value; None if there is none.
-    """
-
-    name: str
-    row: str
-    column: str
-    baseline: str | None
-    sign: str
-    goal: float
-    aim: float | None = None
-
-    def cells(self, figures: Figures) -> tuple[str, str, str, str, str]:
-        """Return the cells of the table row: name, measured value, goal, aim, and result."""
-        value = self.value(figures)
-        goal = f'{self.sign} {self.goal:g}'
-        aim = '' if self.aim is None else f'{self.sign} {self.aim:g}'
-        if value is None:
-            return self.name, 'not measured', goal, aim, ''
-        is_reached = COMPARISONS[self.sign]
-        if self.aim is not None and is_reached(value, self.aim):
-            result = 'aim reached'
-        else:
-            result = 'reached' if is_reached(value, self.goal) else 'not reached'
-        return self.name, f'{value:.2f}', goal, aim, result
-
-    def value(self, figures: Figures) -> float | None:
-        """Return the median or the ratio; None if it was not measured."""
-        columns = [self.column] if self.baseline is None else [self.column, self.baseline]
-        medians = [
-            statistics.median(values)
-            for column in columns
-            if (values := figures.get((self.row, column)))
-        ]
-        if len(medians) < len(columns):
-            return None
-        return medians[0] if self.baseline is None else medians[0] / medians[1]
+WARM_UP = 0.1
+"""The share of a run's duration for which its load runs before it is measured."""
 
 
-INSIDE, OUTSIDE = 'consensual, in its leader', 'consensual, from outside'
+class Row(NamedTuple):
+    """A measurement."""
+
+    load: Load
+    system: Any
+    caller: str
+
+
+ROWS = [
+    Row(load, system, caller)
+    for system in SYSTEMS.values()
+    for caller, loads in system.loads.items()
+    for load in loads
+]
+
+
+def against_etcd(name: str, row: Row, goal: float, aim: float) -> Target:
+    """Return the target for the latency of a single writer, or else for the throughput."""
+    is_latency = row.load == ONE_WRITER
+    load, caller = WRITERS if row.load == BULK else row.load, HTTP if row.caller == HTTP else GRPC
+    figure, sign = (P50, '≤') if is_latency else (RATE, '≥')
+    return Target(name, figure, row, Row(load, Etcd, caller), sign, goal, aim)
+
+
 TARGETS = (
-    Target('one writer in the leader, p50 / etcd', '1 writer, p50 ms', INSIDE, 'etcd', '≤', 1.2, 1),
-    Target('256 writers in the leader / etcd', '256 writers, /s', INSIDE, 'etcd', '≥', 3, 5),
-    Target('256 writers by Client / etcd', '256 writers, /s', OUTSIDE, 'etcd', '≥', 3, 4),
-    Target('256 readers by Client / etcd', '256 readers, /s', OUTSIDE, 'etcd', '≥', 6, 10),
-    Target("256 writers by etcd's JSON API / etcd", JSON_API, OUTSIDE, 'etcd', '≥', 1.5, 2),
-    Target('failover after SIGKILL, median, s', 'failover', 'Consensual', None, '≤', 0.1),
+    against_etcd('1 writer by `Client`, p50', Row(ONE_WRITER, Serve, CLIENT), 1.2, 1),
+    against_etcd('the same with `--inline-writes`', Row(ONE_WRITER, ServeInline, CLIENT), 1.2, 1),
+    against_etcd('256 writers by `Client`', Row(WRITERS, Serve, CLIENT), 2.5, 3.5),
+    against_etcd('1 bulk call by `Client` (etcd: 256 writers)', Row(BULK, Serve, CLIENT), 4, 6),
+    against_etcd('256 linearizable readers by `Client`', Row(READERS, Serve, CLIENT), 6, 10),
+    against_etcd('256 writers by gRPC', Row(WRITERS, Serve, GRPC), 0.5, 1),
+    against_etcd('256 linearizable readers by gRPC', Row(READERS, Serve, GRPC), 0.4, 1),
+    against_etcd(BY_JSON_API.name, Row(BY_JSON_API, Serve, HTTP), 1.5, 2),
 )
 
 
 def main(arguments: Sequence[str]) -> int:
     """Run the benchmark and print tables; return the exit status."""
+    options = parse(arguments)
+    rows = select(options)
+    systems = [*dict.fromkeys(row.system for row in rows)]
+    with tempfile.TemporaryDirectory(dir=options.directory) as name:
+        directory = Path(name)
+        print_conditions(systems, directory, options)
+        figures: Figures = defaultdict(list)
+        for _ in range(options.runs):
+            for system in systems:
+                with running(system, directory) as cluster:
+                    for row in rows:
+                        if row.system is system:
+                            for figure, value in measure(cluster, row, options.seconds).items():
+                                figures[figure, row].append(value)
+        print_rows([row for row in rows if issubclass(row.system, Servers)], figures)
+        print_rows([row for row in rows if not issubclass(row.system, Servers)], figures)
+        print_targets(figures)
+        print_short_runs(rows, figures, options.seconds)
+        if options.trials:
+            fail_over([each for each in systems if each.can_fail_over], directory, options.trials)
+    print()
+    return 0
+
+
+def parse(arguments: Sequence[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog='python -m benchmarks network', description=__doc__)
-    parser.add_argument('--runs', type=int, default=3, help='runs of each measurement; default 3')
-    parser.add_argument('--seconds', type=float, default=3.0, help='duration of a run; default 3')
-    parser.add_argument(
-        '--trials', type=int, default=10, help='failovers of each system; default 10'
-    )
-    parser.add_argument(
-        '--only',
-        nargs='+',
-        choices=PARTS,
-        default=PARTS,
-        metavar='PART',
-        help=f'parts to run; default: {" ".join(PARTS)}',
-    )
-    parser.add_argument(
-        '--systems',
-        nargs='+',
-        choices=SYSTEMS,
-        default=[*SYSTEMS],
-        metavar='SYSTEM',
-        help=f'systems to measure; default: {" ".join(SYSTEMS)}',
-    )
-    parser.add_argument(
+    add = parser.add_argument
+    add('--runs', type=int, default=5, help='runs of each measurement; default 5')
+    add('--seconds', type=float, default=5.0, help='of a run, but half for 1 writer; default 5')
+    add('--trials', type=int, default=5, help='failovers of each system; default 5')
+    add('--systems', nargs='+', choices=SYSTEMS, default=[*SYSTEMS], help='default: all')
+    add('--operations', nargs='+', choices=OPERATIONS, default=OPERATIONS, help='default: all')
+    add(
         '--directory',
         type=realpath,
         default='.',
         help='directory for files; default: current. /dev/shm is in memory, like a very fast disk',
     )
-    options = parser.parse_args(arguments)
-    systems = select_installed(options.systems)
-    with tempfile.TemporaryDirectory(dir=options.directory) as name:
-        directory = Path(name)
-        print(f'Python {platform.python_version()}, {platform.machine()}; {options.directory} is')
-        runs = describe_runs(options.runs)
-        print(f'on {file_system(directory)}; {runs} of {options.seconds:g} s')
-        measure = Measure(directory, options.seconds)
-        figures: Figures = {}
-        if 'load' in options.only:
-            figures |= measure.loads(systems, options.runs)
-        if 'failover' in options.only:
-            figures |= measure.failovers(systems, options.trials)
-        if 'sizes' in options.only:
-            measure.sizes(options.runs)
-        print_targets(figures)
-    return 0
+    return parser.parse_args(arguments)
 
 
-def select_installed(names: Sequence[str]) -> list[Any]:
-    """Return the systems with these names that are installed; print how to install the others."""
-    installed = []
-    for name, system in SYSTEMS.items():
-        if name not in names:
-            continue
-        if command := system.install_command():
-            print(f'{name} is not measured; to install it: {command}')
-        elif system is Etcd and etcd_load_program() is None:
-            print(f'etcd is measured by a slower client; to use its own: {INSTALL_ETCD_CLIENT}')
-            installed.append(EtcdByPython)
-        else:
-            installed.append(system)
-    return installed
+def select(options: argparse.Namespace) -> list[Row]:
+    """Return the wanted measurements that are possible; print what the others need."""
+    rows, commands = [], {}
+    for row in ROWS:
+        if row.system.__name__ in options.systems and row.load.operation in options.operations:
+            if command := row.system.install_command(row.caller):
+                commands[command] = None
+            else:
+                rows.append(row)
+    for command in commands:
+        print(f'Some rows are left out. They need: {command}')
+    return rows
 
 
-class Measure:
-    """Runs systems with their files in a directory, and prints the figures."""
+@contextmanager
+def running(system: Any, directory: Path) -> Iterator[Any]:
+    """Run a new, empty cluster of a system within the context."""
+    with tempfile.TemporaryDirectory(dir=directory) as name, closing(system(Path(name))) as cluster:
+        cluster.start()
+        yield cluster
 
-    def __init__(self, directory: Path, seconds: float) -> None:
-        self.directory = directory
-        self.seconds = seconds
 
-    @contextmanager
-    def running(self, system: Any, size: int = 3, **options: Any) -> Iterator[Any]:
-        """Run a new, empty cluster of a system within the context."""
-        with tempfile.TemporaryDirectory(dir=self.directory) as name:
-            cluster = system(Path(name), size, **options)
-            try:
-                cluster.start()
-                yield cluster
-            finally:
-                cluster.close()
+def measure(cluster: Any, row: Row, seconds: float) -> dict[str, float]:
+    """Return the figures of one run."""
+    load = row.load
+    seconds /= 2 if load == ONE_WRITER else 1
+    cluster.call(row.caller, load.operation, callers=load.callers, seconds=WARM_UP * seconds)
+    return cluster.call(row.caller, load.operation, callers=load.callers, seconds=seconds)
 
-    def loads(self, systems: Sequence[Any], runs: int) -> Figures:
-        """Measure and print latency and throughput of all systems."""
-        figures: Figures = defaultdict(list)
-        for _ in range(runs):
-            for name, value in limits.measure(self.directory).items():
-                figures['limits', name.removesuffix('_us')].append(value / 1e3)
-            for system in systems:
-                for test in system.loads:
-                    with self.running(system, **test.options) as cluster:
-                        for row, column, operation, callers, figure in test.measurements:
-                            summary = cluster.call(operation, callers=callers, seconds=self.seconds)
-                            figures[row, column].append(summary[figure])
-        print_table(figures)
-        return figures
 
-    def failovers(self, systems: Sequence[Any], trials: int) -> Figures:
-        """Kill leaders; print the time until a write is acknowledged again."""
-        print('\n| failover, s | median | slowest | all |\n|---|---:|---:|---|')
-        durations = {system: [] for system in systems if system.can_fail_over}
-        for _ in range(trials):
-            for system, seconds in durations.items():
-                with self.running(system) as cluster:
-                    cluster.call('write', callers=16, seconds=1.0)
-                    killed_at = cluster.kill_leader()
-                    seconds.append(cluster.acknowledged_at() - killed_at)
+def fail_over(systems: Sequence[Any], directory: Path, trials: int) -> None:
+    """Kill leaders, in turns; print the time until a write is acknowledged again."""
+    durations: dict[Any, list[float]] = {system: [] for system in systems}
+    for _ in range(trials):
         for system, seconds in durations.items():
-            all_seconds = ' '.join(f'{each:.2f}' for each in sorted(seconds))
-            print(
-                f'| {system.__name__} | {statistics.median(seconds):.2f} | {max(seconds):.2f} '
-                f'| {all_seconds} |'
-            )
-        return {('failover', system.__name__): seconds for system, seconds in durations.items()}
-
-    def sizes(self, runs: int) -> None:
-        """Measure and print the throughput of clusters with 3, 5 and 7 nodes."""
-        print('\n| nodes | 256 writers in the leader, /s | 256 writers by Client, /s |')
-        print('|---:|---:|---:|')
-        for size in SIZES:
-            figures: Figures = defaultdict(list)
-            for _ in range(runs):
-                with self.running(Consensual, size) as cluster:
-                    for operation in ('write', 'client write'):
-                        summary = cluster.call(operation, callers=256, seconds=self.seconds)
-                        figures[operation, ''].append(summary['per_second'])
-            inside, outside = (statistics.median(values) for values in figures.values())
-            print(f'| {size} | {inside:,.0f} | {outside:,.0f} |', flush=True)
+            with running(system, directory) as cluster:
+                seconds.append(cluster.fail_over())
+    print('\n| system | from killing the leader to the next write, s |\n|---|---:|')
+    for system, seconds in durations.items():
+        print(f'| {system.name} | {format_values(seconds)} |')
 
 
-def format_values(values: list[float]) -> str:
-    """Return the median, the minimum and the maximum as text."""
-    median = statistics.median(values)
-    digits = 0 if median >= 100 else 2
-    return f'{median:,.{digits}f} ({min(values):,.{digits}f} to {max(values):,.{digits}f})'
+def print_conditions(systems: Sequence[Any], directory: Path, options: argparse.Namespace) -> None:
+    loop = "asyncio's event loop"
+    if importlib.util.find_spec('uvloop'):
+        loop = f'uvloop {importlib.metadata.version("uvloop")}'
+    versions = dict.fromkeys([loop, *filter(None, (system.version() for system in systems))])
+    print(f'With {", ".join(versions)}; {describe_runs(options.runs)} of {options.seconds:g} s.')
+    sync = limits.measure(directory)['fdatasync_us'] / 1e3
+    print(f'Files on {file_system(directory)}, where a sync took {sync:.2f} ms.', flush=True)
 
 
-def print_table(figures: Figures) -> None:
-    """Print a row for each measurement, a column for each system."""
-    columns = list(dict.fromkeys(column for row, column in figures if row != 'limits'))
-    print('\n| |' + '|'.join(columns) + '|\n|---|' + '---:|' * len(columns))
-    for row in dict.fromkeys(row for row, _ in figures if row != 'limits'):
-        cells = [figures.get((row, column)) for column in columns]
-        print(
-            f'| {row} | ' + ' | '.join(format_values(cell) if cell else '' for cell in cells) + ' |'
-        )
-    disk = ', '.join(
-        f'{name} {statistics.median(values):.3f} ms'
-        for (row, name), values in figures.items()
-        if row == 'limits'
+def print_rows(rows: Sequence[Row], figures: Figures) -> None:
+    """Print a table in which the rows with the same load follow each other."""
+    if not rows:
+        return
+    print(
+        '\n| load | system | caller | per second | p50 ms | p99 ms |\n|---|---|---|---:|---:|---:|'
     )
-    print(f'\nThe disk: {disk}.')
+    for row in sorted(rows, key=lambda row: LOADS.index(row.load)):
+        values = [figures.get((figure, row)) for figure in (RATE, P50, P99)]
+        cells = ' | '.join(format_values(each) if each else '' for each in values)
+        print(f'| {row.load.name} | {row.system.name} | {row.caller} | {cells} |')
 
 
 def print_targets(figures: Figures) -> None:
-    """Print the targets, and whether they were reached."""
-    print('\n| | measured | to reach | aim | result |\n|---|---:|---:|---:|---|')
+    print(
+        '\n| as a multiple of etcd | measured | to reach | aim | result |\n|---|---:|---:|---:|---|'
+    )
     for target in TARGETS:
-        print(f'| {" | ".join(target.cells(figures))} |')
-    print(flush=True)
+        print(f'| {" | ".join(target.cells(figures))} |', flush=True)
+
+
+def print_short_runs(rows: Sequence[Row], figures: Figures, seconds: float) -> None:
+    """Name the measurements of throughput whose runs may have been too short for a snapshot."""
+    short = [
+        f'{row.load.name} ({row.system.name}, {row.caller})'
+        for row in rows
+        if row.load not in (ONE_WRITER, READERS)
+        and not issubclass(row.system, PySyncObj)  # which has a rule of its own
+        and statistics.median(figures[RATE, row]) * seconds < SNAPSHOT_EVERY
+    ]
+    if short:
+        print(f'\nToo few writes for a snapshot in each run: {"; ".join(short)}.')

@@ -14,7 +14,7 @@ from time import perf_counter, thread_time
 
 import msgspec
 
-from benchmarks.steady import Item, make_items
+from benchmarks.workers.steady import Item, make_items
 from consensual import Cluster, command
 
 URL = 'memory://a'

@@ -1,4 +1,4 @@
-"""`python -m benchmarks size`: large states, compared with etcd and PySyncObj.
+"""`python -m benchmarks size`: latency and memory of a cluster with a large state.
 
 Three processes on the loopback interface, each with a file, keep many dataclasses of four fields,
 or many keys with values of 100 bytes. While a client writes at a constant rate, they take
@@ -9,7 +9,6 @@ The last part checks that files and memory stop growing in a long run.
 import argparse
 import json
 import os
-import platform
 import tempfile
 import time
 from collections.abc import Callable, Sequence
@@ -20,17 +19,15 @@ from typing import Any
 
 from benchmarks import growth
 from benchmarks.process_memory import MemoryPeaks, children_of, memory_of
+from benchmarks.processes import wait_for
 from benchmarks.size_systems import (
     TIMEOUT,
     ConsensualKeys,
     ConsensualObjects,
-    EtcdKeys,
-    PySyncObjObjects,
 )
-from benchmarks.systems import wait_for
 
 NUMBERS = 10_000, 100_000, 1_000_000
-SYSTEMS = {'objects': [ConsensualObjects, PySyncObjObjects], 'keys': [ConsensualKeys, EtcdKeys]}
+SYSTEMS = {'objects': ConsensualObjects, 'keys': ConsensualKeys}
 
 STEPS = {
     'idle': 'only writes',
@@ -62,7 +59,6 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument(
         '--only', nargs='+', choices=[*SYSTEMS, 'growth'], default=[*SYSTEMS, 'growth']
     )
-    parser.add_argument('--alone', action='store_true', help='do not compare with other systems')
     parser.add_argument(
         '--numbers',
         type=int,
@@ -82,29 +78,24 @@ def main(arguments: Sequence[str]) -> int:
         '--directory', type=realpath, default='.', help='directory for files; default: current'
     )
     options = parser.parse_args(arguments)
-    print(f'Python {platform.python_version()}, {platform.machine()}; {options.runs} runs')
     is_good = True
     for kind in options.only:
         if kind == 'growth':
             is_good &= growth.measure(options.commands, options.keys, options.directory)
         else:
-            is_good &= compare(kind, options)
+            is_good &= measure_sizes(kind, options)
     return 0 if is_good else 1
 
 
-def compare(kind: str, options: argparse.Namespace) -> bool:
-    """Measure the systems in turns, and print a table; return whether this library is good."""
-    systems = SYSTEMS[kind][: 1 if options.alone else None]
-    for system in systems:
-        if command := system.install_command():
-            raise SystemExit(f'{system.column} is missing: {command}, or pass --alone')
-    columns = [(number, system) for number in options.numbers for system in systems]
+def measure_sizes(kind: str, options: argparse.Namespace) -> bool:
+    """Measure each number of objects or keys, and print a table; return whether limits are kept."""
+    system, columns = SYSTEMS[kind], options.numbers
     runs: dict[Any, list[Results]] = {column: [] for column in columns}
     for _ in range(options.runs):
         for column in columns:
-            runs[column].append(measure(*column, options))
+            runs[column].append(measure(column, system, options))
     results = {column: combine(each) for column, each in runs.items()}
-    print(f'| {kind} | {" | ".join(f"{number:,} {it.column}" for number, it in columns)} |')
+    print(f'| {kind} | {" | ".join(f"{number:,} {system.column}" for number in columns)} |')
     print(f'|---|{"---:|" * len(columns)}')
     for figure, name in FIGURES.items():
         for step, condition in STEPS.items():
@@ -112,10 +103,7 @@ def compare(kind: str, options: argparse.Namespace) -> bool:
             if any(cell is not None for cell in cells):
                 row = ' | '.join('' if cell is None else format_figure(cell) for cell in cells)
                 print(f'| {name}: {condition} | {row} |', flush=True)
-    missed = []
-    for number in options.numbers:
-        own, *others = (results[number, system] for system in systems)
-        missed += [f'{number:,} {kind}: {text}' for text in find_missed(own, others)]
+    missed = [f'{each:,} {kind}: {text}' for each in columns for text in find_missed(results[each])]
     print('\n'.join(missed) or 'all limits are kept')
     return not missed
 
@@ -164,12 +152,10 @@ def measure(number: int, system: Any, options: argparse.Namespace) -> Results:
             wait_for('the nodes', lambda: not any(map(children_of, cluster.processes)), TIMEOUT)
             cluster.begin_load(options.rate)
             run('idle', lambda: time.sleep(options.seconds))
-            if 'snapshot' in system.steps:
-                for each in range(options.snapshots):
-                    run('snapshot', lambda each=each: cluster.snapshot(each))
+            for each in range(options.snapshots):
+                run('snapshot', lambda each=each: cluster.snapshot(each))
             for step in ('back_up', 'restart', 'verify'):  # the restored state is compared, too
-                if step in system.steps:
-                    run(step, getattr(cluster, step))
+                run(step, getattr(cluster, step))
         finally:
             cluster.close()
     return results
@@ -184,7 +170,7 @@ def combine(runs: list[Results]) -> Results:
     }
 
 
-def find_missed(own: Results, others: Sequence[Results]) -> list[str]:
+def find_missed(own: Results) -> list[str]:
     """Return the limits that this library exceeds, as texts."""
     idle, missed = own['idle'], []
     for step, figures in own.items():
@@ -198,10 +184,6 @@ def find_missed(own: Results, others: Sequence[Results]) -> list[str]:
         if memory > MEMORY_LIMIT * idle['memory']:
             text = f'{memory:.0f} MB of memory, {memory / idle["memory"]:.1f} times that without it'
             missed.append(f'{STEPS[step]}: {text}')
-        for other in others:
-            if 'snapshot' in other and memory > other['snapshot']['memory']:
-                text = f'but {other["snapshot"]["memory"]:.0f} MB for the other system'
-                missed.append(f'{STEPS[step]}: {memory:.0f} MB of memory, {text}')
         if figures['term'] != idle['term']:
             missed.append(f'{STEPS[step]}: the leader has changed')
         if figures['failed']:

@@ -1,6 +1,6 @@
-"""The systems that `size` compares: clusters of three processes with many objects or keys.
+"""The systems that `size` measures: clusters of three processes with many objects or keys.
 
-Each has the steps that `size` measures, as methods: `snapshot`, `verify`, `back_up` and `restart`.
+Each has the steps as methods: `snapshot`, `verify`, `back_up` and `restart`.
 """
 
 import json
@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from benchmarks.systems import Etcd, Members, PySyncObj, free_port, wait_for
+from benchmarks.processes import Members, wait_for
 from benchmarks.workers import Worker
 from consensual.testing.free_ports import free_url
 
@@ -36,9 +36,9 @@ def send(url: str, body: bytes | None = None, method: str | None = None) -> Any:
     return json.loads(b''.join(request(url, body, method)))
 
 
-def download(url: str, body: bytes | None = None) -> None:
+def download(url: str) -> None:
     """Receive a backup, and drop it."""
-    for _ in request(url, body):
+    for _ in request(url):
         pass
 
 
@@ -63,26 +63,23 @@ class Positions:
         return next(iter(set(range(SIZE)) - {self.leader_number(), self.loaded}))
 
 
-class ObjectNodes(Positions, Members):
-    """Nodes with the same dataclasses, which are worker processes."""
+class ConsensualObjects(Positions, Members):
+    """A `Cluster` of dataclasses, whose nodes are worker processes."""
 
-    worker = ''
+    column = 'consensual'
 
     def __init__(self, directory: Path) -> None:
         super().__init__()
         self.directory = directory
-        self.addresses = self.make_addresses()
+        self.addresses = [str(free_url()) for _ in range(SIZE)]
         self.number = 0
-
-    def make_addresses(self) -> list[str]:
-        raise NotImplementedError
 
     def start_node(self, number: int) -> Worker:
         folder = self.directory / str(number)
         folder.mkdir(exist_ok=True)
         own = self.addresses[number]
         others = [address for address in self.addresses if address != own]
-        worker = Worker(self.worker, own, folder, *others)
+        worker = Worker('size_objects', own, folder, *others)
         worker.timeout = TIMEOUT
         return worker
 
@@ -131,21 +128,6 @@ class ObjectNodes(Positions, Members):
         self.workers[number] = self.start_node(number)
         self.wait_until_ready(self.workers[number])
 
-
-class ConsensualObjects(ObjectNodes):
-    """A `Cluster`."""
-
-    column = 'consensual'
-    worker = 'worker_size_objects.py'
-    steps = 'snapshot', 'verify', 'back_up', 'restart'
-
-    @staticmethod
-    def install_command() -> str:
-        return ''
-
-    def make_addresses(self) -> list[str]:
-        return [str(free_url()) for _ in range(SIZE)]
-
     def verify(self) -> str:
         """Compare the states; return '' if all are equal, otherwise why not."""
         result: str = self.leader().call('verify')
@@ -155,24 +137,14 @@ class ConsensualObjects(ObjectNodes):
         download(f'{self.addresses[self.node(0)]}/backup')
 
 
-class PySyncObjObjects(ObjectNodes):
-    """PySyncObj with a journal, and a full dump that a forked process writes."""
+class ConsensualKeys(Positions):
+    """`consensual serve`. The load comes from a client of the leader, by etcd's JSON API."""
 
-    column = 'PySyncObj'
-    worker = 'worker_size_pysyncobj.py'
-    steps = 'snapshot', 'restart'
-    install_command = staticmethod(PySyncObj.install_command)
+    column = 'consensual serve'
 
-    def make_addresses(self) -> list[str]:
-        return [f'127.0.0.1:{free_port()}' for _ in range(SIZE)]
-
-
-class Keys(Positions):
-    """A key-value store with etcd's JSON API. The load comes from a client of the leader."""
-
-    steps = 'snapshot', 'verify', 'back_up', 'restart'
-
-    def __init__(self) -> None:
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        self.workers: list[Worker] = []
         self.client: Worker | None = None
         self.urls: list[str] = []
         self.number = 0
@@ -182,14 +154,11 @@ class Keys(Positions):
         self.number = number
         self.start_nodes()
         self.loaded = self.leader_number()
-        self.client = Worker('worker_size_client.py', self.urls[self.loaded])
+        self.client = Worker('size_client', self.urls[self.loaded])
         self.client.timeout = TIMEOUT
         self.client.call('fill', first=0, number=number)
         for url in self.urls:
             self.wait_until_ready(url)
-
-    def start_nodes(self) -> None:
-        raise NotImplementedError
 
     def wait_until_ready(self, url: str) -> None:
         """Wait until a node can answer a linearizable read."""
@@ -207,26 +176,6 @@ class Keys(Positions):
         assert self.client is not None
         self.client.call('begin_load', rate=rate, number=self.number)
 
-    def take_figures(self) -> dict[str, Any]:
-        assert self.client is not None
-        figures: dict[str, Any] = self.client.call('take_figures')
-        return figures
-
-
-class ConsensualKeys(Keys):
-    """`consensual serve`."""
-
-    column = 'consensual serve'
-
-    def __init__(self, directory: Path) -> None:
-        super().__init__()
-        self.directory = directory
-        self.workers: list[Worker] = []
-
-    @staticmethod
-    def install_command() -> str:
-        return ''
-
     def start_nodes(self) -> None:
         self.urls = [str(free_url()).rstrip('/') for _ in range(SIZE)]
         self.workers = [self.start_node(number) for number in range(SIZE)]
@@ -234,7 +183,7 @@ class ConsensualKeys(Keys):
     def start_node(self, number: int) -> Worker:
         folder = self.directory / str(number)
         options = f'--url={self.urls[number]}', f'--data-dir={folder}', '--peers', *self.urls
-        return Worker('worker_size_serve.py', 'serve', *options)
+        return Worker('size_serve', 'serve', *options)
 
     def statuses(self) -> list[dict[str, Any]]:
         return [send(f'{url}/status')['result'] for url in self.urls]
@@ -258,8 +207,9 @@ class ConsensualKeys(Keys):
         return [worker.process.pid for worker in self.workers]
 
     def take_figures(self) -> dict[str, Any]:
+        assert self.client is not None
         turns = [worker.call('turn')['turn_ms'] for worker in self.workers]
-        return super().take_figures() | {'turns_ms': turns}
+        return self.client.call('take_figures') | {'turns_ms': turns}
 
     def snapshot(self, number: int) -> None:
         send(f'{self.urls[self.node(number)]}/snapshot?timeout={TIMEOUT}', method='POST')
@@ -281,51 +231,3 @@ class ConsensualKeys(Keys):
     def close(self) -> None:
         for worker in [*self.workers, *([self.client] if self.client else [])]:
             worker.kill()
-
-
-class EtcdKeys(Keys):
-    """etcd. It has no command for a snapshot: its data are in a file, not in memory."""
-
-    column = 'etcd'
-    steps = 'verify', 'back_up', 'restart'
-    install_command = staticmethod(Etcd.install_command)
-
-    def __init__(self, directory: Path) -> None:
-        super().__init__()
-        self.etcd = Etcd(directory, SIZE)
-
-    def start_nodes(self) -> None:
-        self.urls = [f'http://127.0.0.1:{port}' for port in self.etcd.ports]
-        self.etcd.start_nodes()
-
-    def leader_number(self) -> int:
-        return self.etcd.leader()
-
-    def term(self) -> Any:
-        return self.etcd.status(self.etcd.ports[0])['raftTerm']
-
-    @property
-    def processes(self) -> list[int]:
-        return [process.pid for process in self.etcd.processes]
-
-    def verify(self) -> str:
-        """Compute the hash of the keys on all nodes."""
-        for url in self.urls:
-            send(f'{url}/v3/maintenance/hash', b'{}')
-        return ''
-
-    def back_up(self) -> None:
-        download(f'{self.urls[self.node(0)]}/v3/maintenance/snapshot', b'{}')
-
-    def restart(self) -> None:
-        number = self.idle_node()
-        process = self.etcd.processes[number]
-        process.kill()
-        process.wait()
-        self.etcd.processes[number] = self.etcd.start_node(number)
-        self.wait_until_ready(self.urls[number])
-
-    def close(self) -> None:
-        if self.client is not None:
-            self.client.kill()
-        self.etcd.close()

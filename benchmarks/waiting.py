@@ -5,8 +5,6 @@ Each run makes all measurements, one after another. Ratios compare the medians o
 """
 
 import argparse
-import os
-import platform
 import statistics
 import tempfile
 import time
@@ -17,8 +15,8 @@ from os.path import realpath
 from pathlib import Path
 
 from benchmarks import limits
-from benchmarks.durable import describe_runs, file_system
-from benchmarks.network import Figures, Target, format_values
+from benchmarks.host import file_system
+from benchmarks.tables import Figures, Target, describe_runs, format_values
 from benchmarks.waiting_systems import Clusters, ZooKeeper, run_jobs, run_together
 from consensual.raft.built_in import RENEW_LEASES
 
@@ -73,11 +71,9 @@ def main(arguments: Sequence[str]) -> int:
     options = parse(arguments)
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=options.directory)))
-        print(f'Python {platform.python_version()}, {platform.machine()}; {options.directory} is')
-        print(
-            f'on {file_system(directory)}; {describe_runs(options.runs)} of {options.seconds:g} s'
-        )
-        load_before, disk = os.getloadavg()[0], limits.measure(directory)
+        runs = describe_runs(options.runs)
+        print(f'Files on {file_system(directory)}; {runs} of {options.seconds:g} s.')
+        disk = limits.measure(directory)
         clusters = stack.enter_context(closing(Clusters(directory)))
         clusters.start()
         measure = Measure(clusters, options.seconds, options.samples)
@@ -97,7 +93,6 @@ def main(arguments: Sequence[str]) -> int:
                     getattr(measure, part)()
     print_tables(measure.figures)
     print(f'\nThe disk: fdatasync {disk["fdatasync_us"] / 1e3:.3f} ms.')
-    print(f'The load average: {load_before:.1f} before, {os.getloadavg()[0]:.1f} after.')
     print_targets(measure.figures)
     return 0
 

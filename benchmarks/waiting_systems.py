@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from benchmarks.systems import Members, free_port, wait_for
+from benchmarks.processes import Members, free_port, wait_for
 from benchmarks.workers import Worker
 from consensual.testing.free_ports import free_url
 
@@ -54,7 +54,7 @@ class Clusters(Members):
     def start(self) -> None:
         urls = [free_url() for _ in range(SIZE)]
         for url in urls:
-            self.workers.append(Worker('workers_waiting/node.py', self.directory, url, *urls))
+            self.workers.append(Worker('waiting_node', self.directory, url, *urls))
         self.leader()
 
     def leader_first(self) -> list[Worker]:
@@ -107,7 +107,7 @@ class ZooKeeper:
         for number in range(1, SIZE + 1):
             port = free_port()
             self.start_server(number, {'clientPort': port, **members})
-            self.workers.append(Worker('workers_waiting/kazoo_client.py', f'127.0.0.1:{port}'))
+            self.workers.append(Worker('waiting_kazoo', f'127.0.0.1:{port}'))
         for worker in self.workers:
             worker.call('connect')
 

@@ -8,9 +8,10 @@ from pathlib import Path
 import pytest
 
 from benchmarks import workers
-from benchmarks.network import SYSTEMS, TARGETS, Target
+from benchmarks.host import describe_other_load
+from benchmarks.network import ROWS, TARGETS
 from benchmarks.size import find_missed
-from benchmarks.systems import EtcdByPython
+from benchmarks.tables import Target
 from benchmarks.waiting_systems import ZooKeeper
 
 ROOT = Path(__file__).parents[3]
@@ -27,8 +28,8 @@ def test_network_benchmark_prints_its_tables() -> None:
     result = subprocess.run(
         [
             *(sys.executable, '-m', 'benchmarks', 'network'),
-            *('--runs', '1', '--seconds', '0.5', '--only', 'load'),
-            *('--systems', 'Consensual', 'Floor'),
+            *('--runs', '1', '--seconds', '0.5', '--trials', '1'),
+            *('--systems', 'Serve', 'ServeInline', 'Cluster'),
         ],
         cwd=ROOT,
         capture_output=True,
@@ -37,9 +38,21 @@ def test_network_benchmark_prints_its_tables() -> None:
         check=False,
     )
     assert result.returncode == 0, result.stderr
-    assert '| 1 writer, p50 ms | ' in result.stdout
-    assert '; one run of 0.5 s\n' in result.stdout
-    assert '| 256 writers by Client / etcd | not measured | ≥ 3 | ≥ 4 |  |\n' in result.stdout
+    for text in (
+        '; one run of 0.5 s.\n',
+        '| 1 writer | `serve --inline-writes` | `Client` | ',
+        '| 1 bulk call | `serve` | `Client` | ',
+        '| 256 writers by REST | `serve` | bare HTTP | ',
+        '| 1 writer | `Cluster` | on a follower | ',
+        '| 256 writers by `Client` | not measured | ≥ 2.5 | ≥ 3.5 |  |\n',
+        'to the next write, s |\n|---|---:|\n| `serve` | ',
+    ):
+        assert text in result.stdout
+
+
+def test_run_on_a_busy_machine_is_marked_as_not_valid() -> None:
+    assert 'not valid' in describe_other_load(0.25)
+    assert 'not valid' not in describe_other_load(0.02)
 
 
 @pytest.mark.more
@@ -63,10 +76,10 @@ def test_directory_of_a_benchmark_may_be_relative(tmp_path: Path) -> None:
 
 @pytest.mark.more
 def test_size_benchmark_prints_its_tables(tmp_path: Path) -> None:
-    """Each kind of data has a table with all steps. Other systems are left out."""
+    """Each kind of data has a table with all steps."""
     result = subprocess.run(
         [
-            *(sys.executable, '-m', 'benchmarks', 'size', '--only', 'objects', 'keys', '--alone'),
+            *(sys.executable, '-m', 'benchmarks', 'size', '--only', 'objects', 'keys'),
             *('--numbers', '1000', '--seconds', '1', '--snapshots', '1', '--directory', tmp_path),
         ],
         cwd=ROOT,
@@ -80,39 +93,26 @@ def test_size_benchmark_prints_its_tables(tmp_path: Path) -> None:
     assert '| keys | 1,000 consensual serve |' in lines, result.stderr
     steps = [line for line in lines if line.startswith('| longest turn of the event loop')]
     assert len(steps) == 2 * 5
+    assert all(float(step.split('|')[2]) > 0 for step in steps if 'a snapshot' in step)
 
 
 def test_size_benchmark_names_the_limits_that_are_exceeded() -> None:
-    """A step is compared with the time in which there were only writes, and with other systems."""
+    """A step is compared with the time in which there were only writes."""
     good = {'turn_ms': 100.0, 'slowest_ms': 50.0, 'memory': 220.0, 'term': 1, 'failed': 0}
     idle = good | {'slowest_ms': 10.0, 'memory': 100.0}
-    other = {'snapshot': {'memory': 220.0}}
-    assert find_missed({'idle': idle, 'snapshot': good}, [other]) == []
+    assert find_missed({'idle': idle, 'snapshot': good}) == []
     bad = {'turn_ms': 101.0, 'slowest_ms': 51.0, 'memory': 221.0, 'term': 2, 'failed': 3}
-    assert find_missed({'idle': idle, 'snapshot': bad}, [other]) == [
+    assert find_missed({'idle': idle, 'snapshot': bad}) == [
         'a snapshot: a turn of 101 ms',
         'a snapshot: a write of 51 ms, 5.1 times the slowest one without it',
         'a snapshot: 221 MB of memory, 2.2 times that without it',
-        'a snapshot: 221 MB of memory, but 220 MB for the other system',
         'a snapshot: the leader has changed',
         'a snapshot: 3 writes have failed',
     ]
 
 
 def test_every_target_refers_to_a_measurement() -> None:
-    measured = {
-        (row, column)
-        for system in SYSTEMS.values()
-        for loaded in system.loads
-        for row, column, *_ in loaded.measurements
-    } | {('failover', name) for name, system in SYSTEMS.items() if system.can_fail_over}
-    needed = {
-        (target.row, column)
-        for target in TARGETS
-        for column in (target.column, target.baseline)
-        if column is not None
-    }
-    assert needed <= measured
+    assert {row for target in TARGETS for row in (target.column, target.baseline)} <= {*ROWS}
 
 
 def test_target_shows_whether_it_was_reached_or_not_measured() -> None:
@@ -128,12 +128,6 @@ def test_target_shows_whether_it_was_reached_or_not_measured() -> None:
     assert cells()[1:] == ('not measured', '≥ 2', '≥ 3', '')
 
 
-def test_without_etcds_own_client_its_targets_are_not_measured() -> None:
-    """The client in Python is slower than etcd, so a comparison with it would be misleading."""
-    columns = {column for each in EtcdByPython.loads for _, column, *_ in each.measurements}
-    assert columns.isdisjoint(target.baseline for target in TARGETS)
-
-
 def test_benchmarks_do_not_need_pytest() -> None:
     """The README runs them after `pip install '.[http]'`, which does not install pytest."""
     program = "import sys; sys.modules['pytest'] = None; import benchmarks.network"
@@ -146,7 +140,7 @@ def test_benchmarks_do_not_need_pytest() -> None:
 @pytest.mark.more
 def test_durable_benchmark_counts_each_command_of_a_batch(tmp_path: Path) -> None:
     """The log may also get a few commands of the nodes themselves."""
-    figures = workers.run('worker_durable.py', 'closed64', 640, tmp_path)
+    figures = workers.run('durable', 'closed64', 640, tmp_path)
     assert min(figures['commands']) >= 640 > max(figures['syncs'])
 
 

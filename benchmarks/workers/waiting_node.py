@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from time import monotonic
 from unittest.mock import patch
 
-from benchmarks import load, worker_loop
+from benchmarks.workers import load, operations
 from consensual import Cluster
 from consensual.collections import Dict, Queue, QueueSizes
 from consensual.http.client import Client
@@ -198,7 +198,7 @@ async def main(directory: str, url: str, *peers: str) -> None:
             verify_every=math.inf,  # a new cluster would compare its replicas, by entries
         )
     async with cluster, Client(peers, timeout=TIMEOUT) as client:
-        await worker_loop.serve(Member(cluster, client, *storages))
+        await operations.serve(Member(cluster, client, *storages))
 
 
 if __name__ == '__main__':

@@ -5,10 +5,9 @@ import sys
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-import cluster
-import limits
-import load
-from counted import CountingStorage
+from benchmarks import limits
+from benchmarks.workers import cluster, load
+from benchmarks.workers.counted import CountingStorage
 
 
 def main(mode: str, number: int, directory: Path) -> None:

@@ -9,7 +9,7 @@ from time import monotonic
 from kazoo.client import KazooClient
 from kazoo.recipe.queue import LockingQueue
 
-from benchmarks import load, worker_loop
+from benchmarks.workers import load, operations
 
 PATH = '/jobs'
 TIMEOUT = 45.0
@@ -70,4 +70,4 @@ class Operations:
 
 if __name__ == '__main__':
     logging.getLogger('kazoo').setLevel(logging.ERROR)  # it warns of each attempt to connect
-    asyncio.run(worker_loop.serve(Operations(sys.argv[1])))
+    asyncio.run(operations.serve(Operations(sys.argv[1])))

@@ -3,8 +3,7 @@
 import asyncio
 import sys
 
-import cluster
-import load
+from benchmarks.workers import cluster, load
 
 
 async def main(mode: str, number: int) -> None:

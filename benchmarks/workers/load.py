@@ -1,18 +1,20 @@
-"""The load that benchmarks put on a system. It is the same for every library: see `run`.
-
-Uses the standard library only, so that it also works in an interpreter with another library.
-"""
+"""The load that benchmarks put on a system. It is the same for every library: see `run`."""
 
 import asyncio
 import json
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from itertools import count, takewhile
+from typing import Any
 
 clock = time.perf_counter
 
 VALUE = 'v' * 100
 KEYS = 1_000
 """The value that is written to key-value stores, and the number of different keys."""
+
+TIMEOUT = 30.0
+"""Seconds for one operation."""
 
 WARM_UP = 500
 """Number of commands that workers submit before a measurement."""
@@ -89,6 +91,20 @@ async def run_for(callers: int, seconds: float, submit: Callable[[int], Awaitabl
     begin = clock()
     await asyncio.gather(*map(caller, range(callers)))
     return summary(latencies, clock() - begin)
+
+
+async def run_in_bulk(
+    seconds: float, execute: Callable[[Iterator[int]], AsyncIterator[Any]]
+) -> dict:
+    """Make one bulk call that takes commands for some seconds, and return its throughput.
+
+    execute: called with the numbers of the commands; yields their outcomes.
+    """
+    begin, done = clock(), 0
+    async for outcome in execute(takewhile(lambda _: clock() < begin + seconds, count())):
+        outcome.result()
+        done += 1
+    return {'per_second': done / (clock() - begin)}
 
 
 def summary(latencies: list[float], elapsed: float) -> dict:

@@ -10,24 +10,13 @@ import sys
 import threading
 
 import prometheus_client
-from steady import TimedSelector, TurnTimer
 
 import consensual.http.rest.routes
+from benchmarks.workers.steady import TimedSelector, TurnTimer
 from consensual.cli import script
 
 LOADED_EARLY = prometheus_client, consensual.http.rest.routes
 """A node imports these when it starts. That would be the longest turn of its event loop."""
-
-
-class Policy(asyncio.DefaultEventLoopPolicy):
-    """Makes event loops that measure their turns."""
-
-    def __init__(self, timer: TurnTimer) -> None:
-        super().__init__()
-        self._timer = timer
-
-    def new_event_loop(self) -> asyncio.AbstractEventLoop:
-        return asyncio.SelectorEventLoop(TimedSelector(self._timer))
 
 
 def answer(timer: TurnTimer) -> None:
@@ -39,6 +28,7 @@ def answer(timer: TurnTimer) -> None:
 if __name__ == '__main__':
     logging.disable(logging.INFO)
     turns = TurnTimer()
-    asyncio.set_event_loop_policy(Policy(turns))
+    sys.modules['uvloop'] = None  # its turns cannot be measured
+    asyncio.new_event_loop = lambda: asyncio.SelectorEventLoop(TimedSelector(turns))
     threading.Thread(target=answer, args=[turns], daemon=True).start()
     sys.exit(script())

@@ -1,11 +1,9 @@
-"""The worker's side of `workers.Worker`: runs operations that the parent process requests.
-
-Uses the standard library only, so that it also works in an interpreter with another library.
-"""
+"""The worker's side of `workers.Worker`: runs operations that the parent process requests."""
 
 import asyncio
 import json
 import sys
+from collections.abc import Coroutine
 
 
 async def serve(operations: object) -> None:
@@ -20,3 +18,13 @@ async def serve(operations: object) -> None:
         request = json.loads(line)
         operation = getattr(operations, request.pop('operation'))
         print(json.dumps(await operation(**request)), flush=True)
+
+
+def run(main: Coroutine[None, None, None]) -> None:
+    """Run a worker as `consensual serve` does: on uvloop, if that is installed."""
+    try:
+        from uvloop import new_event_loop  # noqa: PLC0415
+    except ImportError:
+        new_event_loop = asyncio.new_event_loop
+    with asyncio.Runner(loop_factory=new_event_loop) as runner:
+        runner.run(main)

@@ -1,17 +1,14 @@
-"""Worker: writes to a key-value store by etcd's JSON API, as a client. Argument: URL.
-
-etcd and consensual get the same requests.
-"""
+"""Worker: writes to a key-value store by etcd's JSON API, as a client. Argument: URL."""
 
 import asyncio
 import sys
 from base64 import b64encode
 
-import load
-import worker_loop
 from json_api import Connection
-from steady import Writer, item_key
 from yarl import URL
+
+from benchmarks.workers import load, operations
+from benchmarks.workers.steady import Writer, item_key
 
 BATCH = 100
 """Keys in one transaction. etcd allows 128."""
@@ -86,7 +83,7 @@ class LoadClient(Writer):
 
 
 async def main(url: str) -> None:
-    await worker_loop.serve(LoadClient(URL(url)))
+    await operations.serve(LoadClient(URL(url)))
 
 
 if __name__ == '__main__':

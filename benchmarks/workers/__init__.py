@@ -1,4 +1,8 @@
-"""Runs measurements in worker processes, which print their figures as lines of JSON."""
+"""Runs measurements in worker processes, which print their figures as lines of JSON.
+
+A worker is a module of this package, named after its benchmark. `load`, `steady`, `cluster`,
+`counted` and `operations` are what they share.
+"""
 
 import json
 import subprocess
@@ -9,23 +13,27 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-HERE = Path(__file__).parent
+ROOT = Path(__file__).parents[2]
+"""The working directory of all workers, so that they measure the library of this checkout."""
 
 
-def run(worker: str, *arguments: object, python: str = sys.executable) -> dict:
-    """Run one measurement and return its figures. If it fails, return the end of its error output.
+def command_of(worker: str | Path, *arguments: object) -> list[str | Path]:
+    """Return the command for a module of this package, or for the path of another program."""
+    program = (
+        [sys.executable, '-m', f'{__name__}.{worker}'] if isinstance(worker, str) else [worker]
+    )
+    return [*program, *map(str, arguments)]
 
-    worker: name of the script in this folder.
-    python: path of an interpreter with the library to measure; default: this interpreter.
-    """
-    environment = {'PYTHONPATH': str(HERE.parent)} if python == sys.executable else {}
+
+def run(worker: str, *arguments: object) -> dict:
+    """Run one measurement and return its figures. If it fails, return the end of its errors."""
     process = subprocess.run(
-        [python, str(HERE / worker), *map(str, arguments)],
+        command_of(worker, *arguments),
         capture_output=True,
         text=True,
         timeout=180,
-        env=environment,
-        cwd=HERE,
+        env={},
+        cwd=ROOT,
         check=False,
     )
     lines = process.stdout.splitlines()
@@ -39,11 +47,11 @@ def follow(worker: str, *arguments: object) -> 'Iterator[Iterator[dict]]':
     Its error output is shown. The process is killed at the end of the context.
     """
     process = subprocess.Popen(
-        [sys.executable, str(HERE / worker), *map(str, arguments)],
+        command_of(worker, *arguments),
         stdout=subprocess.PIPE,
         text=True,
-        env={'PYTHONPATH': str(HERE.parent)},
-        cwd=HERE,
+        env={},
+        cwd=ROOT,
     )
     with process:
         try:
@@ -53,9 +61,9 @@ def follow(worker: str, *arguments: object) -> 'Iterator[Iterator[dict]]':
 
 
 class Worker:
-    """A worker process that runs operations on request: see `worker_loop`.
+    """A worker process that runs operations on request: see `operations`.
 
-    worker: name of a script in this folder, or the path of another program.
+    worker: see `command_of`.
     timeout: seconds that an operation may take, in addition to its parameter `seconds`.
     """
 
@@ -63,15 +71,14 @@ class Worker:
 
     def __init__(self, worker: str | Path, *arguments: object) -> None:
         self.name = f'{worker} {" ".join(map(str, arguments))}'
-        program = [sys.executable, HERE / worker] if isinstance(worker, str) else [worker]
         self.process = subprocess.Popen(
-            [*program, *map(str, arguments)],
+            command_of(worker, *arguments),
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             text=True,
             bufsize=1,
-            env={'PYTHONPATH': str(HERE.parent)},
-            cwd=HERE,
+            env={},
+            cwd=ROOT,
         )
 
     def send(self, operation: str, **parameters: object) -> None:

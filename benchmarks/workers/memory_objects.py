@@ -1,11 +1,10 @@
-"""Worker: like `worker_consensual`, but the commands are methods of a replicated object."""
+"""Worker: like `memory_node`, but the commands are methods of a replicated object."""
 
 import asyncio
 import sys
 from dataclasses import dataclass
 
-import load
-
+from benchmarks.workers import load
 from consensual import Cluster, command
 
 PEERS = ['memory://a', 'memory://b', 'memory://c']

@@ -1,6 +1,6 @@
 // Worker: load by the Go client of etcd. Argument: URL of the leader.
 //
-// It answers requests like a worker in Python (see worker_loop.py), and its load is that of load.py:
+// It answers requests like a worker in Python (see operations.py), and its load is that of load.py:
 // the same keys and values, and callers that wait for a reply before they send the next request.
 package main
 

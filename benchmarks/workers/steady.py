@@ -1,7 +1,4 @@
-"""A steady load, and the longest turn of an event loop: what `size` measures in its workers.
-
-Uses the standard library only, so that it also works in an interpreter with another library.
-"""
+"""A steady load, and the longest turn of an event loop: what `size` measures in its workers."""
 
 import asyncio
 import selectors

@@ -10,10 +10,10 @@ import sys
 from dataclasses import dataclass, field
 
 import prometheus_client
-import worker_loop
-from steady import Item, TimedSelector, TurnTimer, Writer, make_items
 
 import consensual.http.rest.routes
+from benchmarks.workers import operations
+from benchmarks.workers.steady import Item, TimedSelector, TurnTimer, Writer, make_items
 from consensual import Cluster, command
 
 LOADED_EARLY = prometheus_client, consensual.http.rest.routes
@@ -82,7 +82,7 @@ async def main(url: str, folder: str, peers: list[str], timer: TurnTimer) -> Non
     await asyncio.sleep(0)
     timer.take_ms()  # without the imports
     await cluster.start()
-    await worker_loop.serve(Member(cluster, timer))
+    await operations.serve(Member(cluster, timer))
     await cluster.stop()
 
 

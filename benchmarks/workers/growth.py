@@ -5,9 +5,8 @@ import sys
 from pathlib import Path
 from typing import Any
 
-import cluster
-import load
-from counted import CountingStorage
+from benchmarks.workers import cluster, load
+from benchmarks.workers.counted import CountingStorage
 
 SAMPLES = 20
 VALUE = 'x' * 100

@@ -1,17 +1,19 @@
 """Worker: a node of PySyncObj with a journal, and load from its own process.
 
-PySyncObj does not sync the journal. Arguments: JOURNAL batches|single ADDRESS PARTNER …
+PySyncObj does not sync the journal. Arguments: SETTINGS JOURNAL ADDRESS PARTNER …, where
+SETTINGS is a JSON object with the keywords for `SyncObjConf`.
 """
 
 import asyncio
+import json
 import logging
 import os
 import sys
 import time
 
-import load
-import worker_loop
 from pysyncobj import FAIL_REASON, SyncObj, SyncObjConf, replicated
+
+from benchmarks.workers import load, operations
 
 ATTEMPTS = 10
 
@@ -76,11 +78,11 @@ class Member:
 logging.disable()  # PySyncObj logs each truncation
 
 
-async def main(journal: str, style: str, address: str, partners: list[str]) -> None:
-    conf = SyncObjConf(journalFile=journal, appendEntriesUseBatch=style == 'batches')
-    await worker_loop.serve(Member(Store(address, partners, conf)))
+async def main(settings: str, journal: str, address: str, *partners: str) -> None:
+    conf = SyncObjConf(journalFile=journal, **json.loads(settings))
+    await operations.serve(Member(Store(address, [*partners], conf)))
     os._exit(0)  # the thread of PySyncObj never ends
 
 
 if __name__ == '__main__':
-    asyncio.run(main(sys.argv[1], sys.argv[2], sys.argv[3], sys.argv[4:]))
+    operations.run(main(*sys.argv[1:]))

@@ -1,0 +1,322 @@
+"""The systems that `network` compares: starts clusters, sends them load, and kills leaders."""
+
+import atexit
+import functools
+import importlib.metadata
+import importlib.util
+import json
+import shutil
+import subprocess
+import sys
+import tempfile
+import time
+import urllib.request
+from os import environ
+from pathlib import Path
+from typing import Any, ClassVar, NamedTuple
+
+from benchmarks.processes import Members, free_port, wait_for
+from benchmarks.workers import ROOT, Worker
+
+SIZE = 3
+
+SNAPSHOT_EVERY = 10_000
+"""Writes between two snapshots: the default of this library. etcd gets the same number."""
+
+
+class Load(NamedTuple):
+    """Callers that repeat an operation of a worker."""
+
+    name: str
+    operation: str
+    callers: int
+
+
+ONE_WRITER = Load('1 writer', 'write', 1)
+WRITERS = Load('256 writers', 'write', 256)
+BULK = Load('1 bulk call', 'bulk', 1)
+READERS = Load('256 linearizable readers', 'read', 256)
+BY_REST = Load('256 writers by REST', 'rest', 256)
+BY_JSON_API = Load("256 writers by etcd's JSON API", 'json_api', 256)
+
+LOADS = ONE_WRITER, WRITERS, BULK, READERS, BY_REST, BY_JSON_API
+"""In the order of the tables."""
+
+CLIENT, GRPC, HTTP = '`Client`', "etcd's client", 'bare HTTP'
+ON_LEADER, ON_FOLLOWER = 'on the leader', 'on a follower'
+"""Who makes the calls."""
+
+INSTALL_ETCD_CLIENT = 'apt-get install golang-go golang-etcd-server-dev'
+
+
+@functools.cache
+def grpc_load_program() -> Path | None:
+    """Build the program that sends load by etcd's Go client; return None if that fails.
+
+    Debian's packages contain the source of that client, so nothing is downloaded.
+    """
+    folder = Path(tempfile.mkdtemp())
+    atexit.register(shutil.rmtree, folder)
+    program = folder / 'network_grpc'
+    try:
+        subprocess.run(
+            ['go', 'build', '-o', program, ROOT / 'benchmarks/workers/network_grpc.go'],
+            env={**environ, 'GO111MODULE': 'off', 'GOPATH': '/usr/share/gocode'},
+            check=True,
+        )
+    except (OSError, subprocess.CalledProcessError):
+        return None
+    return program
+
+
+def ask(url: str, body: bytes | None = None) -> dict[str, Any]:
+    """Return the JSON response to a request; an empty one if there is none."""
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    try:
+        with opener.open(url, body, timeout=2) as response:
+            return json.load(response)
+    except OSError:
+        return {}
+
+
+class Servers:
+    """Three servers, and clients of their leader in further processes.
+
+    Each system has these attributes and methods, too:
+
+    name: in the tables.
+    loads: the loads that it is measured with, by caller. Writes come before reads.
+    can_fail_over: whether `fail_over` is measured.
+    """
+
+    name: str
+    loads: ClassVar[dict[str, tuple[Load, ...]]]
+    can_fail_over = True
+
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        self.urls = [f'http://127.0.0.1:{free_port()}' for _ in range(SIZE)]
+        self.processes: list[subprocess.Popen[bytes]] = []
+        self.clients: dict[str, Worker] = {}
+        self.leader = 0
+
+    @staticmethod
+    def install_command(caller: str) -> str:
+        """Return the command that installs what a caller's loads need; '' if it is installed."""
+        return INSTALL_ETCD_CLIENT if caller == GRPC and not grpc_load_program() else ''
+
+    @staticmethod
+    def version() -> str:
+        """Return name and version of another system; '' for this library."""
+        return ''
+
+    def command(self, number: int) -> list[str]:
+        """Return the command that runs a server."""
+        raise NotImplementedError
+
+    def find_leader(self) -> str | None:
+        """Return the URL of the leader, if all servers agree on it."""
+        raise NotImplementedError
+
+    def start(self) -> None:
+        for number in range(SIZE):
+            self.processes.append(
+                subprocess.Popen(
+                    self.command(number),
+                    stderr=subprocess.DEVNULL,
+                    env={'PATH': environ['PATH']},  # without proxies and tokens
+                    cwd=ROOT,
+                )
+            )
+        self.leader = self.urls.index(wait_for(f'a leader of {self.name}', self.find_leader))
+
+    def call(self, caller: str, operation: str, **parameters: Any) -> Any:
+        """Run an operation of a caller, and return its result."""
+        if caller not in self.clients:
+            urls = self.urls[self.leader :] + self.urls[: self.leader]
+            self.clients[caller] = (
+                Worker(grpc_load_program(), urls[0])
+                if caller == GRPC
+                else Worker('network_client' if caller == CLIENT else 'network_http', *urls)
+            )
+        return self.clients[caller].call(operation, **parameters)
+
+    def fail_over(self) -> float:
+        """Write for a second, and kill the leader; return the seconds until the next write."""
+        self.call(HTTP, 'json_api', callers=16, seconds=1.0)
+        self.processes[self.leader].kill()
+        killed_at = time.monotonic()  # all processes of a host share this clock
+        return self.call(HTTP, 'probe') - killed_at
+
+    def close(self) -> None:
+        for client in self.clients.values():
+            client.kill()
+        for process in self.processes:
+            process.kill()
+            process.wait()
+
+
+class Serve(Servers):
+    """`consensual serve` with its defaults."""
+
+    name = '`serve`'
+    loads: ClassVar = {
+        CLIENT: (ONE_WRITER, WRITERS, BULK, READERS),
+        GRPC: (ONE_WRITER, WRITERS, READERS),
+        HTTP: (BY_REST, BY_JSON_API),
+    }
+    flags: tuple[str, ...] = ()
+
+    @staticmethod
+    def install_command(caller: str) -> str:
+        if caller == GRPC and not importlib.util.find_spec('h2'):
+            return "pip install '.[serve]'"
+        return Servers.install_command(caller)
+
+    def command(self, number: int) -> list[str]:
+        return [
+            *(sys.executable, '-m', 'consensual', 'serve', f'--url={self.urls[number]}'),
+            *(f'--data-dir={self.directory / str(number)}', *self.flags, '--peers', *self.urls),
+        ]
+
+    def find_leader(self) -> str | None:
+        leaders = {ask(f'{url}/status').get('result', {}).get('leader') for url in self.urls}
+        leader = leaders.pop()
+        return None if leaders or leader is None else leader.rstrip('/')
+
+
+class ServeInline(Serve):
+    """`consensual serve` with small writes on the thread of its event loop."""
+
+    name = '`serve --inline-writes`'
+    loads: ClassVar = {CLIENT: (ONE_WRITER, WRITERS)}
+    flags = ('--inline-writes',)
+    can_fail_over = False
+
+
+class Etcd(Servers):
+    """etcd with its defaults, except for `SNAPSHOT_EVERY`."""
+
+    name = 'etcd'
+    loads: ClassVar = {GRPC: (ONE_WRITER, WRITERS, READERS), HTTP: (BY_JSON_API,)}
+
+    def __init__(self, directory: Path) -> None:
+        super().__init__(directory)
+        self.peers = [f'http://127.0.0.1:{free_port()}' for _ in range(SIZE)]
+
+    @staticmethod
+    def install_command(caller: str) -> str:
+        if not shutil.which('etcd'):
+            return 'apt-get install etcd-server'
+        return Servers.install_command(caller)
+
+    @staticmethod
+    def version() -> str:
+        return f'etcd {subprocess.check_output(["etcd", "--version"], text=True).split()[2]}'
+
+    def command(self, number: int) -> list[str]:
+        flags = {
+            'name': f'n{number}',
+            'data-dir': self.directory / f'n{number}',
+            'listen-peer-urls': self.peers[number],
+            'initial-advertise-peer-urls': self.peers[number],
+            'listen-client-urls': self.urls[number],
+            'advertise-client-urls': self.urls[number],
+            'initial-cluster': ','.join(f'n{each}={url}' for each, url in enumerate(self.peers)),
+            'snapshot-count': SNAPSHOT_EVERY,
+            'log-level': 'error',
+            'logger': 'zap',
+        }
+        return ['etcd', *(f'--{flag}={value}' for flag, value in flags.items())]
+
+    def find_leader(self) -> str | None:
+        statuses = [ask(f'{url}/v3/maintenance/status', b'{}') for url in self.urls]
+        leaders = {status.get('leader') for status in statuses}
+        if len(leaders) != 1 or leaders == {None}:
+            return None
+        return self.urls[[status['header']['member_id'] for status in statuses].index(*leaders)]
+
+
+class Embedded(Members):
+    """Three processes with a node each, which also make the calls. Used like `Servers`."""
+
+    loads: ClassVar = {ON_LEADER: (ONE_WRITER, WRITERS), ON_FOLLOWER: (ONE_WRITER,)}
+    can_fail_over = False
+    worker: tuple[str, ...]  # its name, and its first arguments
+    scheme = ''
+
+    def __init__(self, directory: Path) -> None:
+        super().__init__()
+        self.directory = directory
+
+    @staticmethod
+    def install_command(_: str) -> str:
+        return ''
+
+    @staticmethod
+    def version() -> str:
+        return ''
+
+    def start(self) -> None:
+        addresses = [f'{self.scheme}127.0.0.1:{free_port()}' for _ in range(SIZE)]
+        for number, own in enumerate(addresses):
+            others = [address for address in addresses if address != own]
+            self.workers.append(Worker(*self.worker, self.directory / str(number), own, *others))
+        self.leader()
+
+    def call(self, caller: str, operation: str, **parameters: Any) -> Any:
+        leader = self.leader()
+        follower = next(worker for worker in self.workers if worker is not leader)
+        return (leader if caller == ON_LEADER else follower).call(operation, **parameters)
+
+
+class Cluster(Embedded):
+    """A `Cluster` with files, whose state has a `@command`."""
+
+    name = '`Cluster`'
+    worker = ('network_cluster',)
+    scheme = 'http://'
+
+
+class PySyncObj(Embedded):
+    """PySyncObj with its defaults and a journal, which it does not sync."""
+
+    name = 'PySyncObj'
+    worker = 'network_pysyncobj', '{}'
+    can_fail_over = True
+
+    @staticmethod
+    def install_command(_: str) -> str:
+        return '' if importlib.util.find_spec('pysyncobj') else 'pip install pysyncobj==0.3.17'
+
+    @staticmethod
+    def version() -> str:
+        return f'PySyncObj {importlib.metadata.version("pysyncobj")}'
+
+    def fail_over(self) -> float:
+        self.call(ON_LEADER, 'write', callers=16, seconds=1.0)
+        leader = self.leader()
+        survivors = [worker for worker in self.workers if worker is not leader]
+        leader.process.kill()
+        killed_at = time.monotonic()
+        for worker in survivors:
+            worker.send('probe')
+        return min(worker.receive() for worker in survivors) - killed_at
+
+
+class PySyncObjUnbatched(PySyncObj):
+    """PySyncObj, tuned for one writer: it sends each command at once."""
+
+    name = 'PySyncObj, no batches'
+    worker = 'network_pysyncobj', json.dumps({'appendEntriesUseBatch': False})
+    loads: ClassVar = {ON_LEADER: (ONE_WRITER,), ON_FOLLOWER: (ONE_WRITER,)}
+    can_fail_over = False
+
+
+class PySyncObjQuick(PySyncObj):
+    """PySyncObj, tuned for many writers: it sends a batch every 5 ms, not every 100 ms."""
+
+    name = 'PySyncObj, batches of 5 ms'
+    worker = 'network_pysyncobj', json.dumps({'appendEntriesPeriod': 5e-3, 'autoTickPeriod': 1e-3})
+    loads: ClassVar = {ON_LEADER: (WRITERS,)}
+    can_fail_over = False

@@ -1,0 +1,38 @@
+"""Worker: a node of a `Cluster`, and load from its own process. Arguments: FOLDER URL PEER …."""
+
+import sys
+from dataclasses import dataclass, field
+
+from benchmarks.workers import load, operations
+from consensual import Cluster, command
+
+
+@dataclass
+class Store:
+    data: dict[str, str] = field(default_factory=dict)
+
+    @command
+    def put(self, key: str, value: str) -> None:
+        self.data[key] = value
+
+
+class Member:
+    def __init__(self, cluster: Cluster[Store]) -> None:
+        self.cluster = cluster
+
+    async def is_leader(self) -> bool:
+        return self.cluster.node.status.role == 'leader'
+
+    async def write(self, callers: int, seconds: float) -> dict:
+        store = self.cluster.state
+        return await load.run_for(callers, seconds, lambda at: store.put(load.key(at), load.VALUE))
+
+
+async def main(folder: str, url: str, *peers: str) -> None:
+    cluster = Cluster(url, peers=[url, *peers], state=Store(), data=folder, timeout=load.TIMEOUT)
+    async with cluster:
+        await operations.serve(Member(cluster))
+
+
+if __name__ == '__main__':
+    operations.run(main(*sys.argv[1:]))
