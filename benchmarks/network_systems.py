@@ -119,16 +119,17 @@ class Servers:
         raise NotImplementedError
 
     def start(self) -> None:
-        for number in range(SIZE):
-            self.processes.append(
-                subprocess.Popen(
-                    self.command(number),
-                    stderr=subprocess.DEVNULL,
-                    env={'PATH': environ['PATH']},  # without proxies and tokens
-                    cwd=ROOT,
+        log = self.directory / 'log'
+        with log.open('ab') as errors:
+            for number in range(SIZE):
+                environment = {'PATH': environ['PATH']}  # without proxies and tokens
+                self.processes.append(
+                    subprocess.Popen(self.command(number), stderr=errors, env=environment, cwd=ROOT)
                 )
-            )
-        self.leader = self.urls.index(wait_for(f'a leader of {self.name}', self.find_leader))
+        try:
+            self.leader = self.urls.index(wait_for(f'a leader of {self.name}', self.find_leader))
+        except SystemExit as error:
+            raise SystemExit(f'{log.read_text(encoding="utf-8")}{error}') from None
 
     def call(self, caller: str, operation: str, **parameters: Any) -> Any:
         """Run an operation of a caller, and return its result."""
@@ -180,9 +181,10 @@ class Serve(Servers):
         ]
 
     def find_leader(self) -> str | None:
-        leaders = {ask(f'{url}/status').get('result', {}).get('leader') for url in self.urls}
-        leader = leaders.pop()
-        return None if leaders or leader is None else leader.rstrip('/')
+        statuses = [ask(f'{url}/status').get('result', {}) for url in self.urls]
+        leaders = {(status.get('leader') or '').rstrip('/') for status in statuses}
+        is_formed = all(len(status.get('voters', ())) == SIZE for status in statuses)
+        return leaders.pop() if is_formed and len(leaders) == 1 else None
 
 
 class ServeInline(Serve):
