@@ -278,6 +278,7 @@ class Cluster(Embedded):
     name = '`Cluster`'
     worker = ('network_cluster',)
     scheme = 'http://'
+    loads: ClassVar = {ON_LEADER: (ONE_WRITER, WRITERS, BULK), ON_FOLLOWER: (ONE_WRITER,)}
 
 
 class PySyncObj(Embedded):

@@ -4,7 +4,7 @@ import sys
 from dataclasses import dataclass, field
 
 from benchmarks.workers import load, operations
-from consensual import Cluster, command
+from consensual import Cluster, command, prepare
 
 
 @dataclass
@@ -26,6 +26,13 @@ class Member:
     async def write(self, callers: int, seconds: float) -> dict:
         store = self.cluster.state
         return await load.run_for(callers, seconds, lambda at: store.put(load.key(at), load.VALUE))
+
+    async def bulk(self, callers: int, seconds: float) -> dict:
+        assert callers == 1
+        put, execute = prepare(self.cluster.state.put), self.cluster.execute_many
+        return await load.run_in_bulk(
+            seconds, lambda numbers: execute(put(load.key(at), load.VALUE) for at in numbers)
+        )
 
 
 async def main(folder: str, url: str, *peers: str) -> None:
