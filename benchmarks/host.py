@@ -38,12 +38,13 @@ def reporting_other_load() -> Iterator[None]:
     """Print after the block whether the machine was busy. Its child processes must have ended."""
     if not STATISTICS.exists():
         yield
-        print('It is not known whether other programs were running.')
+        print('\nIt is not known whether other programs were running.')
         return
     begin, before = monotonic(), _cpu_time_of_others()
     yield
     cores = os.cpu_count() or 1
-    print(describe_other_load((_cpu_time_of_others() - before) / (monotonic() - begin) / cores))
+    share = (_cpu_time_of_others() - before) / (monotonic() - begin) / cores
+    print(f'\n{describe_other_load(share)}')
 
 
 def describe_other_load(share: float) -> str:

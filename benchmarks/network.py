@@ -111,7 +111,6 @@ def main(arguments: Sequence[str]) -> int:
         print_short_runs(rows, figures, options.seconds)
         if options.trials:
             fail_over([each for each in systems if each.can_fail_over], directory, options.trials)
-    print()
     return 0
 
 
