@@ -4,10 +4,10 @@ import asyncio
 import sys
 from base64 import b64encode
 
-from json_api import Connection
 from yarl import URL
 
 from benchmarks.workers import load, operations
+from benchmarks.workers.network_http import Connection
 from benchmarks.workers.steady import Writer, item_key
 
 BATCH = 100
