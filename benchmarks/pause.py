@@ -46,7 +46,9 @@ def main(arguments: Sequence[str]) -> None:
     parser.add_argument('--repeat', type=int, default=3, help='number of runs; default 3')
     options = parser.parse_args(arguments)
     logging.disable(logging.WARNING)
-    print('\n| objects | a command waits, s | CPU time of that, s | `msgspec.json.encode` alone, s |')
+    print(
+        '\n| objects | a command waits, s | CPU time of that, s | `msgspec.json.encode` alone, s |'
+    )
     print('|---:|---:|---:|---:|')
     for number in options.numbers:
         figures = asyncio.run(measure(number, options.repeat))
