@@ -206,7 +206,7 @@ def _context(
             context.load_cert_chain(certificate, key, password=_no_password)
     except (OSError, ValueError) as error:
         given = [path for path in files if path is not None]
-        # The error does not say which file is missing, or may not be read.
+        # The error may not say which file is missing, or may not be read.
         unreadable = [path for path in given if not os.access(path, os.R_OK)]
         names = ', '.join(map(str, unreadable or given))
         advice = (
@@ -214,7 +214,9 @@ def _context(
             if isinstance(error, ssl.SSLError)
             else ''
         )
-        raise InvalidParameters(f'cannot load the TLS files: {names}: {error}{advice}') from error
+        # Newer versions of Python add the name to the error.
+        cause = OSError(*error.args) if getattr(error, 'filename', None) else error
+        raise InvalidParameters(f'cannot load the TLS files: {names}: {cause}{advice}') from error
     return context
 
 
