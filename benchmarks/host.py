@@ -56,7 +56,11 @@ def describe_other_load(share: float) -> str:
 
 
 def _cpu_time_of_others() -> float:
-    """Return the CPU seconds of all but this process and its ended children; see proc_stat(5)."""
+    """Return the CPU seconds of all but this process and its ended children; see proc_stat(5).
+
+    Only user time counts, because the threads of the kernel also work for the benchmark.
+    """
     ticks = STATISTICS.read_text(encoding='ascii').split()[1:9]
-    user, nice, system, *_, stolen = map(int, ticks)  # stolen by other virtual machines
-    return (user + nice + system + stolen) / os.sysconf('SC_CLK_TCK') - sum(os.times()[:4])
+    user, nice, *_, stolen = map(int, ticks)  # stolen by other virtual machines
+    own = os.times()
+    return (user + nice + stolen) / os.sysconf('SC_CLK_TCK') - own.user - own.children_user

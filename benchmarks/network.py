@@ -12,6 +12,7 @@ import tempfile
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
+from functools import partial
 from os.path import realpath
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -98,20 +99,22 @@ def main(arguments: Sequence[str]) -> int:
         directory = Path(name)
         print_conditions(systems, directory, options)
         figures: Figures = defaultdict(list)
+        failures = 0
         for _ in range(options.runs):
             for system in systems:
-                with running(system, directory) as cluster:
-                    for row in rows:
-                        if row.system is system:
-                            for figure, value in measure(cluster, row, options.seconds).items():
-                                figures[figure, row].append(value)
+                try:
+                    run([row for row in rows if row.system is system], directory, options, figures)
+                except SystemExit as error:  # the other runs are still of use
+                    failures += 1
+                    print(f'\n**A run of {system.name} has failed**: {error}', flush=True)
+        rows = [row for row in rows if (RATE, row) in figures]
         print_rows([row for row in rows if issubclass(row.system, Servers)], figures)
         print_rows([row for row in rows if not issubclass(row.system, Servers)], figures)
         print_targets(figures)
         print_short_runs(rows, figures, options.seconds)
         if options.trials:
             fail_over([each for each in systems if each.can_fail_over], directory, options.trials)
-    return 0
+    return 1 if failures else 0
 
 
 def parse(arguments: Sequence[str]) -> argparse.Namespace:
@@ -153,12 +156,17 @@ def running(system: Any, directory: Path) -> Iterator[Any]:
         yield cluster
 
 
-def measure(cluster: Any, row: Row, seconds: float) -> dict[str, float]:
-    """Return the figures of one run."""
-    load = row.load
-    seconds /= 2 if load == ONE_WRITER else 1
-    cluster.call(row.caller, load.operation, callers=load.callers, seconds=WARM_UP * seconds)
-    return cluster.call(row.caller, load.operation, callers=load.callers, seconds=seconds)
+def run(
+    rows: Sequence[Row], directory: Path, options: argparse.Namespace, figures: Figures
+) -> None:
+    """Make the measurements of one system on a new cluster, and add them to the figures."""
+    with running(rows[0].system, directory) as cluster:
+        for row in rows:
+            call = partial(cluster.call, row.caller, row.load.operation, callers=row.load.callers)
+            seconds = options.seconds / (2 if row.load == ONE_WRITER else 1)
+            call(seconds=WARM_UP * seconds)
+            for figure, value in call(seconds=seconds).items():
+                figures[figure, row].append(value)
 
 
 def fail_over(systems: Sequence[Any], directory: Path, trials: int) -> None:

@@ -74,7 +74,7 @@ def report(figures: dict) -> None:
 async def run_for(callers: int, seconds: float, submit: Callable[[int], Awaitable[None]]) -> dict:
     """Submit operations from concurrent callers for some seconds, and return a `summary`.
 
-    Each caller submits its next operation when the previous one is done.
+    Each caller submits its next operation when the previous one is done, and at least one.
 
     submit: called with the number of the operation.
     """
@@ -83,7 +83,7 @@ async def run_for(callers: int, seconds: float, submit: Callable[[int], Awaitabl
 
     async def caller(first: int) -> None:
         index = first
-        while (begin := clock()) < end:
+        while (begin := clock()) < end or index == first:
             await submit(index)
             latencies.append(clock() - begin)
             index += callers

@@ -70,7 +70,7 @@ func run(clients []*clientv3.Client, load request) summary {
 		go func(first int) {
 			defer callers.Done()
 			client := clients[first%len(clients)]
-			for index := first; time.Now().Before(end); index += load.Callers {
+			for index := first; index == first || time.Now().Before(end); index += load.Callers {
 				sent := time.Now()
 				send(client, load.Operation, fmt.Sprintf("key%d", index%keys))
 				latencies[first] = append(latencies[first], time.Since(sent))

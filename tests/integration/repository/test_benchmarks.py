@@ -20,16 +20,13 @@ LIMIT = 120
 
 
 @pytest.mark.more
-def test_network_benchmark_prints_its_tables() -> None:
-    """The runs are short. Systems such as etcd are left out, so ratios to them are not measured.
-
-    In a still shorter run, a busy machine may complete no operation at all.
-    """
+def test_network_benchmark_prints_its_tables(tmp_path: Path) -> None:
+    """The runs are short. Systems such as etcd are left out, so ratios to them are not measured."""
     result = subprocess.run(
         [
             *(sys.executable, '-m', 'benchmarks', 'network'),
             *('--runs', '1', '--seconds', '0.5', '--trials', '1'),
-            *('--systems', 'Serve', 'ServeInline', 'Cluster'),
+            *('--systems', 'Serve', 'ServeInline', 'Cluster', '--directory', tmp_path),
         ],
         cwd=ROOT,
         capture_output=True,
