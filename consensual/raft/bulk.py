@@ -6,7 +6,7 @@ always a prefix of the input, and only one round can have an unknown outcome.
 """
 
 import warnings
-from asyncio import get_running_loop, sleep
+from asyncio import Future, get_running_loop, sleep, wait
 from collections import deque
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Coroutine, Iterable, Iterator
 from math import ceil
@@ -265,6 +265,7 @@ class BulkCall(_Bulk[R]):
         self._commands: Iterator[Any] | AsyncIterator[Any] = (
             aiter(commands) if isinstance(commands, AsyncIterable) else iter(commands)
         )
+        self._in_flight: Round | None = None
         super().__init__(send, timeout)
 
     def __aiter__(self) -> Self:
@@ -275,7 +276,7 @@ class BulkCall(_Bulk[R]):
             self._enter()
             try:
                 while not self._ready and self._has_work:
-                    await (self._run_round() if self._texts else self._read_next())
+                    await self._send_and_read()
             except BaseException as error:
                 self._fail(error)
                 raise
@@ -286,44 +287,59 @@ class BulkCall(_Bulk[R]):
                 raise StopAsyncIteration
         return self._ready.popleft()
 
-    async def _run_round(self) -> None:
-        """Send the next round, and read the one after it meanwhile."""
-        loop, round_ = get_running_loop(), self._take_round()
-        sending = loop.create_task(self._timed(round_))
+    async def _send_and_read(self) -> None:
+        """Send the next round, if there is one, and read the one after it meanwhile."""
+        loop = get_running_loop()
+        enough: Future[None] = loop.create_future()  # the reading has ended, or must end
+        sending = loop.create_task(self._send_rounds(enough))
         try:
             for _ in range(2):  # one iteration for the task, and one in which the round is sent
                 await sleep(0)
             if not self._is_over:
-                await self._read_next()
-            error, seconds = await sending
+                await self._read_next(enough)
+            enough.cancel()
+            await sending
         except BaseException as interruption:
             sending.cancel()
-            self._end_round(round_, interruption, 0.0)
+            if self._in_flight is not None:
+                self._end_round(self._in_flight, interruption, 0.0)
             raise
-        self._end_round(round_, error, seconds)
 
-    async def _timed(self, round_: Round) -> tuple[Exception | None, float]:
+    async def _send_rounds(self, enough: 'Future[None]') -> None:
+        """Send the next round. If the iterable is idle after that, also send what it has given."""
+        await self._run_round()
+        if not enough.done():
+            await wait([enough], timeout=READ_TIME)
+            if enough.cancel():
+                await self._run_round()
+
+    async def _run_round(self) -> None:
+        if self._is_failed or not self._texts:
+            return
         clock = get_running_loop().time
-        start = clock()
+        round_ = self._in_flight = self._take_round()
+        start, failure = clock(), None
         try:
             await self._send(round_, self._timeout)
         except Exception as error:  # noqa: BLE001 - the cause of `BulkFailed`
-            return error, 0.0
-        return None, clock() - start
+            failure = error
+        if not self._is_failed:  # otherwise an interruption has ended the round
+            self._in_flight = None
+            self._end_round(round_, failure, clock() - start)
 
-    async def _read_next(self) -> None:
+    async def _read_next(self, enough: 'Future[None]') -> None:
         """Like `_read`, for either kind of iterator."""
         clock = get_running_loop().time
         if not isinstance(self._commands, AsyncIterator):
             return self._read(self._commands, clock)
         end = clock() + READ_TIME
         try:
-            while self._add(await anext(self._commands)) and clock() <= end:
+            while self._add(await anext(self._commands)) and clock() <= end and not enough.done():
                 pass
         except StopAsyncIteration:
             self._is_over = True
         except Exception as error:  # noqa: BLE001 - the cause of `BulkFailed`
-            self._error, self._is_over = error, True
+            self._error, self._is_over = self._error or error, True
         return None
 
 

@@ -3,6 +3,7 @@
 import asyncio
 import pickle
 from collections.abc import AsyncIterator, Iterator
+from contextlib import suppress
 from itertools import count
 from random import Random
 from typing import Any
@@ -85,6 +86,46 @@ async def test_async_iterable_may_reuse_its_object() -> None:
     async with Cluster('a') as cluster:
         await Report().fill(cluster['a'].execute_many(commands()))
         assert cluster.ledgers['a'].entries == [[number] for number in range(20)]
+
+
+@pytest.mark.parametrize('burst', [1, 2, 5, 40])
+async def test_commands_do_not_wait_for_the_next_one_of_an_idle_iterable(burst: int) -> None:
+    queue = asyncio.Queue[int]()
+
+    async def commands() -> AsyncIterator[tuple[str, Any]]:
+        while (number := await queue.get()) >= 0:
+            yield 'add', number
+
+    async with Cluster('a') as cluster:
+        filling = asyncio.create_task(Report().fill(cluster['a'].execute_many(commands())))
+        for end in range(burst, 4 * burst, burst):
+            for number in range(end - burst, end):
+                queue.put_nowait(number)
+            await asyncio.sleep(1.0)
+            assert cluster.ledgers['a'].entries == [*range(end)]
+        queue.put_nowait(-1)
+        assert await filling == Report([*range(1, 3 * burst + 1)], is_over=True)
+
+
+@pytest.mark.parametrize('is_cancelled', [False, True])
+async def test_round_that_fails_while_the_iterable_is_idle_is_reported(is_cancelled: bool) -> None:
+    first = [*adding(3), ('add when open', 3)]
+
+    async def commands() -> AsyncIterator[tuple[str, Any]]:
+        for command in first:
+            yield command
+        await asyncio.sleep(10.0)
+        yield 'add', 4
+        raise AssertionError('nothing is read after a failure')
+
+    async with Cluster('a') as cluster:
+        cluster.ledgers['a'].gate.clear()
+        call = cluster['a'].execute_many(commands(), timeout=2.0)
+        with suppress(TimeoutError):
+            await asyncio.wait_for(Report().fill(call), 1.0 if is_cancelled else None)
+        unsent = [] if is_cancelled else [('add', 4)]
+        assert (call.applied, call.unknown, call.unsent) == (3, first[3:], unsent)
+        cluster.ledgers['a'].gate.set()
 
 
 async def test_rounds_of_slow_commands_stay_within_the_timeout() -> None:
@@ -178,10 +219,10 @@ async def test_nothing_is_unknown_without_a_leader_or_on_a_stopped_node() -> Non
         cluster.network.cut_off(cluster.name_of(node))
         await until(lambda: node.status.leader is None)
         for cause in NoLeader, NodeStopped:
-            error = (await Report().fill(node.execute_many(adding(2)))).error
+            error = (await Report().fill(node.execute_many(rest := adding(2)))).error
             assert error is not None
             assert isinstance(error.__cause__, cause)
-            assert (error.applied, error.unknown, error.unsent) == (0, [], [*adding(2)])
+            assert (error.applied, error.unknown, [*error.unsent, *rest]) == (0, [], [*adding(2)])
             await node.stop()
 
 
