@@ -106,8 +106,10 @@ class Receiver(_Receiver):
         self._node = node
         self._host = host if host is not None else (url.host or '')
         self._handshake = HandshakeServer(url, peer_token)
-        self._ssl = ssl
         self._has_grpc = grpc
+        self._outgoing = (  # for gRPC, which asks the other members for their addresses
+            Reloading(ssl, ssl.client_context) if grpc and isinstance(ssl, TLS) else None
+        )
         context = _context_of(ssl, has_grpc=grpc)
         is_mutual = needs_certificate(current_context(context))
         hosts = None
@@ -222,9 +224,7 @@ class Receiver(_Receiver):
         from consensual.etcd.grpc import GrpcServer  # noqa: PLC0415 - needs an extra
 
         assert isinstance(self._node, raft.Node)  # noqa: S101 - others have no `etcd`
-        tls = self._ssl
-        outgoing = Reloading(tls, tls.client_context) if isinstance(tls, TLS) else None
-        self._grpc = server = GrpcServer(self._node, etcd, self._listener.authorise, outgoing)
+        self._grpc = server = GrpcServer(self._node, etcd, self._listener.authorise, self._outgoing)
         server.start()
         self._drains.append(server.drain)
         return server
