@@ -1,6 +1,7 @@
 """The command line: `consensual COMMAND`, or `python -m consensual COMMAND`."""
 
 import argparse
+import errno
 import os
 import sys
 from collections.abc import Sequence
@@ -55,10 +56,23 @@ def main(arguments: Sequence[str]) -> int:
         result: int = options.run(options)
         sys.stdout.flush()
     except BrokenPipeError:  # the reader closed the pipe, like `consensual … | head -1`
-        # Python flushes stdout again at exit, which would fail: redirect it to the null device.
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+        _discard_output()
         return 141  # 128 + SIGPIPE, as in shells; not 1, as the command itself may have succeeded
+    except OSError as error:
+        if error.errno not in {errno.ENOSPC, errno.EDQUOT, errno.EFBIG}:
+            raise
+        _discard_output()
+        print(
+            f'consensual: the output is incomplete: {error.strerror}; write it to another disk',
+            file=sys.stderr,
+        )
+        return 1
     return result
+
+
+def _discard_output() -> None:
+    """Redirect stdout to the null device. Python flushes it again at exit, which would fail."""
+    os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
 def script() -> int:

@@ -114,6 +114,19 @@ def test_closed_output_pipe_causes_no_traceback(tmp_path: Path) -> None:
 
 
 @pytest.mark.more
+@pytest.mark.skipif(not Path('/dev/full').exists(), reason='needs /dev/full')
+def test_full_disk_under_the_output_causes_no_traceback(tmp_path: Path) -> None:
+    (path := tmp_path / 'input').write_text('one line')
+    command = sys.executable, '-m', 'consensual', 'demo', '--input', path
+    with Path('/dev/full').open('wb') as full:
+        process = subprocess.run(
+            command, stdout=full, stderr=subprocess.PIPE, text=True, timeout=60, check=False
+        )
+    assert process.returncode == 1
+    assert process.stderr.startswith('consensual: the output is incomplete: No space left')
+
+
+@pytest.mark.more
 def test_ctrl_c_stops_the_demo_without_a_traceback(tmp_path: Path) -> None:
     """The input is long, so that the demo is still running when SIGINT arrives."""
     path = tmp_path / 'input'
