@@ -241,7 +241,8 @@ def _new_event_loop() -> asyncio.AbstractEventLoop:
         from uvloop import new_event_loop  # noqa: PLC0415 - the extra `serve`
     except ImportError:
         return asyncio.new_event_loop()
-    return new_event_loop()
+    loop: asyncio.AbstractEventLoop = new_event_loop()
+    return loop
 
 
 async def serve(config: Config, secrets: Secrets, machine: Any) -> int:
