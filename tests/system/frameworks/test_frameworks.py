@@ -186,6 +186,18 @@ async def test_service_starts_before_the_node_and_answers_during_a_reload(
     assert {*customers.refused} <= {500, 503, *([0] if 'uvicorn' in server else [])}
 
 
+IDLE_APPLICATION = """
+import os, sys, threading
+from flask_orders import app, orders
+
+orders.count()
+(thread,) = [each for each in threading.enumerate() if each.name == 'consensual client']
+while sys._current_frames()[thread.ident].f_code.co_name != 'select':
+    os.sched_yield()
+"""
+"""uWSGI forks without the GIL, so a worker hangs if another thread runs at that moment."""
+
+
 @pytest.mark.skipif(not UWSGI.exists(), reason='uWSGI is not installed')
 @pytest.mark.parametrize(('flags', 'status'), [([], 500), (['--lazy-apps'], 200)])
 async def test_uwsgi_needs_lazy_apps_and_the_error_says_so(
@@ -194,8 +206,9 @@ async def test_uwsgi_needs_lazy_apps_and_the_error_says_so(
     """By default, uWSGI loads the application, and then forks without Python's fork hooks."""
     url, node_url = free_urls(2)
     command = [UWSGI, '--master', '--enable-threads', '--http-socket', url.authority, *flags]
+    (folder / 'idle.py').write_text(IDLE_APPLICATION, encoding='utf-8')
     service = Program(
-        [*command, '--home', sys.prefix, '--module', 'flask_orders:app'],
+        [*command, '--home', sys.prefix, '--module', 'idle:app'],
         folder=folder,
         environment=environment() | {'NODES': str(node_url)},
     )
