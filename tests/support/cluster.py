@@ -378,7 +378,8 @@ class Cluster:
         async with asyncio.timeout(60):
             await asyncio.gather(*(node.stop() for node in nodes))
         if error is None:
-            assert not asyncio.all_tasks() - self._earlier_tasks, 'a task outlived stop()'
+            left = asyncio.all_tasks() - self._earlier_tasks
+            assert not left, f'tasks outlived stop(): {left}'
             assert not self.unhandled, self.unhandled
 
     @property

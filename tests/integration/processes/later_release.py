@@ -19,11 +19,11 @@ EDITS = {
         '    pass\n\n\nPayload = Milestone | ',
     ),
     'raft/core/replication.py': (
-        r'append_as_leader\(state, \[NoOp\(\)\]\)',
-        'program = state.latest_configuration.change.program\n'
-        f'    is_in_use = program is not None and program.release > {RELEASE}\n'
-        '    from consensual.raft.core.log import Milestone\n'
-        '    append_as_leader(state, [Milestone() if is_in_use else NoOp()])',
+        r'(?m)^(?=    latest = max\(state.led_until)',
+        '    program = state.latest_configuration.change.program\n'
+        f'    if program is not None and program.release > {RELEASE}:\n'
+        '        from consensual.raft.core.log import Milestone\n'
+        '        return append_as_leader(state, [Milestone()])\n',
     ),
     'machines/kv/machine.py': (
         r'\Z',

@@ -50,7 +50,7 @@ import os, sys
 from consensual.cli import main
 from consensual.raft.driver.apply import capture
 
-capture.SLICE_TIME = 0.0
+capture.SLICE_TIME = -1.0  # the clock of uvloop may not advance within a small state
 os.register_at_fork(after_in_parent=lambda: print('forked', flush=True))
 sys.exit(main(sys.argv[1:]))
 """

@@ -147,7 +147,9 @@ def test_links_in_the_package_description_are_absolute(built: Built) -> None:
     """Relative links do not work on PyPI."""
     links = re.findall(r'\]\(([^)]+)\)', str(built.metadata.get_payload()))
     assert [link for link in links if not link.startswith(('https://', '#'))] == []
-    assert 'Guarantees and their limits has' in str(built.metadata.get_payload())  # it was a link
+    assert '| quick start, replicate an object' in str(
+        built.metadata.get_payload()
+    )  # it was a link
 
 
 def test_package_works_without_extras(environment: Environment, tmp_path: Path) -> None:

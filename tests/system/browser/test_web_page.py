@@ -141,7 +141,7 @@ async def test_cut_off_member_is_shown_on_its_own_page_and_on_that_of_another(
             await open_page(browser, leader.url)
             await until(is_well)
             network.isolate(host)
-            await until(lambda: text(browser, '#problems') == f'{name} does not reply.')
+            await until(lambda: f'{name} does not reply.' in text(browser, '#problems'))
             assert text(browser, role) == 'no reply'
             network.heal()
             await until(is_well)

@@ -168,7 +168,7 @@ def test_error_names_the_file_that_cannot_be_written(folder: Path, capsys: Outpu
     assert status == 1
 
 
-@pytest.mark.skipif(os.getuid() == 0, reason='root may read everywhere')
+@pytest.mark.skipif(os.name != 'posix' or os.getuid() == 0, reason='needs file modes that apply')
 @pytest.mark.parametrize(
     'line', ['storage verify data/node.db', f'storage discard data/node.db {NODE}']
 )

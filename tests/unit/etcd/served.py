@@ -58,6 +58,8 @@ async def served(
         await listener.close()
         await server.stop()
         await api.close()
+        if calls := [task for task in asyncio.all_tasks() if 'cygrpc' in repr(task)]:
+            await asyncio.wait(calls, timeout=60)  # grpcio ends its own tasks from a thread
 
 
 @asynccontextmanager
