@@ -140,6 +140,7 @@ class WatchStream:
                 task.cancel()
             if self._tasks:
                 await wait(self._tasks)
+            self._watches.clear()  # the tracebacks of their tasks refer to this stream
         if error is not None:
             raise error
 

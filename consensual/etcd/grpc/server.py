@@ -4,7 +4,7 @@ The token is checked as soon as the headers of a call have arrived, before its r
 connection is authorised after its first call with a valid token.
 """
 
-from asyncio import BaseProtocol, Protocol, Task, create_task, sleep, wait
+from asyncio import BaseProtocol, CancelledError, Protocol, Task, create_task, sleep, wait
 from asyncio import timeout as time_limit
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import AsyncExitStack, ExitStack, suppress
@@ -253,6 +253,8 @@ class GrpcServer:
                 function = self._calls.get(path) or self._api.call_for(path, token)
                 fields = await function(await self._read(call, method, limit))
                 self._send(call, await self._encode(method, fields))
+        except CancelledError:
+            pass  # the task would keep the traceback, which refers to it: work for the collector
         except EtcdError as error:
             call.finish(error.code, str(error))
         except ConsensualError as error:

@@ -56,10 +56,10 @@ def flood(port: int, draw: Callable[[Requests], bytes], end: float) -> int:
     return sent
 
 
-@pytest.fixture(scope='module')
-def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Nodes]:
-    folder: Path = tmp_path_factory.mktemp('floods')
-    with Nodes(folder) as cluster:
+@pytest.fixture
+def nodes(tmp_path: Path) -> Iterator[Nodes]:
+    """A cluster for one flood: its calls stay open until the node has read all of its frames."""
+    with Nodes(tmp_path) as cluster:
         yield cluster
 
 

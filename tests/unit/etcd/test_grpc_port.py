@@ -1,6 +1,7 @@
 """gRPC with a real client: tokens, limits, health checks and shutdown."""
 
 import asyncio
+import gc
 import logging
 from base64 import b64encode
 from contextlib import suppress
@@ -11,6 +12,7 @@ import pytest
 
 from consensual._net.access import Access
 from consensual._net.backpressure import Backpressure
+from consensual.etcd.grpc.connection import Call
 from consensual.etcd.grpc.http2 import GOAWAY
 from consensual.machines.parameters import REQUEST_LIMIT
 from tests.support.waiting import until
@@ -315,3 +317,22 @@ async def test_silent_connection_does_not_delay_the_shutdown() -> None:
             await port.server.stop()
         await until_closed(reader)
         writer.close()
+
+
+async def test_cancelled_call_is_freed_without_the_garbage_collector() -> None:
+    """Thousands end at once when their clients go away, and a collection stops the event loop."""
+
+    def is_freed() -> bool:
+        return not any(type(each) is Call for each in gc.get_objects())
+
+    gc.collect()
+    gc.disable()
+    try:
+        async with served_store() as port:
+            watch = await port.client.open('watch', WATCH)
+            await watch.read()
+            assert not is_freed()
+            watch.cancel()
+        assert is_freed()
+    finally:
+        gc.enable()
