@@ -37,12 +37,13 @@ def keeps_majority(simulation: Simulation, replaced: Mapping[str, Incarnation]) 
     """
     if simulation.may_lose_majority:
         return True
-    clusters = simulation.world.checker.world_history.clusters
+    history = simulation.world.checker.world_history
     present = {replaced.get(node.name, node.disk.incarnation) for node in simulation}
+    present -= history.truncated  # they stop voting as soon as they detect that
     return all(
         2 * sum(member.incarnation in present for member in group) > len(group)
         for cluster_id in {simulation[name].disk.cluster_id for name in replaced} - {''}
-        for configuration in clusters[cluster_id].possible_configurations()
+        for configuration in history.clusters[cluster_id].possible_configurations()
         for group in configuration.voter_groups
     )
 
@@ -213,6 +214,7 @@ class LoseEntries(Fault, frozen=True):
         simulation.network.lose_in_flight((leader.name, node.name))
         checker = simulation.world.checker
         checker.world_history.record_lost_disk(incarnation, contents)
+        checker.world_history.truncated.add(incarnation)
         disk.edit(Write(number=0, first_index=kept + 1))  # truncates the log
         node.restart()
 
@@ -245,6 +247,7 @@ class LoseEntries(Fault, frozen=True):
                 lost = contents.entries[kept + 1 - contents.first_index :]
                 disk.edit(Write(number=0, first_index=kept + 1, entries=lost))
                 checker.world_history.lost[incarnation].remove(contents)
+                checker.world_history.truncated.discard(incarnation)
             node.restart()
 
         return wait_for_detection()

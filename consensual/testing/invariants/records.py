@@ -212,6 +212,7 @@ class WorldHistory:
     disks: the disk that has, or had, the data of an incarnation.
     lost: copies of an incarnation's data, each made just before the data was lost or replaced.
         There can be several, because a lost disk can come back and be lost again.
+    truncated: the incarnations whose disks lack entries that they have acknowledged.
     submitted, rejected: how often a command was submitted, and how often it was reported as not
         done.
     snapshots_taken, snapshots_installed: how many snapshots the nodes took themselves, and how many
@@ -225,6 +226,7 @@ class WorldHistory:
         self.reported_empty: set[Incarnation] = set()
         self.disks: dict[Incarnation, Disk] = {}
         self.lost: defaultdict[Incarnation, list[StoredState]] = defaultdict(list)
+        self.truncated: set[Incarnation] = set()
         self.submitted: Counter[CommandKey] = Counter()
         self.rejected: Counter[CommandKey] = Counter()
         self.snapshots_taken = self.snapshots_installed = 0

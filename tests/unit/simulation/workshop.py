@@ -3,8 +3,7 @@
     python -m tests.unit.simulation.workshop --seeds 1000
 
 Each process runs `Callers`, which are cancelled at random moments and start again after a crash.
-The faults are those of `draw_schedule`. No node calls `solo`. If a majority loses its data, which
-is rare and counted, only safety is checked.
+The faults are those of `draw_schedule`. No node calls `solo`.
 After `settle`, all that waits must go on. Then `Ledger` replays the applied commands.
 
 The simulator's own invariants are checked, too. These are added:
@@ -370,12 +369,8 @@ class Run:
             schedule_faults(simulation, self.schedule)
             simulation.run(SECONDS)
             self._end_faults()
-            if has_lost := self._has_lost_majority():
-                self.totals['seeds in which a majority lost entries'] = 1
-            else:
-                self._check_progress()
-            is_over = has_lost or simulation.broken
-            self.totals.update(Ledger(self).totals if is_over else self._check_the_end())
+            self._check_progress()
+            self.totals.update(Ledger(self).totals if simulation.broken else self._check_the_end())
             history = simulation.world.checker.world_history
             self.totals['snapshots installed'] = history.snapshots_installed
             self.totals['restarts'] = sum(node.lives - 1 for node in simulation)
@@ -454,15 +449,6 @@ class Run:
             node.set_clock_rate(1.0)
             node.disk.write_time = min(node.disk.write_time, 0.02)
         settle(self.simulation)
-
-    def _has_lost_majority(self) -> bool:
-        """Return whether `settle` found that the cluster cannot continue, after `LoseEntries`.
-
-        A node counts as intact until it detects that loss, so a second fault may take a majority.
-        """
-        return bool(self.simulation.remarks) and any(
-            isinstance(each.fault, faults.LoseEntries) for each in self.schedule
-        )
 
     @property
     def _state(self) -> Workshop:

@@ -395,6 +395,25 @@ def test_majority_loses_its_data_only_if_the_test_allows_it(
     assert (simulation.leader is None) is may_lose_majority
 
 
+@pytest.mark.parametrize(
+    'second',
+    [LoseEntries('n3', count=1, seconds=0.05), Crash('n3', seconds=0.05, with_disk=False)],
+    ids=lambda fault: type(fault).__name__,
+)
+def test_node_with_undetected_lost_entries_counts_for_no_majority(
+    simulation: Ledgers, second: AnyFault
+) -> None:
+    simulation.finish(simulation.submit('n1'))
+    simulation.run(1.0)
+    assert simulation.leader is simulation['n1']
+    before = {node.disk.incarnation for node in simulation}
+    LoseEntries('n2', count=1, seconds=0.05).inject(simulation)
+    second.inject(simulation)
+    simulation.run(5.0)
+    assert len(before & {node.disk.incarnation for node in simulation}) == 2
+    assert simulation.leader is not None
+
+
 def test_node_that_lost_entries_is_readmitted(simulation: Ledgers) -> None:
     """The leader remembers what the node acknowledged, so the node detects the loss (design §4)."""
     simulation.finish(simulation.submit('n1'))
