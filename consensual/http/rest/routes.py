@@ -198,7 +198,7 @@ class Rest:
 
     # status
 
-    async def health(self, request: web.Request) -> web.StreamResponse:
+    async def health(self, _: web.Request) -> web.StreamResponse:
         """Return `"up"`, or a 503 if the node has stopped because of an error.
 
         A node with etcd's API adds etcd's fields `health` and `reason`. They decide the status only
@@ -209,7 +209,7 @@ class Rest:
             error = 'the node has stopped because of an error: see GET /status'
         if self._etcd is None:
             return json_response('up') if error is None else error_response(503, error)
-        query = request.query
+        query = _.query  # the name of the parameter is that of earlier releases
         reason = error or self._etcd.health.why_unhealthy(
             is_serializable=query.get('serializable') == 'true',
             excluded=query.getall('exclude', ()),
