@@ -52,5 +52,6 @@ with (
     client.lock(arguments.file.name, ttl=1) as token,
 ):
     if arguments.pause_until is not None:
+        print('pausing with the lock', flush=True)
         pause_until(arguments.pause_until)
     print(add_line(arguments.file, token))
