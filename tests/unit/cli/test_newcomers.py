@@ -18,6 +18,10 @@ from tests.unit.cli.served_cluster import Output, run
 # `run_line` replaces PORT by a free one.
 NODE = '--node http://127.0.0.1:PORT'
 SERVE = 'serve --url http://127.0.0.1:PORT --data-dir'
+# The reasons are those of the system. Windows words the first two in the language of the user.
+EXISTS = 'File exists; choose another' if os.name == 'posix' else ''
+NOT_A_DIRECTORY = 'Not a directory; choose another' if os.name == 'posix' else ''
+IS_A_DIRECTORY = 'Is a directory' if os.name == 'posix' else 'Permission denied'
 COMMANDS = (
     *('serve', 'status', 'attach', 'detach', 'transfer', 'snapshot', 'solo', 'call', 'bench'),
     *('demo', 'replay', 'storage', 'storage inspect', 'storage verify', 'storage export'),
@@ -67,8 +71,8 @@ def test_every_command_has_help(command: str, capsys: Output) -> None:
         ('kv get', 2, 'arguments are required: KEY'),
         ('attach', 2, 'arguments are required: URL'),
         ('call add {', 2, "'{' is not valid JSON"),
-        (f'{SERVE} file', 2, 'the directory file for data-dir: File exists; choose another'),
-        (f'{SERVE} file/a', 2, 'file/a for data-dir: Not a directory; choose another'),
+        (f'{SERVE} file', 2, f'the directory file for data-dir: {EXISTS}'),
+        (f'{SERVE} file/a', 2, f'file{os.sep}a for data-dir: {NOT_A_DIRECTORY}'),
         # Without the check, the missing backup would end the command before it listens.
         (f'{SERVE} data --bind 0.0.0.0:0 --restore none', 2, 'Set insecure only if the network is'),
         ('demo --input none', 2, 'no such file; choose another one with --input'),
@@ -88,7 +92,7 @@ def test_every_command_has_help(command: str, capsys: Output) -> None:
         ('storage export file --from 5 --to 4', 2, '--to 4 is before --from 5'),
         (f'storage discard none {NODE}', 2, 'there is no file none'),
         ('replay none', 2, 'no such file'),
-        ('replay .', 2, 'replay: .: Is a directory'),
+        ('replay .', 2, f'replay: .: {IS_A_DIRECTORY}'),
         *(
             (f'replay file --from={n}', 2, f'{n!r} is not a line number')
             for n in ('0', '-1', 'x', '')
