@@ -347,8 +347,11 @@ class ListensInTheBackground(SocketReceiver):
         if self.is_running:
             raise RuntimeError('the receiver is running already')
         self.is_running = True
-        task = asyncio.create_task(self.listen())
-        self.tasks.add(task)
+        self.tasks.add(asyncio.create_task(self.listen()))
+
+    async def stop(self) -> None:
+        await asyncio.gather(*self.tasks)  # or the port could be opened later, and stay open
+        await super().stop()
 
     async def listen(self) -> None:
         await asyncio.sleep(0.01)
