@@ -186,29 +186,43 @@ async def test_service_starts_before_the_node_and_answers_during_a_reload(
     assert {*customers.refused} <= {500, 503, *([0] if 'uvicorn' in server else [])}
 
 
-IDLE_APPLICATION = """
-import os, sys, threading
+PARKED_APPLICATION = """
+import os, threading
+
+is_loaded = False
+reading, writing = os.pipe()
+
+def park(*_):
+    if is_loaded and threading.current_thread().name == 'consensual client':
+        os.write(writing, bytes(1 << 24))  # more than the pipe takes, so it never returns
+
+threading.setprofile(park)
 from flask_orders import app, orders
 
 orders.count()
-(thread,) = [each for each in threading.enumerate() if each.name == 'consensual client']
-while sys._current_frames()[thread.ident].f_code.co_name != 'select':
-    os.sched_yield()
+is_loaded = True
+os.read(reading, 1)  # until the next timer of the client
 """
-"""uWSGI forks without the GIL, so a worker hangs if another thread runs at that moment."""
+"""uWSGI forks without the GIL, so a worker hangs if another thread takes it at that moment.
+
+This application has loaded when the thread of its client is in a system call that never returns.
+"""
 
 
 @pytest.mark.skipif(not UWSGI.exists(), reason='uWSGI is not installed')
-@pytest.mark.parametrize(('flags', 'status'), [([], 500), (['--lazy-apps'], 200)])
+@pytest.mark.parametrize(
+    ('arguments', 'status'),
+    [('--module parked:app', 500), ('--module flask_orders:app --lazy-apps', 200)],
+)
 async def test_uwsgi_needs_lazy_apps_and_the_error_says_so(
-    flags: list[str], status: int, folder: Path
+    arguments: str, status: int, folder: Path
 ) -> None:
     """By default, uWSGI loads the application, and then forks without Python's fork hooks."""
     url, node_url = free_urls(2)
-    command = [UWSGI, '--master', '--enable-threads', '--http-socket', url.authority, *flags]
-    (folder / 'idle.py').write_text(IDLE_APPLICATION, encoding='utf-8')
+    command = [UWSGI, '--master', '--enable-threads', '--http-socket', url.authority]
+    (folder / 'parked.py').write_text(PARKED_APPLICATION, encoding='utf-8')
     service = Program(
-        [*command, '--home', sys.prefix, '--module', 'idle:app'],
+        [*command, '--home', sys.prefix, *arguments.split()],
         folder=folder,
         environment=environment() | {'NODES': str(node_url)},
     )
