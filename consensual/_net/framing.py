@@ -35,11 +35,11 @@ FRAME_SIZE = 28 << 10
 """Largest data of a frame, in bytes. With larger frames, a busy loopback interface stalls for tens
 of milliseconds."""
 
-KERNEL_LIMIT = 1 << 16
-"""Unsent bytes that the kernel may buffer for a socket.
+KERNEL_LIMIT, TRANSPORT_LIMIT = 1 << 14, 1 << 10
+"""Unsent bytes in the kernel and in the transport, beyond which no further chunk is added.
 
-Small messages cannot overtake these bytes. Without this limit, the kernel buffers megabytes, and a
-heartbeat would wait for seconds behind them on a slow network."""
+Small messages cannot overtake these bytes: at 5 Mbit/s, each 64 KiB delay a heartbeat by 0.1 s.
+Without a limit, the kernel buffers megabytes. With 0, asyncio pauses after each write to TLS."""
 
 READ_SIZE = 1 << 16
 """Bytes that asyncio reads from a socket at once.
@@ -286,7 +286,7 @@ class Connection(asyncio.Protocol):
     def connection_made(self, transport: Any) -> None:
         """Start to use the transport."""
         self._transport = transport
-        transport.set_write_buffer_limits(high=FRAME_SIZE)
+        transport.set_write_buffer_limits(high=TRANSPORT_LIMIT)
         limit_reads(transport)
         option = getattr(socket, 'TCP_NOTSENT_LOWAT', None)  # on Linux and macOS
         connected = transport.get_extra_info('socket')

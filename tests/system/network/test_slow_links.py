@@ -53,8 +53,11 @@ class Hosts:
 
 
 @pytest_asyncio.fixture
-async def hosts(tmp_path: Path) -> AsyncIterator[Hosts]:
+async def hosts(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Hosts]:
+    """Start a cluster. The parameter, if there is one, limits the windows of TCP."""
     with namespaces.network_of(3, uses_routes=True) as network:
+        if hasattr(request, 'param'):
+            network.limit_windows(request.param)
         processes = [
             Process(host.url, tmp_path / host.name, wrapper=host.wrapper, flags=['--insecure'])
             for host in network.hosts
@@ -82,14 +85,22 @@ async def test_follower_behind_a_slow_link_catches_up(hosts: Hosts, size: int) -
     assert (await cluster.status(leader))['term'] == term
 
 
+@pytest.mark.parametrize('hosts', [1 << 16], indirect=True)
 async def test_large_command_over_a_slow_uplink_does_not_depose_the_leader(hosts: Hosts) -> None:
-    """At 10 Mbit/s, two copies of 1 MB need 1.6 s."""
+    """At 10 Mbit/s, two copies of 1 MB need 1.6 s. Heartbeats overtake them.
+
+    Both windows fit into the queue of the link, so that it drops nothing. After a drop, TCP can
+    deliver nothing for longer than an election timeout, depending on the congestion control.
+    """
     cluster = hosts.cluster
     leader = await cluster.leader()
     term = (await cluster.status(leader))['term']
+    followers = [process for process in cluster.processes if process is not leader]
+    received = sum(map(hosts.received, followers))
     hosts.limit(leader, 10)
     for _ in range(3):
         await hosts.write(leader, 1_000_000, parts=1)
         await wait_until(cluster.has_converged)
     status = await cluster.status(leader)
     assert (status['role'], status['term']) == ('leader', term)
+    assert sum(map(hosts.received, followers)) - received < 7_000_000  # each was sent only once
