@@ -24,6 +24,9 @@ a log of half their size, and the response to a read of all keys."""
 LEAST_QUOTA = 4 << 20
 """The automatic quota of a node with hardly more memory than `RESERVE`, in bytes."""
 
+LARGEST_QUOTA = 800_000_000
+"""The largest automatic quota. With the largest history, so much text fits into a snapshot."""
+
 NEARLY_FULL = 0.8
 """The share of the quota from which it is a problem."""
 
@@ -33,7 +36,7 @@ INTERVAL, RETRY_DELAY = 30.0, 0.2
 
 def quota_for(memory: int) -> int:
     """Return the automatic quota for nodes with that many bytes of memory."""
-    return max((memory - RESERVE) // COPIES, LEAST_QUOTA)
+    return min(max((memory - RESERVE) // COPIES, LEAST_QUOTA), LARGEST_QUOTA)
 
 
 def is_store(node: Node) -> bool:

@@ -69,6 +69,15 @@ async def test_quota_follows_the_smallest_voter_even_while_that_is_silent(
         await until_limit(cluster, quota_for(4 * GIB))
 
 
+async def test_automatic_quota_and_the_history_fit_into_a_snapshot(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """A store without snapshots has no backups, and its log grows for ever."""
+    monkeypatch.setattr(reports, 'measure_memory_use', lambda: MemoryUse(64 * GIB, 0.0))
+    async with stores('a', None) as cluster:
+        await until_limit(cluster, 800_000_000)
+
+
 async def test_full_store_is_an_error_a_problem_and_an_alarm() -> None:
     async with stores('ab', 1000) as cluster:
         await until_limit(cluster, 1000)
