@@ -24,12 +24,13 @@ from consensual.raft.core.log import (
     payload_size,
 )
 from consensual.raft.core.routing import assign_to_node
-from consensual.raft.core.versions import PROTOCOL_2, PROTOCOL_3, Program
+from consensual.raft.core.versions import PROTOCOL_2, PROTOCOL_3, PROTOCOL_4, Program
 
 __all__ = [
     'DOWNTIME',
     'PROTOCOL_2',
     'PROTOCOL_3',
+    'PROTOCOL_4',
     'Address',
     'Command',
     'Configuration',

@@ -27,13 +27,13 @@ from msgspec.structs import replace
 
 from consensual.raft.schema import compatibility
 
-RELEASE = 3
+RELEASE = 4
 """The protocol version of this release.
 
 `consensual N` names all that protocol version N changes in messages, entries, state and files.
 """
 
-PROTOCOL_2, PROTOCOL_3 = 'consensual 2', 'consensual 3'
+PROTOCOL_2, PROTOCOL_3, PROTOCOL_4 = 'consensual 2', 'consensual 3', 'consensual 4'
 """In `Context.changes` from the entry on that activates this protocol version, or a later one."""
 
 OPTIONAL_COMMANDS = ENVIRONMENTS = 3

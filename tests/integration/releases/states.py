@@ -3,6 +3,7 @@
 Each release runs this code to write its data, and the tests run it to read them again.
 """
 
+from io import BytesIO
 from pathlib import Path
 from typing import Any
 
@@ -11,7 +12,7 @@ from yarl import URL
 from consensual import Cluster
 from consensual.machines import KeyValueStore
 from consensual.raft import Node, communication
-from consensual.raft.driver.apply.snapshot_codec import encode_in_batches
+from consensual.raft.driver.apply.snapshot_codec import decode, encode_in_batches
 from consensual.raft.driver.background.digest import compute_digest
 from consensual.storage import SQLiteStorage
 from consensual.storage.backup import read_backup
@@ -48,9 +49,9 @@ def open_store(machine: KeyValueStore, url: URL, file: Path | None = None) -> No
 async def digest_of_shop(folder: Path) -> str:
     """Return the digest of the state in the files of a program with `Cluster`."""
     async with open_shop(folder) as cluster:
-        index = (await cluster.node.verify()).index
-        (report,) = (await cluster.node.operations.report_members()).values()
-        return report.digests[index].text
+        backup = await cluster.node.operations.back_up()
+    # Without timers and leases, because each start adds to their downtime.
+    return compute_digest(encode_in_batches(decode(BytesIO(backup.snapshot.data)).state))
 
 
 async def digest_of_store(file: Path, url: URL) -> str:

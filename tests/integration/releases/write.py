@@ -31,6 +31,7 @@ def main(number: int) -> None:
                 data,
             ],
             env={**os.environ, 'PYTHONPATH': os.pathsep.join([str(code), str(ROOT)])},
+            cwd=folder,  # in the repository, `python -m consensual` would run the present code
             check=True,
         )
         with tarfile.open(archive_of(number), 'x:gz') as archive:

@@ -104,7 +104,7 @@ async def test_upgrade_to_protocol_3_keeps_the_decimal_context(
         async with node:
             await Preparation(node, machine, timeout=5).begin()
             before = await node.execute('split', {'among': 3})
-            assert await node.operations.upgrade() == 'consensual 3'
+            assert await node.operations.upgrade() == 'consensual 4'
             after = await node.execute('split', {'among': 3})
     assert (before.count('3'), after.count('3')) == digits
 

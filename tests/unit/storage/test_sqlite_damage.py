@@ -308,11 +308,11 @@ async def test_other_files_and_newer_formats_are_refused_and_left_as_they_are(
     notes, other, newer = tmp_path / 'notes.txt', tmp_path / 'other.db', tmp_path / 'node.db'
     notes.write_text('buy milk\n' * 1000)
     execute(other, 'CREATE TABLE log (idx INTEGER PRIMARY KEY)')
-    execute(await make(newer), 'PRAGMA user_version = 5')
+    execute(await make(newer), 'PRAGMA user_version = 99')
     for path, error, text in (
         (notes, StorageCorrupted, r'notes\.txt is not an SQLite file'),
         (other, StorageFailed, r'other\.db is an SQLite file of another application'),
-        (newer, StorageFailed, r'node\.db has format 5.*up to 4: use the version'),
+        (newer, StorageFailed, r'node\.db has format 99.*up to 5: use the version'),
     ):
         content = path.read_bytes()
         with pytest.raises(error, match=text):

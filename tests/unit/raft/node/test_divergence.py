@@ -467,7 +467,7 @@ async def test_command_that_ends_during_a_stop_starts_no_comparison() -> None:
     """Its outcome would start the task that writes checksums, which would outlive the node."""
     tasks = asyncio.all_tasks()
     async with Cluster('ab', processors={'wait': asyncio.sleep}) as cluster:
-        await cluster.until(lambda: 'consensual 3' in cluster['a'].status.in_use)
+        await cluster.until(lambda: 'consensual 4' in cluster['a'].status.in_use)
         await asyncio.sleep(10)  # until earlier outcomes are compared
         command = asyncio.create_task(cluster['a'].enqueue('wait', 5))
         await asyncio.sleep(1)

@@ -194,7 +194,7 @@ async def test_message_of_another_protocol_version_is_refused() -> None:
         reply = await cluster[name].receive(kind=kind, message=message | {'version': RELEASE + 1})
         assert reply['reason'] == 'version'
         assert 'term' not in reply
-        assert '3' in reply['detail']
+        assert f'understands {RELEASE}' in reply['detail']
         assert cluster[name].status == before
 
 
