@@ -693,7 +693,8 @@ class Client(Locks):
         """Retry a call if its error is temporary and there is time left; fail it otherwise."""
         if isinstance(error, SessionLost) and call.session is not None:
             return self._handle_lost_session(call, error)
-        is_final = call.kind == 'watch' and isinstance(error, NotInUse | TooManyWaiting)
+        # A node itself waits for an activation that is imminent, before it reports `NotInUse`.
+        is_final = isinstance(error, NotInUse | TooManyWaiting)
         if isinstance(error, (ClusterError, NodeStopped, OutcomeUnknown)) and not is_final:
             if isinstance(error, (NodeStopped, NotMember)):
                 self._leader_tracker.switch_node()
