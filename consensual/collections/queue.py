@@ -57,6 +57,12 @@ class QueueSizes:
     failed: int
 
 
+def _lowest_id() -> int:
+    """Return 0, or after a recovery a number above the ids of all jobs that may have been lost."""
+    now = context()
+    return now.token - now.index if 'consensual 4' in now.changes else 0
+
+
 @dataclass(kw_only=True)
 class Queue(Generic[T]):
     """A work queue. A job stays in it until a worker has finished it.
@@ -96,7 +102,7 @@ class Queue(Generic[T]):
         """
         if not self._has_room():
             raise OverflowError(f'the queue is full: it has {len(self.jobs)} jobs')
-        number = self.last_id + 1
+        number = max(self.last_id, _lowest_id()) + 1
         self._offer(number, Job(item, priority), delay)
         self.last_id = number
         return number
