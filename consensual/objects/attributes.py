@@ -39,7 +39,7 @@ from consensual.objects.codec.defaults import (
 from consensual.objects.codec.inspection import is_cached, seal, set_field
 from consensual.objects.decimal_context import FindContext, run_in
 from consensual.objects.parts import ReplicatedPart
-from consensual.objects.schema import Attribute
+from consensual.objects.schema import STANDS_FOR, Attribute
 from consensual.raft import SupportsSnapshot
 from consensual.raft.chunks import Batches, Divided, join
 from consensual.raft.parameters import check_round_trip
@@ -304,7 +304,7 @@ class Attributes:
             (name, seal(type_), field(default_factory=_factory_of(default)))
             for name, type_, default in described
         ]
-        return make_dataclass(self._class, fields, kw_only=True)
+        return make_dataclass(self._class, fields, kw_only=True, namespace={STANDS_FOR: self._type})
 
     def _as_record(self, instance: Any) -> Any:
         """Return an object of this class as a value of `type`."""

@@ -16,7 +16,7 @@ from typing import Any
 import msgspec
 
 from consensual._host.scheduling import finish
-from consensual._parts import MARK
+from consensual._parts import MARK, class_of
 from consensual.machines import Lock
 from consensual.objects.active_schema import ActiveSchema, Downgrade, find_active_schema
 from consensual.objects.announcements import Programs
@@ -99,6 +99,7 @@ class MethodMachine:
         schema = describe(
             self._commands,
             {prefix: attributes.described for prefix, attributes in self._attributes.items()},
+            {it.prefix: class_of(it.type) for it in self.parts if it.prefix in self._attributes},
         )
         marks = [AT_LEASE_END + name for name, each in self._commands.items() if each.at_lease_end]
         return describe_names(marks, schema) if marks else schema

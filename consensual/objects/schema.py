@@ -10,7 +10,7 @@ swapped; see `codec.unions`.
 """
 
 import enum
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from operator import attrgetter, itemgetter
 from typing import Any
 
@@ -25,20 +25,31 @@ from consensual.objects.codec.inspection import LIMITS, annotation_of, class_of
 from consensual.objects.codec.records import Record as RecordForm
 from consensual.objects.codec.unions import TAG, Tagged, Union
 from consensual.objects.methods import Method
+from consensual.objects.ready_parts import (
+    protocol_of_command,
+    protocol_of_field,
+    protocol_of_parameter,
+)
+from consensual.raft.built_in import AT_LEASE_END
 from consensual.raft.schema.downgrade import encode_sorted
 from consensual.raft.schema.types import (
     ANY,
     OPTIONAL,
     REQUIRED,
+    Addition,
     Command,
     Enum,
     Field,
     Record,
     Schema,
 )
+from consensual.raft.waiting import CONDITIONAL
 
 Attribute = tuple[str, Any, Default | None]
 """The name of an attribute, its annotation, and its default."""
+
+STANDS_FOR = '_consensual_part'
+"""The attribute by which the record type of a nested part names the class of that part."""
 
 _SCALARS: dict[type, str] = {
     inspect.AnyType: 'any',
@@ -78,6 +89,7 @@ _ITEMS: dict[type, Any] = {
 def describe(
     commands: Mapping[str, Method],
     state: Mapping[str, Iterable[Attribute] | None],
+    classes: Mapping[str, type] | None = None,
 ) -> str:
     """Return the schema of a replicated object.
 
@@ -85,6 +97,7 @@ def describe(
     state: the attributes of each component by its prefix; None if the component writes its own
         snapshots. A component is the object itself (prefix ''), or an attribute with decorated
         methods (prefix 'name.').
+    classes: those of the components, by prefix.
     """
     description = Description()
     described = {
@@ -97,17 +110,43 @@ def describe(
         prefix: None if attributes is None else description.describe_attributes(attributes)
         for prefix, attributes in sorted(state.items())
     }
-    return Schema(described, components, tuple(description.types)).encode()
+    for prefix, cls in (classes or {}).items():
+        if (position := components[prefix]) is not None:
+            description.classes[position] = cls
+    additions = (it for it in _find_additions(commands, described, description) if it.protocol)
+    return Schema(described, components, tuple(description.types), tuple(additions)).encode()
+
+
+def _find_additions(
+    methods: Mapping[str, Method], commands: Mapping[str, Command], description: 'Description'
+) -> Iterator[Addition]:
+    """Yield each command and field with its protocol version, or 0; see `ready_parts`."""
+    for name, command in commands.items():
+        method = methods[name]
+        suffix = CONDITIONAL if name.endswith(CONDITIONAL) else ''
+        protocol = protocol_of_command(method.function, suffix)
+        yield Addition(protocol, name)
+        if method.at_lease_end:
+            yield Addition(protocol, AT_LEASE_END + name)
+        for parameter in method.parameters:
+            protocol = protocol_of_parameter(method.function, parameter.name)
+            yield Addition(protocol, parameter.name, command.parameters)
+    for position, cls in description.classes.items():
+        original = vars(cls).get(STANDS_FOR, cls)
+        for field in description.types[position].fields:
+            yield Addition(protocol_of_field(original, field.name), field.name, position)
 
 
 class Description:
     """Describes types, and collects the records and enums that occur in them, each once.
 
     types: the descriptions of these records and enums. Other types refer to them by position.
+    classes: the class of each record, by position.
     """
 
     def __init__(self) -> None:
         self.types: list[Any] = []
+        self.classes: dict[int, type] = {}
         self._positions: dict[Any, int] = {}
 
     def describe(self, annotation: Any) -> Any:
@@ -195,6 +234,7 @@ class Description:
         if form is None:
             fields = [Field('value', self._describe(tagged and tagged.form))]
         else:
+            self.classes[position] = form.cls
             items = form.fields.items() if form.is_array else sorted(form.fields.items())
             fields = [
                 Field(name, self._describe(it.type), _text_of_field(it, it.type))
@@ -216,7 +256,7 @@ class Description:
             return self._add(info.cls, _describe_enum(info.cls))
         position = self._add(info.cls, None)  # now, because the class can contain itself
         is_array = isinstance(info, inspect.NamedTupleType) or getattr(info, 'array_like', False)
-        cls = class_of(info)
+        cls = self.classes[position] = class_of(info)
         self.types[position] = Record(
             tuple(
                 Field(

@@ -70,7 +70,7 @@ def choose_version(
 
     - The user's schema and feature flags are activated as soon as all members have them.
     - A new protocol version waits for `UPGRADE_DELAY`, because no member can be downgraded
-      afterwards.
+      afterwards. So does what it adds to the schema of ready parts.
     - If a member was started with `hold`, both wait until an operator requests them.
     - Nothing waits if an operator has requested the version.
 
@@ -89,7 +89,7 @@ def choose_version(
         if target.release > release and is_new:
             if active is None:  # under protocol version 1, the log cannot name a version
                 return None
-            target = replace(target, release=release)
+            target = smallest(versions, active, environment, protocol=release)
     return target if target != active else None
 
 

@@ -115,7 +115,10 @@ def has_all(active: Program | None, version: Program | None) -> bool:
 
 
 def smallest(
-    versions: Collection[Program], active: Program | None, environment: str = ''
+    versions: Collection[Program],
+    active: Program | None,
+    environment: str = '',
+    protocol: int | None = None,
 ) -> Program | None:
     """Return the version that all `versions` contain, with their lowest protocol version.
 
@@ -125,9 +128,13 @@ def smallest(
 
     active: the active version. Returns None, too, if the result would lack a part of `active`.
     environment: that of the node which proposes the result.
+    protocol: an earlier protocol version at which the result is to stay.
     """
-    release = min(version.release for version in versions)
-    versions = [_with_commands(version, active) for version in versions]
+    release = min(version.release for version in versions) if protocol is None else protocol
+    limited = (
+        replace(it, shape=compatibility.limit_to_protocol(it.shape, release)) for it in versions
+    )
+    versions = [_with_commands(version, active) for version in limited]
     common = frozenset.intersection(*(compatibility.commands_of(each.shape) for each in versions))
     # The fewest commands first: protocol version 2 arrives at the same JSON, and can request the
     # result.

@@ -33,7 +33,7 @@ def describe_names(names: Iterable[str], schema: str = '') -> str:
     """Return `schema` with a command added for each name. These commands have unknown types."""
     described = decode(schema)
     commands = described.commands | {name: Command() for name in names}
-    return Schema(dict(sorted(commands.items())), described.state, described.types).encode()
+    return replace(described, commands=dict(sorted(commands.items()))).encode()
 
 
 def find_missing(schema: str, active: str) -> str:
@@ -60,7 +60,23 @@ def keep_commands(schema: str, names: Collection[str]) -> str:
     commands = {name: each for name, each in whole.commands.items() if name in names}
     if len(commands) == len(whole.commands):
         return schema
-    return Schema(commands, whole.state, whole.types).encode()
+    return replace(whole, commands=commands).encode()
+
+
+@lru_cache(maxsize=64)
+def limit_to_protocol(schema: str, protocol: int) -> str:
+    """Return `schema` without the commands and fields that later protocol versions have added."""
+    whole = decode(schema)
+    later = {(each.record, each.name) for each in whole.additions if each.protocol > protocol}
+    if not later:
+        return schema
+    commands = {name: each for name, each in whole.commands.items() if (None, name) not in later}
+    types = [*whole.types]
+    for position, type_ in enumerate(whole.types):
+        if isinstance(type_, Record):
+            fields = tuple(each for each in type_.fields if (position, each.name) not in later)
+            types[position] = replace(type_, fields=fields)
+    return Schema(commands, whole.state, tuple(types)).encode()
 
 
 @lru_cache(maxsize=64)
@@ -89,7 +105,8 @@ def add_commands(schema: str, active: str) -> str:
         for name, command in other.commands.items()
         if name not in own.commands
     }
-    return Schema(dict(sorted((own.commands | added).items())), own.state, tuple(types)).encode()
+    commands = dict(sorted((own.commands | added).items()))
+    return replace(own, commands=commands, types=tuple(types)).encode()
 
 
 @lru_cache(maxsize=64)

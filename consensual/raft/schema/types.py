@@ -89,6 +89,17 @@ class Command(Struct, frozen=True, array_like=True):
     result: Any = None
 
 
+class Addition(Struct, frozen=True, array_like=True):
+    """A command or field that a release has added, and that waits for its protocol version.
+
+    record: the position of the field's record in `Schema.types`; None for a command.
+    """
+
+    protocol: int
+    name: str
+    record: int | None = None
+
+
 class Schema(Struct, frozen=True, omit_defaults=True):
     """A decoded schema.
 
@@ -97,11 +108,13 @@ class Schema(Struct, frozen=True, omit_defaults=True):
         the component writes its own snapshots. The key is the prefix of the component's commands,
         such as 'bank.', or '' if the component is the whole state.
     types: the records and enums. Other types refer to them by position.
+    additions: only in the schema of a node's own code, and never in an active one.
     """
 
     commands: dict[str, Command]
     state: dict[str, Any] = {}
     types: tuple[Record | Enum, ...] = ()
+    additions: tuple[Addition, ...] = ()
 
     def encode(self) -> str:
         """Return the JSON text. The caller has sorted the commands and the state's components."""
@@ -139,7 +152,7 @@ def decode(text: str) -> Schema:
         else type_
         for type_ in schema.types
     )
-    return Schema(commands, schema.state, types)
+    return Schema(commands, schema.state, types, schema.additions)
 
 
 def _freeze(type_: Any) -> Any:

@@ -1,0 +1,105 @@
+"""Says which protocol version has added each field, command and parameter of the ready parts.
+
+A user's additions are activated as soon as all members have them, which ends the way back to the
+earlier code. What a release adds to `consensual.collections` waits for its protocol version
+instead, because the application has not asked for it. See `schema.types.Addition`.
+"""
+
+from collections.abc import Callable
+from inspect import get_annotations
+
+from consensual.raft import RELEASE
+
+PACKAGE = 'consensual.collections.'
+
+NAMES: dict[int, dict[str, str]] = {
+    3: {
+        'Barrier': 'parties round rounds count arrive await_round await_round? take_back',
+        'Barrier.arrive': 'lease',
+        'Barrier.await_round': 'number',
+        'Barrier.take_back': 'lease',
+        'Dict': 'data set setdefault compare_and_set update pop clear',
+        'Dict.set': 'key value',
+        'Dict.setdefault': 'key value',
+        'Dict.compare_and_set': 'key expected value',
+        'Dict.update': 'items',
+        'Dict.pop': 'key',
+        'Dict.clear': '',
+        'Set': 'data add update discard pop clear',
+        'Set.add': 'item',
+        'Set.update': 'items',
+        'Set.discard': 'item',
+        'Set.pop': '',
+        'Set.clear': '',
+        'List': 'data append extend insert set pop remove clear',
+        'List.append': 'item',
+        'List.extend': 'items',
+        'List.insert': 'index item',
+        'List.set': 'index item',
+        'List.pop': 'index',
+        'List.remove': 'item',
+        'List.clear': '',
+        'Counter': 'value add set',
+        'Counter.add': 'amount',
+        'Counter.set': 'value',
+        'Group': 'values names claim claim? set_value take_back',
+        'Group.claim': 'lease name value',
+        'Group.set_value': 'name value',
+        'Group.take_back': 'lease',
+        'Job': 'item priority attempts',
+        'Delivery': 'item id attempt token',
+        'QueueSizes': 'ready delayed taken failed',
+        'Queue': (
+            'max_size max_attempts retry_delay jobs ready delayed taken failed last_id put put? '
+            'end_delay claim claim? finish take_back retry_failed drop_failed'
+        ),
+        'Queue.put': 'item priority delay',
+        'Queue.end_delay': 'id',
+        'Queue.claim': 'lease',
+        'Queue.finish': 'lease id',
+        'Queue.take_back': 'lease',
+        'Queue.retry_failed': 'id',
+        'Queue.drop_failed': 'id',
+        'Semaphore': 'limit held used claim claim? take_back resize',
+        'Semaphore.claim': 'lease count',
+        'Semaphore.take_back': 'lease',
+        'Semaphore.resize': 'limit',
+    },
+    4: {},
+}
+"""By protocol version: the fields and commands of each class, and the parameters of each command.
+
+A name that is missing counts for the release in development. A test fails until it is listed,
+because it would otherwise move on with the next release.
+"""
+
+
+def protocol_of_field(cls: type, name: str) -> int:
+    """Return the protocol version that has added a field; 0 if no release has added it.
+
+    A field that a user's subclass declares is the user's, even if a ready part has that name, too.
+    """
+    if not any(each.__module__.startswith(PACKAGE) for each in cls.__mro__):
+        return 0
+    owner = next((each for each in cls.__mro__ if name in get_annotations(each)), object)
+    return _find_addition(owner.__module__, owner.__qualname__, name)
+
+
+def protocol_of_command(function: Callable[..., object], suffix: str = '') -> int:
+    """Like `protocol_of_field`, for a command. Its conditional form has the suffix '?'."""
+    owner, _, name = function.__qualname__.rpartition('.')
+    return _find_addition(function.__module__, owner, name + suffix)
+
+
+def protocol_of_parameter(function: Callable[..., object], name: str) -> int:
+    """Like `protocol_of_field`, for a parameter of a command."""
+    return _find_addition(function.__module__, function.__qualname__, name)
+
+
+def _find_addition(module: str | None, owner: str, name: str) -> int:
+    """Return the protocol version of a name; 0 if it is a user's, or as old as its owner."""
+    if module is None or not module.startswith(PACKAGE):
+        return 0
+    listed = {number: owners[owner].split() for number, owners in NAMES.items() if owner in owners}
+    protocol = min((number for number, names in listed.items() if name in names), default=RELEASE)
+    return protocol if protocol > min(listed, default=RELEASE) else 0
