@@ -176,7 +176,7 @@ if not TYPE_CHECKING:
         dict.fromkeys(__all__, 'consensual.raft.errors')
         | dict.fromkeys(
             ('BlockingBulkCall', 'BulkCall', 'CommandOutcome', 'PreparedCommand'),
-            'consensual.raft.bulk',
+            'consensual.raft.calls.bulk',
         )
         | {
             'BlockingClient': 'consensual.http',

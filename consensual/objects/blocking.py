@@ -6,11 +6,11 @@ from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypeVar
 
 from yarl import URL
 
-from consensual._calls.proxy import BlockingObject, RemoteObject, iterate
+from consensual._handles.locks.api import BlockingLocks
+from consensual._handles.proxy import BlockingObject, RemoteObject, iterate
 from consensual._host.portal import LoopThread
-from consensual._locks.api import BlockingLocks
 from consensual.objects.cluster import NO_STATE, Cluster
-from consensual.raft.bulk import BlockingBulkCall, PreparedCommand
+from consensual.raft.calls.bulk import BlockingBulkCall, PreparedCommand
 from consensual.raft.errors import InvalidParameters, NodeStopped
 
 if TYPE_CHECKING:

@@ -22,11 +22,11 @@ from weakref import WeakKeyDictionary
 from yarl import URL
 
 from consensual import raft
+from consensual._handles.locks.api import Locks
 from consensual._host.owning_loop import OwningLoop, wrong_loop_error
 from consensual._host.scheduling import Timer
 from consensual._host.signals import must_uvicorn_exit
 from consensual._host.threads import own_threads
-from consensual._locks.api import Locks
 from consensual.raft.errors import (
     InvalidAddress,
     InvalidParameters,
@@ -37,7 +37,7 @@ from consensual.raft.errors import (
 if TYPE_CHECKING:
     from consensual._net.limits import Tokens
     from consensual.objects.methods import Method
-    from consensual.raft.bulk import BulkCall, Commands, PreparedCommand, Round, SendRound
+    from consensual.raft.calls.bulk import BulkCall, Commands, PreparedCommand, Round, SendRound
     from consensual.tls import TLS
 
 # The code of a node is imported only when a `Cluster` is created. This halves the time of
@@ -359,7 +359,7 @@ class Cluster(Locks, Generic[S]):
         the cluster, because the last result may be out of date. It also raises the errors of the
         query and of `Node.watch_query`. After an error, the same iterator can go on.
         """
-        from consensual._calls.calls import watch_method  # noqa: PLC0415 - see above
+        from consensual._handles.methods import watch_method  # noqa: PLC0415 - see above
 
         watch_query = partial(self.node.watch_query, timeout=self._timeout)
         return watch_method(watch_query, query, args, kwargs)
@@ -377,7 +377,7 @@ class Cluster(Locks, Generic[S]):
 
         See `Node.execute_many`, also for the errors.
         """
-        from consensual.raft.bulk import BulkCall  # noqa: PLC0415 - see above
+        from consensual.raft.calls.bulk import BulkCall  # noqa: PLC0415 - see above
 
         return BulkCall(commands, *self.round_sender(timeout))
 
@@ -402,7 +402,7 @@ class Cluster(Locks, Generic[S]):
     ) -> Any:
         """Run a command or query on the cluster. Called by its decorator; see `Caller`."""
         if method.when is not None:
-            from consensual._calls.calls import execute_when  # noqa: PLC0415 - see above
+            from consensual._handles.methods import execute_when  # noqa: PLC0415 - see above
 
             call = execute_when(
                 self.node.conditions, self._execute, action, method, packed, timeout

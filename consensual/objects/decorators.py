@@ -9,14 +9,14 @@ from collections.abc import Callable, Coroutine
 from functools import partial, wraps
 from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, cast, overload
 
-from consensual._calls.calls import ClusterHandle, prepare_method, target_of
-from consensual._calls.proxy import RemoteObject, caller_of
+from consensual._handles.methods import ClusterHandle, prepare_method, target_of
+from consensual._handles.proxy import RemoteObject, caller_of
 from consensual._parts import AT_CALLER, MARK, find_method
 from consensual.objects.methods import Method, in_scope
 from consensual.objects.parts import ReplicatedPart
 from consensual.objects.timer_log import TimerLog
 from consensual.raft import Context
-from consensual.raft.bulk import PreparedCommand
+from consensual.raft.calls.bulk import PreparedCommand
 from consensual.raft.errors import NodeStopped, WaitingInsideProcessor
 from consensual.raft.handlers import current_handler, forbid_in_handler, is_in_handler
 

@@ -35,6 +35,7 @@ from consensual.objects.parts import ReplicatedPart
 from consensual.objects.schema import describe
 from consensual.raft import CommandHandler, Processor
 from consensual.raft.built_in import AT_LEASE_END
+from consensual.raft.calls.waiting import CONDITIONAL
 from consensual.raft.chunks import Divided, join
 from consensual.raft.errors import ClusterForming, InvalidParameters, InvariantViolated
 from consensual.raft.handlers import conditional_form
@@ -43,7 +44,6 @@ from consensual.raft.overview import MethodOverview, Overview
 from consensual.raft.parameters import SIZE_LIMIT
 from consensual.raft.records import Program
 from consensual.raft.schema.compatibility import describe_names
-from consensual.raft.waiting import CONDITIONAL
 
 logger = logging.getLogger('consensual')
 

@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import astuple
 
-from consensual._calls.calls import Target
+from consensual._handles.methods import Target
 from consensual._parts import MARK, TypeArguments, is_generic, substitute, type_hints
 from consensual.objects.codec.canonical import SCALARS
 from consensual.objects.codec.codec import Copier

@@ -8,7 +8,7 @@ from consensual._parts import MARK, class_of, find_method
 from consensual.objects.codec.inspection import set_field
 
 if TYPE_CHECKING:
-    from consensual._calls.calls import Caller
+    from consensual._handles.methods import Caller
     from consensual.objects.methods import Method
 
 

@@ -31,6 +31,7 @@ from consensual.objects.ready_parts import (
     protocol_of_parameter,
 )
 from consensual.raft.built_in import AT_LEASE_END
+from consensual.raft.calls.waiting import CONDITIONAL
 from consensual.raft.schema.downgrade import encode_sorted
 from consensual.raft.schema.types import (
     ANY,
@@ -43,7 +44,6 @@ from consensual.raft.schema.types import (
     Record,
     Schema,
 )
-from consensual.raft.waiting import CONDITIONAL
 
 Attribute = tuple[str, Any, Default | None]
 """The name of an attribute, its annotation, and its default."""

@@ -7,7 +7,12 @@ from consensual._compat import load_lazily
 if TYPE_CHECKING:
     from consensual.raft import communication, errors
     from consensual.raft import communication as plain  # an earlier name, which still works
-    from consensual.raft.bulk import BlockingBulkCall, BulkCall, CommandOutcome, PreparedCommand
+    from consensual.raft.calls.bulk import (
+        BlockingBulkCall,
+        BulkCall,
+        CommandOutcome,
+        PreparedCommand,
+    )
     from consensual.raft.core.effects import HardState, Snapshot, Stored, Write
     from consensual.raft.core.log import Entry
     from consensual.raft.core.roles import RoleName
@@ -40,10 +45,10 @@ else:
     __getattr__, __dir__ = load_lazily(
         __name__,
         {
-            'BlockingBulkCall': 'consensual.raft.bulk',
-            'BulkCall': 'consensual.raft.bulk',
+            'BlockingBulkCall': 'consensual.raft.calls.bulk',
+            'BulkCall': 'consensual.raft.calls.bulk',
             'CommandHandler': 'consensual.raft.handlers',
-            'CommandOutcome': 'consensual.raft.bulk',
+            'CommandOutcome': 'consensual.raft.calls.bulk',
             'ConsensualError': 'consensual.raft.errors',
             'Context': 'consensual.raft.interfaces',
             'Endpoint': 'consensual.raft.interfaces',
@@ -62,7 +67,7 @@ else:
             'PeerMetrics': 'consensual.raft.driver.metrics',
             'PendingCommand': 'consensual.raft.driver.requests.commands',
             'PendingRound': 'consensual.raft.driver.requests.rounds',
-            'PreparedCommand': 'consensual.raft.bulk',
+            'PreparedCommand': 'consensual.raft.calls.bulk',
             'Problem': 'consensual.raft.driver.problems',
             'Processor': 'consensual.raft.interfaces',
             'RELEASE': 'consensual.raft.core.versions',

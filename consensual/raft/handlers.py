@@ -15,6 +15,7 @@ from consensual._host.signals import is_from_signal_handler
 from consensual.raft import parameters
 from consensual.raft.built_in import AT_LEASE_END
 from consensual.raft.built_in import PREFIX as BUILT_IN
+from consensual.raft.calls.waiting import CONDITIONAL, apply_if
 from consensual.raft.core.log import Entry
 from consensual.raft.core.versions import Program
 from consensual.raft.errors import (
@@ -36,7 +37,6 @@ from consensual.raft.interfaces import current_handler as current_handler  # noq
 from consensual.raft.overview import MethodOverview
 from consensual.raft.parameters import SIZE_LIMIT, CheckedText
 from consensual.raft.schema.compatibility import describe_names
-from consensual.raft.waiting import CONDITIONAL, apply_if
 
 if TYPE_CHECKING:
     from consensual.raft.schedule.scheduler import Scheduler

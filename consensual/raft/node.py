@@ -20,7 +20,9 @@ from consensual._compat import with_old_names
 from consensual._host.logs import describe_error
 from consensual._host.resources import measure_memory_use
 from consensual.raft import parameters as codec
-from consensual.raft.bulk import AnyCommand, BulkCall, Commands, R
+from consensual.raft.calls.bulk import AnyCommand, BulkCall, Commands, R
+from consensual.raft.calls.lease_holder import LeaseHolder, is_temporary
+from consensual.raft.calls.waiting import CONDITIONAL, Conditions, QueryResults
 from consensual.raft.core.events import ConnectionLost
 from consensual.raft.core.messages import MessageKind
 from consensual.raft.core.replication import cluster_time
@@ -54,7 +56,6 @@ from consensual.raft.handlers import (
     list_methods,
 )
 from consensual.raft.interfaces import Lease, Observer, Processor, Sender, StateMachine, Storage
-from consensual.raft.lease_holder import LeaseHolder, is_temporary
 from consensual.raft.overview import Overview
 from consensual.raft.parameters import CheckedText
 from consensual.raft.schedule.state import Schedule
@@ -68,7 +69,6 @@ from consensual.raft.validation import (
     settings_of,
     with_membership,
 )
-from consensual.raft.waiting import CONDITIONAL, Conditions, QueryResults
 
 Consistency = Literal['linearizable', 'local']
 

@@ -6,13 +6,13 @@ from typing import Any, Self, cast, overload
 
 from yarl import URL
 
-from consensual._calls.proxy import BlockingObject, RemoteObject, iterate
+from consensual._handles.locks.api import BlockingLocks
+from consensual._handles.proxy import BlockingObject, RemoteObject, iterate
 from consensual._host.portal import LoopThread
-from consensual._locks.api import BlockingLocks
 from consensual.http.client.client import Client, ClientClosed, Consistency
 from consensual.machines import KeyChange
 from consensual.raft import NodeStatus
-from consensual.raft.bulk import AnyCommand, BlockingBulkCall, R
+from consensual.raft.calls.bulk import AnyCommand, BlockingBulkCall, R
 
 
 class BlockingClient(BlockingLocks):

@@ -20,12 +20,12 @@ import msgspec
 from msgspec import Struct, field
 from yarl import URL
 
-from consensual._calls.calls import execute_when, watch_method
-from consensual._calls.proxy import RemoteObject
+from consensual._handles.locks.api import Locks
+from consensual._handles.locks.client import ClientLocks
+from consensual._handles.methods import execute_when, watch_method
+from consensual._handles.proxy import RemoteObject
 from consensual._host.owning_loop import OwningLoop
 from consensual._host.scheduling import OpenCalls
-from consensual._locks.api import Locks
-from consensual._locks.client import ClientLocks
 from consensual._net.limits import TIMEOUT_LIMIT, check_token
 from consensual.http.client.connection import ClientConnection
 from consensual.http.client.leader_tracker import LeaderTracker
@@ -52,7 +52,9 @@ from consensual.http.client.protocol import (
 from consensual.machines import KeyChange, watch
 from consensual.raft import NodeStatus
 from consensual.raft import parameters as codec
-from consensual.raft.bulk import AnyCommand, BulkCall, Commands, R, Round, SendRound
+from consensual.raft.calls.bulk import AnyCommand, BulkCall, Commands, R, Round, SendRound
+from consensual.raft.calls.lease_holder import is_temporary
+from consensual.raft.calls.waiting import CONDITIONAL, Conditions, QueryResults, digest
 from consensual.raft.errors import (
     CallerError,
     ClusterError,
@@ -70,9 +72,7 @@ from consensual.raft.errors import (
     TooManyWaiting,
 )
 from consensual.raft.handlers import Outcome
-from consensual.raft.lease_holder import is_temporary
 from consensual.raft.validation import check_timeout, hide_credentials
-from consensual.raft.waiting import CONDITIONAL, Conditions, QueryResults, digest
 
 WINDOW, WINDOW_SIZE = CALL_LIMIT // 2, SIZE_LIMIT // 2
 """Limits for the calls in flight on a connection: their number, and their total size in characters.

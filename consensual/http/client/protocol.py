@@ -18,7 +18,7 @@ from msgspec import Meta, Struct
 from consensual._host.logs import describe_error
 from consensual._net.framing import InvalidFrame
 from consensual.raft import errors
-from consensual.raft.bulk import MAX_LENGTH as ROUND_LENGTH
+from consensual.raft.calls.bulk import MAX_LENGTH as ROUND_LENGTH
 from consensual.raft.errors import ConsensualError
 from consensual.raft.parameters import SIZE_LIMIT as COMMAND_SIZE_LIMIT
 
@@ -111,7 +111,7 @@ class Disconnect(Struct, array_like=True, frozen=True, gc=False, tag=5):
 
 
 class Watch(Struct, array_like=True, frozen=True, gc=False, tag=6):
-    """Wait for another result of a query or condition; see `raft.waiting.NextResult`.
+    """Wait for another result of a query or condition; see `raft.calls.waiting.NextResult`.
 
     The response is that result. `timeout` limits only the time without a leader.
     """

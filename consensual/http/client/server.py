@@ -52,7 +52,7 @@ from consensual.http.client.protocol import (
     failure_of,
 )
 from consensual.raft import PendingCommand, PendingRound
-from consensual.raft.bulk import Round
+from consensual.raft.calls.bulk import Round
 from consensual.raft.errors import (
     ConsensualError,
     InvalidParameters,

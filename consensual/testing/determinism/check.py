@@ -13,8 +13,8 @@ from consensual.objects.machine import MethodMachine
 from consensual.objects.methods import Method
 from consensual.objects.timer_log import TimerLog
 from consensual.raft import Context, Lease
+from consensual.raft.calls.waiting import CONDITIONAL
 from consensual.raft.handlers import handler_of
-from consensual.raft.waiting import CONDITIONAL
 from consensual.testing.determinism import definitions
 from consensual.testing.determinism.comparison import find_difference
 from consensual.testing.determinism.process import Call, Request, apply

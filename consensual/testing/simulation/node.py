@@ -15,14 +15,14 @@ from uuid import UUID
 from msgspec.structs import replace
 from yarl import URL
 
-from consensual._calls.calls import watch_method
-from consensual._locks.api import Locks
-from consensual._locks.leases import NodeLease
-from consensual._locks.service import NodeLocks
+from consensual._handles.locks.api import Locks
+from consensual._handles.locks.leases import NodeLease
+from consensual._handles.locks.service import NodeLocks
+from consensual._handles.methods import watch_method
 from consensual.raft import BulkCall, Node, NodeStatus
 from consensual.raft import parameters as codec
+from consensual.raft.calls.waiting import CONDITIONAL
 from consensual.raft.sansio import Recorder, Settings, State
-from consensual.raft.waiting import CONDITIONAL
 from consensual.testing.invariants.checker import NodeChecker
 from consensual.testing.linearizability.history import Returned, outcome_of
 from consensual.testing.simulation.call import Call

@@ -12,8 +12,8 @@ from weakref import WeakKeyDictionary
 
 import msgspec
 
-from consensual._calls.calls import ClusterHandle, execute_when
-from consensual._locks.leases import PREFIX
+from consensual._handles.locks.leases import PREFIX
+from consensual._handles.methods import ClusterHandle, execute_when
 from consensual._parts import has_methods
 from consensual.machines import Lock
 from consensual.objects.decimal_context import describe_context

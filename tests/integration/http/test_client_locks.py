@@ -14,7 +14,7 @@ import pytest
 from yarl import URL
 
 from consensual import Cluster
-from consensual._locks.client import POLL_INTERVAL, KeyValueLease
+from consensual._handles.locks.client import POLL_INTERVAL, KeyValueLease
 from consensual.http import BlockingClient, Client
 from consensual.http.client.client import ClientClosed
 from consensual.machines import KeyValueStore, Lock

@@ -107,7 +107,7 @@ WAITING = (
     Mutant(
         'failed_attempt_blocks_its_line',
         Edit(
-            'waiting.py',
+            'calls/waiting.py',
             'if not line.in_flight:',
             'if not line.in_flight and outcome is not None:',
         ),
@@ -117,7 +117,7 @@ WAITING = (
     ),
     Mutant(
         'condition_is_checked_only_by_the_caller',
-        Edit('waiting.py', 'if not when(parameters):', 'if False:'),
+        Edit('calls/waiting.py', 'if not when(parameters):', 'if False:'),
         'a condition is checked again at its place in the log',
         100,
         breaks='condition_holds_when_applied',
@@ -128,7 +128,7 @@ SCHEDULED = (
     Mutant(
         'holder_outlasts_its_lease',
         Edit(
-            'lease_holder.py',
+            'calls/lease_holder.py',
             'return self.renewed_at + self.ttl\n',
             'return self.renewed_at + 2 * self.ttl\n',
         ),

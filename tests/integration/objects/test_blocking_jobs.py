@@ -10,7 +10,7 @@ from typing import Any, NoReturn
 
 import pytest
 
-from consensual._locks import api
+from consensual._handles.locks import api
 from consensual.raft.errors import InvalidParameters, NodeStopped
 from tests.unit.objects.clusters import LIMIT, blocking_node, start_thread, use_protocol
 

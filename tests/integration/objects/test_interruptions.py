@@ -89,8 +89,8 @@ def test_lock_is_released_wherever_the_caller_was_interrupted(
         with cluster.lock('printer', ttl=TTL) as token:
             return token
 
-    monkeypatch.setattr('consensual._locks.api.timeout', shorten)
-    monkeypatch.setattr('consensual.raft.lease_holder.RELEASE_TIMEOUT', LIMIT)
+    monkeypatch.setattr('consensual._handles.locks.api.timeout', shorten)
+    monkeypatch.setattr('consensual.raft.calls.lease_holder.RELEASE_TIMEOUT', LIMIT)
     with blocking_node() as cluster:
         for number in count():
             interrupted = Interrupted(number, skipped='__exit__' if keeps_errors else '')

@@ -206,7 +206,7 @@ async def test_barrier_opens_for_enough_callers_and_forgets_a_cancelled_one() ->
 
 @in_virtual_time
 async def test_barrier_refuses_a_caller_beyond_the_limit_at_once(monkeypatch) -> None:
-    monkeypatch.setattr('consensual.raft.waiting.LIMIT', 0)
+    monkeypatch.setattr('consensual.raft.calls.waiting.LIMIT', 0)
     async with one_node(Barrier(2)) as cluster:
         with pytest.raises(TooManyWaiting):
             await cluster.state.wait(timeout=1)

@@ -18,7 +18,7 @@ from consensual import (
     UnknownAction,
 )
 from consensual.http.client import server
-from consensual.raft import bulk
+from consensual.raft.calls import bulk
 from consensual.raft.driver.requests import rounds
 from tests.support.bulk import Report
 from tests.support.cluster import swallow_reply

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from consensual._locks.leases import NodeLease, hold
+from consensual._handles.locks.leases import NodeLease, hold
 from consensual.machines import lock
 from consensual.objects import Cluster
 from consensual.raft.built_in import RENEW_LEASES

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from consensual._locks.leases import PREFIX, NodeLease, hold
+from consensual._handles.locks.leases import PREFIX, NodeLease, hold
 from consensual.machines import Lock
 from consensual.objects import Cluster
 from consensual.raft.built_in import END_LEASE, OPEN_LEASE

@@ -8,8 +8,8 @@ from typing import Any, Optional
 
 import pytest
 
-from consensual._locks.api import ACQUIRE
-from consensual._locks.leases import PREFIX, NodeLease, hold
+from consensual._handles.locks.api import ACQUIRE
+from consensual._handles.locks.leases import PREFIX, NodeLease, hold
 from consensual.machines import Lock
 from consensual.objects import Cluster
 from consensual.raft.built_in import END_LEASE, OPEN_LEASE, RENEW_LEASES

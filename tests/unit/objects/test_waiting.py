@@ -162,7 +162,7 @@ async def test_watch_ends_with_the_error_of_its_query_or_its_node() -> None:
 @in_virtual_time
 async def test_watches_beyond_the_limit_are_refused_at_once(monkeypatch) -> None:
     monkeypatch.setattr('consensual.raft.driver.requests.watches.LIMIT', 2)
-    monkeypatch.setattr('consensual.raft.waiting.LIMIT', 3)
+    monkeypatch.setattr('consensual.raft.calls.waiting.LIMIT', 3)
     async with one_node(Shelf()) as cluster:
         tasks = [asyncio.create_task(cluster.state.take(count)) for count in (1, 2, 3)]
         await asyncio.sleep(1)

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 from msgspec import json
 
 from consensual.raft import parameters
-from consensual.raft.bulk import Round
+from consensual.raft.calls.bulk import Round
 from consensual.raft.core.log import Command
 from consensual.raft.core.versions import PROTOCOL_3
 from consensual.raft.driver.requests.commands import PendingCommand

@@ -16,7 +16,7 @@ from asyncio import Future
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from consensual.raft.bulk import Round
+from consensual.raft.calls.bulk import Round
 from consensual.raft.core.command_batches import pack
 from consensual.raft.core.configuration import Member
 from consensual.raft.core.log import Command

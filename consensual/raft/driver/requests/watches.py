@@ -16,12 +16,12 @@ from collections.abc import Callable, Hashable
 from typing import Any
 
 from consensual._host.scheduling import Timer
+from consensual.raft.calls.waiting import digest
 from consensual.raft.core.events import WatchChanged
 from consensual.raft.core.messages import ReadIndex, ReadIndexReply, Reply, Request
 from consensual.raft.driver.apply.component import Component
 from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.errors import ConsensualError, NoLeader, NotMember, TooManyWaiting
-from consensual.raft.waiting import digest
 
 LIMIT = 10_000
 """Maximum number of calls that wait on one node."""

@@ -23,7 +23,7 @@ from consensual import (
     WaitingInsideProcessor,
 )
 from consensual.raft import MessageKind
-from consensual.raft.bulk import MAX_LENGTH, MAX_SIZE, Round
+from consensual.raft.calls.bulk import MAX_LENGTH, MAX_SIZE, Round
 from tests.support.bulk import Report
 from tests.support.cluster import HEARTBEAT, Cluster, Deliver, answer, cut, lose_reply
 from tests.support.limits import set_limits

@@ -9,9 +9,9 @@ import pytest
 
 from consensual.raft import CommandHandler, MessageKind, Node
 from consensual.raft.built_in import END_LEASE, OPEN_LEASE, RENEW_LEASES, RUN_DUE
+from consensual.raft.calls.lease_holder import COMMAND_TIMEOUT, RELEASE_TIMEOUT
 from consensual.raft.driver.background.expiry import MAX_BURST
 from consensual.raft.errors import InvalidParameters, LeaseLost, NodeStopped, Overloaded
-from consensual.raft.lease_holder import COMMAND_TIMEOUT, RELEASE_TIMEOUT
 from consensual.raft.schedule import state
 from tests.support.cluster import cut, delay, hang
 from tests.support.marks import in_virtual_time

@@ -8,9 +8,9 @@ import pytest
 
 from consensual.raft import Node
 from consensual.raft.built_in import OPEN_LEASE, RENEW_LEASES
+from consensual.raft.calls.lease_holder import LeaseHolder
 from consensual.raft.errors import LeaseLost
 from consensual.raft.interfaces import MachineHooks
-from consensual.raft.lease_holder import LeaseHolder
 from consensual.raft.schedule.manual import ManualScheduler
 from consensual.raft.schedule.state import LINE_SIZE, Schedule
 from consensual.testing import Simulation

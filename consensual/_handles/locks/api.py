@@ -27,10 +27,10 @@ from weakref import ref
 
 from msgspec import Meta, Struct
 
+from consensual._handles.locks.leases import ACQUIRE, NodeLease, reason_of
+from consensual._handles.locks.service import LockService, NodeLocks
 from consensual._host.portal import LoopThread
 from consensual._host.signals import is_from_signal_handler
-from consensual._locks.leases import ACQUIRE, NodeLease, reason_of
-from consensual._locks.service import LockService, NodeLocks
 from consensual.machines.parameters import TTL_LIMIT, Seconds, check_key, decode
 from consensual.raft.errors import ConsensualError, InvalidParameters, LockLost
 from consensual.raft.interfaces import is_being_cancelled

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple, ParamSpec, Protocol, TypeVar
 import msgspec
 
 from consensual._parts import MARK
-from consensual.raft.bulk import PreparedCommand
-from consensual.raft.waiting import CONDITIONAL, Conditions
+from consensual.raft.calls.bulk import PreparedCommand
+from consensual.raft.calls.waiting import CONDITIONAL, Conditions
 
 if TYPE_CHECKING:
     from consensual.raft import Lease

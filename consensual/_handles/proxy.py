@@ -10,9 +10,9 @@ from inspect import getattr_static, iscoroutine
 from types import MethodType
 from typing import Any
 
-from consensual._calls.calls import Caller, Target
+from consensual._handles.locks.api import ThreadLock
+from consensual._handles.methods import Caller, Target
 from consensual._host.portal import LoopThread
-from consensual._locks.api import ThreadLock
 from consensual._parts import AT_CALLER, class_of, find_method, find_parts, is_part
 
 CHECK_INTERVAL = 10.0

@@ -13,10 +13,11 @@ from hashlib import sha256
 from typing import TYPE_CHECKING, Any
 from uuid import uuid4
 
-from consensual._locks.leases import PREFIX, RELEASE_TIMEOUT, Lease, LockLease
-from consensual._locks.service import LockService, has_leases
+from consensual._handles.locks.leases import PREFIX, RELEASE_TIMEOUT, Lease, LockLease
+from consensual._handles.locks.service import LockService, has_leases
 from consensual.machines.kv.store import parse_record, to_latin
 from consensual.machines.lock import TURN
+from consensual.raft.calls.lease_holder import LeaseHolder
 from consensual.raft.errors import (
     ClusterError,
     InvalidParameters,
@@ -26,7 +27,6 @@ from consensual.raft.errors import (
     UnknownAction,
     UnknownQuery,
 )
-from consensual.raft.lease_holder import LeaseHolder
 
 if TYPE_CHECKING:
     from consensual.http.client.client import Client

@@ -18,8 +18,9 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from consensual._locks.leases import PREFIX, Lease, hold, lock_lost, reason_of
+from consensual._handles.locks.leases import PREFIX, Lease, hold, lock_lost, reason_of
 from consensual.machines.lock import WAITING_LIMIT
+from consensual.raft.calls.lease_holder import RETRY_DELAY, LeaseHolder
 from consensual.raft.errors import (
     ConsensualError,
     LeaseLost,
@@ -29,7 +30,6 @@ from consensual.raft.errors import (
     TooManyWaiting,
     UnknownAction,
 )
-from consensual.raft.lease_holder import RETRY_DELAY, LeaseHolder
 
 if TYPE_CHECKING:
     from consensual.http.client.client import Client
