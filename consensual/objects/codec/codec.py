@@ -128,6 +128,8 @@ class Copier(Generic[T]):
         self.has_hooks = form.has_hooks or not form.is_native
         self._is_simple = not (self.has_hooks or is_state)  # msgspec alone restores it
         self.decode = self._decode_all if form.is_native and form.has_records else self._decode
+        if form.has_hidden_defaults:
+            self.decode = self._decode_by_form
 
     def __repr__(self) -> str:
         return f'Copier({self.name})'

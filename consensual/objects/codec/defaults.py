@@ -22,6 +22,8 @@ from uuid import UUID
 
 import msgspec
 
+from consensual.objects.codec.inspection import qualified_name
+
 _SCALARS = bool, int, float, str, bytes, Decimal, UUID, date, datetime, time, timedelta, timezone
 _CONTAINERS = list, dict, set, frozenset, tuple, bytearray
 _FUNCTIONS = abs, enumerate, len, map, max, min, range, reversed, round, sorted, sum, zip, deepcopy
@@ -82,6 +84,11 @@ def factory_of_model_field(field: Any) -> Callable[[], Any] | None:
     if type(field.default).__name__ == 'PydanticUndefinedType':
         return None
     return partial(deepcopy, field.default)
+
+
+def is_model_field(default: object) -> bool:
+    """Return whether the default of a field of a dataclass is a `pydantic.Field(…)`."""
+    return any(qualified_name(it) == 'pydantic.fields.FieldInfo' for it in type(default).__mro__)
 
 
 def is_pure(factory: Callable[[], Any]) -> bool:

@@ -197,6 +197,16 @@ class Form:
         return any(each.ignores_fields for each in self.tree)
 
     @property
+    def hides_defaults(self) -> bool:
+        """Whether it is a record with a `pydantic.Field`, which msgspec takes for the default."""
+        return False
+
+    @cached_property
+    def has_hidden_defaults(self) -> bool:
+        """Whether it contains such a record."""
+        return any(each.hides_defaults for each in self.tree)
+
+    @property
     def has_loose_default(self) -> bool:
         """Whether it is a record with a default such as `price: float = 0`."""
         return False

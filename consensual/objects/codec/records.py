@@ -37,7 +37,7 @@ from msgspec import NODEFAULT, UNSET, Raw, Struct
 from msgspec.inspect import Field
 
 from consensual.objects.codec.canonical import CONSTANTS, describe_state, fill_in_own_defaults
-from consensual.objects.codec.defaults import default_of
+from consensual.objects.codec.defaults import default_of, factory_of_model_field, is_model_field
 from consensual.objects.codec.forms import (
     Form,
     Misfit,
@@ -150,6 +150,11 @@ class Record(Form):
     def parts(self) -> Sequence[Form]:
         """See `Form.parts`."""
         return [field.type for field in self.fields.values()]
+
+    @property
+    def hides_defaults(self) -> bool:
+        """See `Form.hides_defaults`."""
+        return any(is_model_field(field.default) for field in self.fields.values())
 
     @property
     def has_loose_default(self) -> bool:
@@ -278,12 +283,19 @@ class Record(Form):
             hooks = hooks[1:]
         for name, value in fields.items():
             object.__setattr__(record, name, value)
-        for field in self._missing(fields):
-            if rules.keeps_numbers or not self.is_native or not hasattr(record, field.name):
-                object.__setattr__(record, field.name, _default_for(field, rules))
+        self._set_defaults(record, fields, rules)
         for hook in hooks:
             run(hook, record)
         return record
+
+    def _set_defaults(self, record: Any, fields: dict[str, Any], rules: Rules) -> None:
+        for field in self._missing(fields):
+            if is_model_field(field.default):
+                if (factory := factory_of_model_field(field.default)) is None:
+                    raise Misfit(f' is missing required field `{field.name}` of {self.name}')
+                object.__setattr__(record, field.name, factory())
+            elif rules.keeps_numbers or not self.is_native or not hasattr(record, field.name):
+                object.__setattr__(record, field.name, _default_for(field, rules))
 
     @cached_property
     def _has_silent_hooks(self) -> bool:

@@ -203,3 +203,17 @@ def test_many_models_are_captured_and_restored_in_steps() -> None:
 def test_pydantic_is_not_imported_by_the_library() -> None:
     program = 'import sys; from consensual import Cluster; print("pydantic" in sys.modules)'
     assert output_of(program) == 'False\n'
+
+
+@pytest.mark.parametrize('has_slots', [False, True])
+def test_json_can_leave_out_the_defaults_of_a_pydantic_dataclass(has_slots: bool) -> None:
+    @pydantic.dataclasses.dataclass(slots=has_slots)
+    class Order:
+        count: int = Field(gt=0)
+        notes: list[str] = Field(default_factory=list)
+        price: float = Field(default=2.5)
+
+    replica = Replica(Order)
+    assert replica.admit('{"value":{"count":1}}') == '{"value":{"count":1,"notes":[],"price":2.5}}'
+    with pytest.raises(ValueError, match='missing required field `count`'):
+        replica.admit('{"value":{}}')
