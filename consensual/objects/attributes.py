@@ -353,6 +353,7 @@ class Attributes:
             check_round_trip(value, copy, f'{self._class}.snapshot()')
             return copy
         self._check_names()
+        comparison.note_caches([self._instance], self._stored)
         return Divided(
             (name, stored.view(comparison, protocol))
             if isinstance(stored, Attributes)

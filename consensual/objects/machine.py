@@ -72,6 +72,7 @@ class MethodMachine:
         self.processors: dict[str, Processor] = {}
         self.queries: dict[str, Processor] = {}
         self._initial_problem: ValueError | None = None
+        self._reported_caches: set[str] = set()
         self._attributes = divide(state, self._context_of_hooks)
         self.parts = [part for each in self._attributes.values() for part in each.walk()]
         self._commands: dict[str, Method] = {}  # also their conditional forms
@@ -333,7 +334,16 @@ class MethodMachine:
                     f'{first} and {name} are the same object. In a copy, they would be two: give '
                     'each part an object of its own'
                 )
-        return Comparison(owners)
+        return Comparison(owners, on_cache=self._report_cache)
+
+    def _report_cache(self, name: str) -> None:
+        if name not in self._reported_caches:
+            self._reported_caches.add(name)
+            logger.warning(
+                'snapshots leave out %s, because it is a cached_property. If commands keep state '
+                'in it, a restart loses that: make it an annotated attribute',
+                name,
+            )
 
     def check_initial_state(self) -> None:
         """Raise `ValueError` for an initial state about which `__init__` only warns."""

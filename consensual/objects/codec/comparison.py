@@ -5,8 +5,8 @@ taken apart into one list for each field: a column. Built-in functions work thro
 is several times as fast as a Python loop over the records.
 """
 
-from collections import defaultdict
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections import defaultdict, deque
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime, time
 from enum import Enum
@@ -21,7 +21,13 @@ from consensual.objects.codec.canonical import CONSTANTS, SCALARS
 from consensual.objects.codec.conversions import dump_of
 from consensual.objects.codec.defaults import default_of
 from consensual.objects.codec.forms import difference
-from consensual.objects.codec.inspection import ORIGIN, attributes_of, is_cached, slots_of
+from consensual.objects.codec.inspection import (
+    ORIGIN,
+    attributes_of,
+    caches_of,
+    is_cached,
+    slots_of,
+)
 from consensual.raft.chunks import Batches
 
 FEW = 4000
@@ -198,11 +204,17 @@ class Comparison:
 
     owners: for the id of each object that was found already, the name of its place in the state.
     shares_frozen: a frozen record may be in two places even if it is not equal to its copy.
+    on_cache: gets the name of each `cached_property` whose dict, list or set the copy lacks.
     """
 
     def __init__(
-        self, owners: Mapping[int, str] | None = None, *, shares_frozen: bool = False
+        self,
+        owners: Mapping[int, str] | None = None,
+        *,
+        shares_frozen: bool = False,
+        on_cache: Callable[[str], None] = lambda _: None,
     ) -> None:
+        self._on_cache = on_cache
         self._places = Places()
         for each, name in (owners or {}).items():
             self._places.add([each], name)
@@ -233,9 +245,19 @@ class Comparison:
         except RecursionError as error:
             raise ValueError(f'{name} is nested too deeply') from error
 
+    def note_caches(self, values: list[Any], stored: Iterable[str] = ()) -> None:
+        """Call `on_cache` for objects of one type. stored: the attributes that the copy has."""
+        kind: Any = type(values[0])
+        for name in sorted(caches_of(kind).difference(stored)):
+            cached = (getattr(each, '__dict__', {}).get(name) for each in values)
+            if any(isinstance(each, dict | list | set | deque) for each in cached):
+                self._on_cache(f'{kind.__name__}.{name}')
+
     def check_owners(self, name: str, values: list[Any]) -> None:
         """Record where objects of one type are. Raises `ValueError` if one is in two places."""
         kind: Any = type(values[0])
+        if caches_of(kind):
+            self.note_caches(values)
         is_frozen = kind.__hash__ is not None if dump_of(kind) else _is_frozen(kind)
         if is_frozen and (self._shares_frozen or kind.__eq__ is not object.__eq__):
             return

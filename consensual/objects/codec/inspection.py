@@ -140,6 +140,13 @@ def is_cached(type_: type, name: str) -> bool:
 
 
 @cache
+def caches_of(type_: Any) -> frozenset[str]:
+    """Return the names of the cached properties of a class."""
+    members = {name: it for base in reversed(type_.__mro__) for name, it in vars(base).items()}
+    return frozenset(name for name, it in members.items() if isinstance(it, cached_property))
+
+
+@cache
 def slots_of(type_: Any) -> tuple[str, ...]:
     """Return the names of the attributes that objects of a type have in slots."""
     names = []

@@ -15,7 +15,9 @@ from zoneinfo import ZoneInfo
 import pytest
 from msgspec import Meta, Struct
 
+from consensual import command
 from consensual.objects.codec.codec import Comparison, Copier
+from consensual.objects.machine import ObjectMachine
 
 
 @dataclass
@@ -208,6 +210,33 @@ def test_value_of_a_cached_property_is_not_a_part_of_the_state(count: int) -> No
     assert (boxes[-1].total, frozen.total) == (1, 1)
     assert Copier(FrozenBox, 'the box').view(frozen, Comparison()) == {'items': [1]}
     assert Copier(list[Box], 'the boxes').view(boxes, Comparison()) == [{'items': [1]}] * count
+
+
+@dataclass
+class Visitor(Box):
+    @cached_property
+    def seen(self) -> set[int]:
+        return set()
+
+
+@dataclass
+class Museum(Visitor):
+    visitors: list[Visitor]
+
+    @command
+    def touch(self) -> None: ...
+
+
+@pytest.mark.parametrize('count', [1, 300])
+def test_first_capture_that_leaves_out_a_cached_container_names_it(
+    count: int, caplog: pytest.LogCaptureFixture
+) -> None:
+    machine = ObjectMachine(museum := Museum([], [Visitor([]) for _ in range(count)]))
+    before = machine.snapshot()
+    for each in museum, museum.visitors[-1]:
+        each.seen.add(each.total)
+    assert machine.snapshot() == machine.snapshot() == before
+    assert [each.args for each in caplog.records] == [('Museum.seen',), ('Visitor.seen',)]
 
 
 def compare(**values: Any) -> None:
