@@ -47,6 +47,9 @@ PREFACE_SIZE, FRAME_HEAD_SIZE = 24, 9
 CONTINUATION = 9
 """The type of the frames that carry the rest of a header block (§6.10)."""
 
+IGNORED = 0xFF
+"""A type of frame without a meaning, which h2 discards (§5.5)."""
+
 GOAWAY = b'\0\0\x08\x07\0\0\0\0\0' + b'\x7f\xff\xff\xff' + b'\0\0\0\0'
 """A frame that forbids new streams, but lets all finish that the client has started (§6.8).
 
@@ -129,6 +132,10 @@ class Http2:
         frame, self._start = data[:end], 0
         del data[:end]
         self.handled += end
+        if frame[start + 3] == GOAWAY[3] and _is_orderly(frame[start:]):
+            # It only forbids streams of the server; the client disconnects after its open calls
+            # (§6.8). But h2 would send nothing more.
+            frame[start + 3] = IGNORED
         try:
             found = self._h2.receive_data(frame)
         except ProtocolError:  # h2 has added a GOAWAY frame to the output
@@ -197,6 +204,12 @@ class Http2:
         """Return the bytes for the client since the previous call."""
         last, self._last_output = self._last_output, b''
         return self._h2.data_to_send() + last
+
+
+def _is_orderly(goaway: bytearray) -> bool:
+    """Return whether a GOAWAY frame is valid, and has the code for "no error"."""
+    stream, error_code = goaway[5:9], goaway[13:17]
+    return stream == error_code == bytes(4)
 
 
 class _Connection(H2Connection):

@@ -333,3 +333,29 @@ async def test_any_frames_raise_nothing_and_leave_nothing(
         assert wire.status(await call(wire, PUT, key=b'a')) == '0'
     assert statuses >= {'0', '3', '13'}
     assert '2' not in statuses  # an internal error
+
+
+async def test_open_calls_finish_after_an_orderly_goaway_of_the_client() -> None:
+    """Node.js sends it in `close()`, and waits for the responses."""
+    async with serving() as server:
+        wire = await connect(server)
+        calls = wire.requests.call(PUT, key=b'a', value=b'1') + wire.requests.begin(PUT)
+        await wire.send(calls + frame(f.GOAWAY, bytes(8) + b'debug data'))
+        assert not wire.is_closed
+        await wire.send(f.data_frames(3, message(PUT, key=b'b', value=b'2')))
+        await asyncio.sleep(0.01)
+        assert [wire.status(1), wire.status(3)] == ['0', '0']
+
+
+@pytest.mark.parametrize(
+    'data',
+    [
+        pytest.param(frame(f.GOAWAY, (2).to_bytes(8)), id='with an error'),
+        pytest.param(frame(f.GOAWAY, bytes(7)), id='too short'),
+        pytest.param(frame(f.GOAWAY, bytes(8), 1), id='on a stream'),
+        pytest.param(frame(f.HEADERS, b'', 1) + frame(f.GOAWAY, bytes(8)), id='inside of headers'),
+    ],
+)
+async def test_any_other_goaway_ends_the_connection(data: bytes) -> None:
+    async with serving() as server:
+        assert (await connect(server, data)).is_closed
