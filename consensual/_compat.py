@@ -2,6 +2,9 @@
 
 `load_lazily` lets a package import each of its public names when that name is first used.
 
+Modules that have moved are in `MOVED`. Their package puts a stand-in for each into `sys.modules`,
+as `os` does for `os.path`, so the host needs no import hook. They do not warn.
+
 Names that have changed still work, with a `DeprecationWarning`. `RENAMED` maps a module, class or
 function to its old names, and each old name to the new one. `load_lazily` calls `find_renamed` for
 names in modules. The decorator `with_old_names` adds old attributes to classes, and old parameters
@@ -12,11 +15,50 @@ import sys
 from collections.abc import Callable, Mapping
 from functools import wraps
 from importlib import import_module
-from importlib.util import find_spec
+from importlib.machinery import ModuleSpec
+from importlib.util import find_spec, module_from_spec
+from types import ModuleType
 from typing import Any, TypeVar
 from warnings import warn
 
 Item = TypeVar('Item', bound=Callable[..., Any])
+
+MOVED: Mapping[str, Mapping[str, str]] = {
+    'consensual.grpc': {'consensual.etcd.grpc.standalone': 'GrpcServer'},
+    'consensual.http.blocking': {'consensual.http': 'BlockingClient'},
+    'consensual.http.client_server': {'consensual.http.client.server': 'ClientServer'},
+    'consensual.http.clients': {},
+    'consensual.http.etcd': {'consensual.etcd': 'EtcdApi'},
+    'consensual.http.handshake': {'consensual.http.peer.handshake': 'VERSION HandshakeFailed'},
+    'consensual.locks': {
+        'consensual._locks.api': 'FIRST_PAUSE LONGEST_PAUSE BlockingLocks Locks',
+        'consensual._locks.leases': 'ACQUIRE',
+    },
+    'consensual.objects.copying': {
+        'consensual.objects.codec.codec': 'Copier',
+        'consensual.objects.codec.comparison': 'Comparison',
+        'consensual.objects.codec.inspection': 'attributes_of',
+    },
+    'consensual.raft.driver.ports': {
+        'consensual.raft.driver.retired': 'SupportsViews Upgradable',
+        'consensual.raft.interfaces': (
+            'EXPIRE PROTOCOL_VERSION Context DirectEndpoint DirectSender Endpoint Expiring '
+            'MachineHooks MeasuredStorage MessageKind Observer OnReply Processor Receiver '
+            'RestoresInSteps Sender SnapshotStaging StateMachine Storage Stored SupportsSnapshot '
+            'Write is_being_cancelled result_of'
+        ),
+    },
+    'consensual.testing.nemesis': {},
+    'consensual.testing.trace': {
+        'consensual.testing.traces.codec': 'Begin InvalidTrace LoadedTrace Note Record Step load',
+        'consensual.testing.traces.recorder': 'Trace TraceIncomplete TraceRecorder',
+        'consensual.testing.traces.replay': 'Divergence Replay replay',
+    },
+}
+"""For each module that is gone: the present modules, with the names that each has taken over.
+
+Its package must call `load_lazily` or `add_old_modules`. It also has its names from `RENAMED`.
+"""
 
 RENAMED: Mapping[str, Mapping[str, str]] = {
     # Names in modules.
@@ -25,6 +67,10 @@ RENAMED: Mapping[str, Mapping[str, str]] = {
         'Measures': 'consensual.raft.NodeMetrics',
         'PeerMeasures': 'consensual.raft.PeerMetrics',
         'Snapshotting': 'consensual.raft.SupportsSnapshot',
+    },
+    'consensual.raft.driver.ports': {
+        'Snapshotting': 'consensual.raft.SupportsSnapshot',
+        'Staging': 'consensual.raft.interfaces.SnapshotStaging',
     },
     'consensual.testing': {
         'Ask': 'consensual.testing.ClientRequest',
@@ -37,6 +83,10 @@ RENAMED: Mapping[str, Mapping[str, str]] = {
         'play': 'consensual.testing.schedule_faults',
     },
     'consensual.testing.nemesis': {'Schedule': 'consensual.testing.faults.schedules.Schedule'},
+    'consensual.testing.trace': {
+        'Moment': 'consensual.testing.traces.replay.ReplayedRecord',
+        'Take': 'consensual.testing.traces.codec.EffectsTaken',
+    },
     # Attributes of classes.
     'Fault': {'befall': 'inject'},
     'MemoryStorage': {'survivor': 'copy_after_crash'},
@@ -57,6 +107,29 @@ HOOKS: Mapping[str, str] = {'Fault': 'befall'}
 
 Any other old name in a subclass is the subclass's own: those names were free in some releases.
 """
+
+
+def add_old_modules(package: str) -> None:
+    """Make the modules importable that a package has in `MOVED`. Call it in its `__init__`."""
+    for path in MOVED:
+        parent, _, name = path.rpartition('.')
+        if parent == package:
+            sys.modules[path] = module = _make_old_module(path)
+            setattr(sys.modules[package], name, module)
+
+
+def _make_old_module(path: str) -> ModuleType:
+    homes = {name: home for home, names in MOVED[path].items() for name in names.split()}
+
+    def get_name(name: str) -> Any:
+        if name not in homes:
+            return find_renamed(path, name)
+        return getattr(import_module(homes[name]), name)
+
+    # No `__dir__`: a tool that visits all of `sys.modules` would import extras that may be missing.
+    module = module_from_spec(ModuleSpec(path, loader=None))
+    vars(module).update(__all__=[*homes], __getattr__=get_name)
+    return module
 
 
 def find_renamed(module: str, name: str) -> Any:
@@ -125,11 +198,13 @@ def load_lazily(
     """Return the functions `__getattr__` and `__dir__` of a package (PEP 562).
 
     An application then loads only what it uses. For example, a client does not load the code of a
-    node. `__getattr__` also finds submodules, and the names of earlier releases.
+    node. `__getattr__` also finds submodules, and the names of earlier releases. The package gets
+    its old modules, too.
 
     modules: maps each public name to the module that defines it. If that module has no attribute
         with this name, the name stands for the module itself.
     """
+    add_old_modules(package)
 
     def get_name(name: str) -> Any:
         if name not in modules:
@@ -149,5 +224,4 @@ def load_lazily(
 
 def _is_submodule(package: str, name: str) -> bool:
     is_public = name.isidentifier() and not name.startswith('_')
-    is_package = '__path__' in vars(sys.modules[package])
-    return is_public and is_package and find_spec(f'{package}.{name}') is not None
+    return is_public and find_spec(f'{package}.{name}') is not None

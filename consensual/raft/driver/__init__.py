@@ -5,3 +5,7 @@ and stops it; the time in between is a *run*. `requests` makes commands, reads a
 changes wait for the leader. `apply` applies committed commands to the state machine. `background`
 has what a node does by itself. docs/design.md §3 has a picture of all components.
 """
+
+from consensual._compat import add_old_modules
+
+add_old_modules(__name__)

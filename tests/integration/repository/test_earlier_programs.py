@@ -3,10 +3,13 @@
 The folder `earlier_programs` contains those that use names from `consensual._compat`.
 """
 
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 
+from consensual._compat import MOVED
 from tests.support import pages
 
 PAGES = sorted((Path(__file__).parent / 'earlier_programs').glob('*.md'))
@@ -26,3 +29,9 @@ def test_program_of_an_earlier_release_works(
     monkeypatch.setenv('PYTHONWARNINGS', allowed)
     monkeypatch.setattr(pages, 'PYTEST_OPTIONS', (*pages.PYTEST_OPTIONS, f'-W {allowed}'))
     assert pages.follow(page.read_text(encoding='utf-8'), tmp_path)
+
+
+@pytest.mark.parametrize('path', MOVED)
+def test_old_path_may_be_the_first_import(path: str) -> None:
+    program = f'import {path}; {path}.__name__; from {path} import *'
+    subprocess.run([sys.executable, '-W', 'error', '-c', program], check=True)

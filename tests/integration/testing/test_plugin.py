@@ -8,6 +8,7 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
+from consensual._compat import MOVED
 from consensual.testing.traces.recorder import load, replay
 from tests.unit.testing.programs import NO_PLUGINS, run_python
 
@@ -390,7 +391,7 @@ def test_run_that_does_not_use_the_plugin_imports_no_part_of_the_kit(tmp_path: P
         {*run_pytest(tmp_path, UNRELATED, *options).splitlines()[-1].split()}
         for options in ((), PLUGIN)
     )
-    assert with_plugin - without == {
+    assert with_plugin - without - MOVED.keys() == {
         'consensual',
         'consensual._compat',
         'consensual._host',

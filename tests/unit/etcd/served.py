@@ -9,9 +9,8 @@ from grpc import aio
 
 from consensual._net.access import Access
 from consensual._net.backpressure import Backpressure
-from consensual._net.listener import Port, ProtocolSwitch
 from consensual.etcd import EtcdApi
-from consensual.etcd.grpc import GrpcServer
+from consensual.etcd.grpc.standalone import GrpcServer
 from consensual.raft import Node
 from consensual.testing.free_ports import free_url
 from tests.system.etcd.grpc_connection import OPTIONS, GrpcClient
@@ -29,7 +28,7 @@ class Served(NamedTuple):
 
     async def drain(self, timeout: float) -> None:
         """Begin the shutdown, as a receiver does."""
-        await asyncio.gather(self.server.drain(timeout), self.api.drain(timeout))
+        await self.server.drain(timeout)
 
     def connect(self, *options: tuple[str, int]) -> aio.Channel:
         """Return another channel to the server."""
@@ -46,16 +45,12 @@ async def served(
     """Serve the API of a node on a free port."""
     port = free_url().port or 0
     api = EtcdApi(node, access or Open(), unread=unread)
-    listener = Port('127.0.0.1', port, None)
-    server = GrpcServer(node, api, listener.authorise)
-    await api.start()
-    server.start()
+    server = GrpcServer(node, api, '127.0.0.1', port)
     try:
-        await listener.open(ProtocolSwitch(listener, lambda: None, server.connect, 60))
+        await server.start()
         async with aio.insecure_channel(f'127.0.0.1:{port}', OPTIONS) as channel:
             yield Served(server, port, GrpcClient(channel), api)
     finally:
-        await listener.close()
         await server.stop()
         await api.close()
         if calls := [task for task in asyncio.all_tasks() if 'cygrpc' in repr(task)]:

@@ -1,5 +1,0 @@
-"""An earlier path of `consensual.http.client.blocking`, which was documented."""
-
-from consensual.http.client.blocking import BlockingClient
-
-__all__ = ['BlockingClient']
