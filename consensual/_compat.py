@@ -18,10 +18,11 @@ from importlib import import_module
 from importlib.machinery import ModuleSpec
 from importlib.util import find_spec, module_from_spec
 from types import ModuleType
-from typing import Any, TypeVar
+from typing import Any, Generic, Self, TypeVar, overload
 from warnings import warn
 
 Item = TypeVar('Item', bound=Callable[..., Any])
+Value = TypeVar('Value')
 
 MOVED: Mapping[str, Mapping[str, str]] = {
     'consensual.grpc': {'consensual.etcd.grpc.standalone': 'GrpcServer'},
@@ -107,6 +108,27 @@ HOOKS: Mapping[str, str] = {'Fault': 'befall'}
 
 Any other old name in a subclass is the subclass's own: those names were free in some releases.
 """
+
+
+class added_property(Generic[Value]):  # noqa: N801 - used like `property`
+    """A property that a public class got after its first release.
+
+    A subclass may have had an attribute of that name, so an assignment hides the property instead
+    of failing. The library therefore reads it as in `Node.schedule.of(node)`.
+    """
+
+    def __init__(self, function: Callable[[Any], Value]) -> None:
+        self.of = function
+        self.__doc__ = function.__doc__
+
+    @overload
+    def __get__(self, instance: None, owner: type | None = None) -> Self: ...
+
+    @overload
+    def __get__(self, instance: object, owner: type | None = None) -> Value: ...
+
+    def __get__(self, instance: object, owner: type | None = None) -> Self | Value:
+        return self if instance is None else self.of(instance)
 
 
 def add_old_modules(package: str) -> None:
