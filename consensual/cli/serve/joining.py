@@ -1,8 +1,8 @@
 """How a node of `serve` without data gets into a cluster, by `solo`, `join` or `restore`.
 
 With these settings, the node does what an operator would do: it calls the other nodes by REST, with
-the operator token. So it can join a cluster whose members have never heard of it. With `peers`
-alone, nothing here is needed: the nodes form their cluster themselves; see `raft.core.bootstrap`.
+the operator token. So it can join a cluster whose members have never heard of it. With `peers`,
+the nodes form their cluster themselves, also from a backup; see `raft.core.bootstrap`.
 
 While the node cannot serve, it logs reminders: what it waits for, and what to do.
 """
@@ -10,6 +10,7 @@ While the node cannot serve, it logs reminders: what it waits for, and what to d
 import asyncio
 import logging
 from contextlib import suppress
+from pathlib import Path
 from ssl import SSLContext
 
 from yarl import URL
@@ -99,26 +100,35 @@ def _is_empty(node: Node) -> bool:
     return status.cluster_id is None and not status.last_index and status.role == 'detached'
 
 
-async def read_backup_to_restore(node: Node, config: Config) -> Stored | None:
-    """Return the backup that this node may have to restore. Raises `ConfigError`."""
+async def load_backup(path: Path) -> Stored:
+    """Read a backup in a thread. Raises `StorageError`."""
     from consensual.storage.backup import read_backup  # noqa: PLC0415 - SQLite may be missing
 
+    return await asyncio.get_running_loop().run_in_executor(own_threads, read_backup, path)
+
+
+async def read_backup_to_restore(node: Node, config: Config) -> Stored | None:
+    """Return the backup for `join_or_create_cluster`. Raises `ConfigError` if it is damaged.
+
+    With `peers`, only check it: the node loads it when all peers have turned out to be empty.
+    """
     if config.restore is None:
         return None
     if not _is_empty(node):
         logger.info('%s has data, so it does not restore %s', config.url, config.restore)
         return None
+    peers_of(config.peers, address_of(config.url))  # raises if this node is not among them
     if not _bootstraps_cluster(config):
         return None
     logger.info('%s reads the backup %s', config.url, config.restore)
     try:
-        loop = asyncio.get_running_loop()
-        return await loop.run_in_executor(own_threads, read_backup, config.restore)
+        backup = await load_backup(config.restore)
     except StorageError as error:
         raise ConfigError(
             f'cannot restore {config.restore}: {error}. If this node has lost its data and its '
             'cluster still runs, start it without restore'
         ) from error
+    return None if config.peers else backup
 
 
 async def join_or_create_cluster(
@@ -136,14 +146,10 @@ async def join_or_create_cluster(
     context: for connections to other nodes, if they use TLS.
     backup: the data with which a new cluster starts; None for an empty cluster.
     """
-    others = config.join
-    # Without `restore`, the node itself uses `peers`.
-    if _is_empty(node) and config.restore is not None and config.peers:
-        others = tuple(url for url in _peers_by_id(config) if id_of(url) != id_of(config.url))
-    if _is_empty(node) and others:
+    if _is_empty(node) and config.join:
         # Only operators may attach nodes. Without an operator token, the client token is enough.
         token = next(iter(list_tokens(secrets.operator or secrets.client, 'operator')), None)
-        async with RestClient(others, token=token, context=context) as client:
+        async with RestClient(config.join, token=token, context=context) as client:
             if _bootstraps_cluster(config) and not await _poll_for_cluster(node, client):
                 await _create_cluster(node, backup)
             else:
@@ -167,14 +173,8 @@ def _bootstraps_cluster(config: Config) -> bool:
     If all peers have the same backup, only one of them may restore it: the one with the lowest id.
     """
     if config.restore is not None and config.peers:
-        return id_of(config.url) == id_of(_peers_by_id(config)[0])
+        return id_of(config.url) == min(map(id_of, config.peers))
     return config.solo or config.restore is not None
-
-
-def _peers_by_id(config: Config) -> list[URL]:
-    """Return the peers, sorted by id. Raises `InvalidParameters` if this node is not among them."""
-    peers_of(config.peers, address_of(config.url))  # with `restore`, `Node` does not check them
-    return sorted(config.peers, key=id_of)
 
 
 async def _create_cluster(node: Node, backup: Stored | None) -> None:

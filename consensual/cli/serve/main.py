@@ -20,6 +20,7 @@ import sys
 import warnings
 from collections.abc import Coroutine
 from contextlib import suppress
+from functools import partial
 from os.path import lexists
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -42,7 +43,7 @@ from consensual.cli.rest_client import (
     MISUSED,
     reason,
 )
-from consensual.cli.serve.joining import join_or_create_cluster, read_backup_to_restore
+from consensual.cli.serve.joining import join_or_create_cluster, load_backup, read_backup_to_restore
 from consensual.cli.serve.listeners import Listeners, describe_insecure, load_grpc
 from consensual.cli.serve.logs import protect_streams, set_up_logging
 from consensual.cli.serve.quota import check_quota, is_store, keep_quota
@@ -52,6 +53,7 @@ from consensual.raft import Node, Sender
 from consensual.raft.errors import ConsensualError, StorageError
 from consensual.raft.problem_log import log_problems
 from consensual.raft.regular_verification import verify_regularly
+from consensual.raft.validation import id_of
 from consensual.storage.directory import adopt_readdressed, file_name
 
 if TYPE_CHECKING:
@@ -259,9 +261,11 @@ async def serve(config: Config, secrets: Secrets, machine: Any) -> int:
     shutdown, is_started = asyncio.Event(), asyncio.Event()
     _set_on_signals(shutdown, is_started)
 
-    # An empty cluster must not be bootstrapped while the backup waits to be restored.
-    listed = config.peers if config.restore is None else ()
+    listed = config.peers
+    if config.restore is not None and id_of(config.url) not in map(id_of, listed):
+        listed = ()  # a node with data ignores such a list; `read_backup_to_restore` rejects it
     peers = listed if config.peers_dns is None else peers_in_dns(config.peers_dns, config.url)
+    load = partial(load_backup, config.restore) if config.restore and listed else None
 
     def make_node(url: URL, sender: Sender) -> Node:
         try:
@@ -278,6 +282,7 @@ async def serve(config: Config, secrets: Secrets, machine: Any) -> int:
             storage=SQLiteStorage(find_database(config), inline_writes=config.inline_writes),
             heartbeat=config.heartbeat,
             peers=peers,
+            load_backup=load,
             expect=config.expect,
             remove_after=config.remove_after,
             changes=config.changes,

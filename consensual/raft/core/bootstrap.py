@@ -38,7 +38,7 @@ from msgspec.structs import replace
 from consensual.raft.core import joint, learners, solo
 from consensual.raft.core.configuration import Address, Configuration, Member, NodeId
 from consensual.raft.core.effects import INFO
-from consensual.raft.core.events import RequestId
+from consensual.raft.core.events import RequestId, RestoreRequested
 from consensual.raft.core.log import Founding, Reconfiguration
 from consensual.raft.core.messages import (
     ChangeMembership,
@@ -270,16 +270,25 @@ def _unlisted_leader(state: State, replies: list[DiscoverReply]) -> Member | Non
 def bootstrap_cluster(state: State) -> None:
     """Create a cluster of this node, whose log names the nodes that must join it.
 
-    With a backup, leave that to the driver, which has the data. The others then join as new nodes.
+    With a backup, first request its data from the driver; `handle_backup` goes on.
     """
     if state.settings.has_backup:
         state.discovery.may_restore = True
-        return
+    else:
+        _create_forming_cluster(state, _first_version(state))
+
+
+def handle_backup(state: State, backup: RestoreRequested) -> None:
+    """Bootstrap the cluster with the state of a backup. Raises like `solo.install_backup`."""
+    state.discovery.may_restore = False
+    solo.install_backup(state, backup)
+    _create_forming_cluster(state, backup.program or _first_version(state))
+
+
+def _create_forming_cluster(state: State, version: Program | None) -> None:
     state.log_message(INFO, f'{state.id} founds a cluster of {", ".join(_listed(state))}')
     peers = tuple(sorted(state.settings.peers, key=lambda address: address.id))
-    change = Reconfiguration(
-        Configuration((state.me,)), founding=Founding(peers), program=_first_version(state)
-    )
+    change = Reconfiguration(Configuration((state.me,)), founding=Founding(peers), program=version)
     solo.create_cluster(state, change)
 
 
@@ -443,7 +452,8 @@ def _obstacle(state: State, node_id: NodeId) -> str:
         return text
     if reply.peers != _listed(state):
         return f'{node_id} has another list of peers: {", ".join(reply.peers) or "none"}'
-    if reply.has_backup != state.settings.has_backup:
+    without_backup = node_id if state.settings.has_backup else state.id
+    if reply.has_backup != state.settings.has_backup and without_backup == _listed(state)[0]:
         return f'only one of {state.id} and {node_id} has a backup to restore: give it to all nodes'
     return ''
 

@@ -84,6 +84,7 @@ class RestoreRequested(Struct, frozen=True, tag=True):
 
     index, term, time, data, checksum: see `effects.Snapshot`.
     program: the active version when the backup was made (see `versions`); None if it names none.
+    is_bootstrap: the core has requested the backup, for a cluster of all peers; see `bootstrap`.
     """
 
     index: int
@@ -92,6 +93,7 @@ class RestoreRequested(Struct, frozen=True, tag=True):
     data: bytes
     checksum: int
     program: Program | None = None
+    is_bootstrap: bool = False
 
 
 class LeaveRequested(Struct, frozen=True, tag=True):

@@ -145,6 +145,8 @@ class Raft:
                 bootstrap.handle_peers_found(state, peers)
             case SoloRequested():
                 solo.go_solo(state)
+            case RestoreRequested(is_bootstrap=True):
+                bootstrap.handle_backup(state, event)
             case RestoreRequested():
                 solo.restore(state, event)
             case LeaveRequested():

@@ -54,10 +54,20 @@ def go_solo(state: State) -> None:
 def restore(state: State, backup: RestoreRequested) -> None:
     """Lead a new cluster of this empty node only, which starts with the state of a backup.
 
+    The backup's version stays active. If the backup names no version, this node's own version is
+    activated. Raises the errors of `install_backup`.
+    """
+    install_backup(state, backup)
+    version = backup.program or _own_version(state)
+    create_cluster(state, Reconfiguration(Configuration((state.me,)), program=version))
+
+
+def install_backup(state: State, backup: RestoreRequested) -> None:
+    """Give this empty node the state of a backup. `create_cluster` must follow in the same step.
+
     The new log continues after the last entry that the backup covers, in a later term. The members
     of the old cluster, and the nodes that were detached from it, mean nothing here: so the snapshot
-    has no configuration. The backup's version stays active. If the backup names no version, this
-    node's own version is activated.
+    has no configuration.
 
     Raises `NodeNotEmpty` if the node has data, also if a cluster has just added it, and
     `ProgramOutdated` if this node does not understand the backup.
@@ -79,8 +89,6 @@ def restore(state: State, backup: RestoreRequested) -> None:
     # Continue from the time of the backup. The clock of this node may be later, if the node was
     # empty for a long time. Then leases would end too early.
     state.clock_offset = backup.time - state.now
-    version = backup.program or _own_version(state)
-    create_cluster(state, Reconfiguration(Configuration((state.me,)), program=version))
 
 
 def create_cluster(state: State, change: Reconfiguration) -> None:

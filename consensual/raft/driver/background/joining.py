@@ -42,7 +42,7 @@ class Joining(Component):
         self, runtime: RaftRuntime, find_peers: FindPeers | None, load_backup: LoadBackup | None
     ) -> None:
         self._runtime = runtime
-        # Each is None once its task has started.
+        # Each is None while its task runs.
         self._find_peers, self._load_backup = find_peers, load_backup
         self._tasks: list[Task[None]] = []
 
@@ -78,8 +78,9 @@ class Joining(Component):
             backup = await load()
             await sleep(0)  # an eager task would still be inside the turn that has started it
             with suppress(NodeNotEmpty):  # a cluster has added this node meanwhile
-                restore(runtime, backup)
+                restore(runtime, backup, is_bootstrap=True)
                 runtime.logger.info('%s has restored the backup', runtime.state.id)
+            self._load_backup = load  # a bootstrap that fails erases the data, and starts again
         except ConsensualError as error:
             runtime.fail(error)
         except Exception as error:  # noqa: BLE001 - raised by the user's function
@@ -91,7 +92,7 @@ class Joining(Component):
             task.cancel()
 
 
-def restore(runtime: RaftRuntime, backup: Stored) -> None:
+def restore(runtime: RaftRuntime, backup: Stored, *, is_bootstrap: bool = False) -> None:
     """Make an empty node the leader of a new cluster with a backup; see `Operations.restore`."""
     snapshot = backup.snapshot
     if snapshot is None or backup.entries:
@@ -109,5 +110,6 @@ def restore(runtime: RaftRuntime, backup: Stored) -> None:
             snapshot.data,
             snapshot.checksum,
             snapshot.configuration.program,
+            is_bootstrap,
         )
     )

@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 from yarl import URL
 
-from consensual.raft import Stored
-from consensual.raft.errors import InvalidParameters, StorageFailed
-from tests.support.cluster import Cluster, names_of, url_of, urls_of
+from consensual.raft import MessageKind, Stored
+from consensual.raft.errors import ClusterForming, InvalidParameters, StorageFailed
+from tests.support.cluster import Cluster, cut, delay, names_of, url_of, urls_of
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.looptime(end=900, idle_timeout=2, noop_cycles=0)]
 
@@ -181,3 +181,68 @@ async def test_backup_that_cannot_be_read_stops_the_node() -> None:
         await start(cluster, 'a')
         await cluster.until(lambda: cluster['a'].status.failure)
         assert 'there is no file' in str(cluster['a'].status.failure)
+
+
+def loading(backup: Stored) -> Callable[[], Awaitable[Stored]]:
+    async def load() -> Stored:
+        return backup
+
+    return load
+
+
+async def test_restored_cluster_accepts_no_command_until_all_peers_are_voters() -> None:
+    async with Cluster('', peers=urls_of('abc'), load_backup=loading(await make_backup())) as new:
+        new.network.add(cut, receiver='c', kinds=[MessageKind.INSTALL_SNAPSHOT])
+        await start(new, 'abc')
+        with pytest.raises(ClusterForming):
+            await new['a'].execute('add', 'early', timeout=3)
+        new.network.heal()
+        await new['a'].execute('add', 'new', timeout=30)
+        assert names_of(new['a'].status.voters) == 'abc'
+        assert await new['c'].query('entries') == ['kept', 'new']
+
+
+@pytest.mark.parametrize('lost', 'ab')
+@pytest.mark.parametrize('entries', range(1, 8))
+async def test_one_lost_disk_does_not_prevent_a_restore(lost: str, entries: int) -> None:
+    backup = await make_backup()
+    async with Cluster('', peers=urls_of('abc'), load_backup=loading(backup)) as new:
+        new.network.add(delay(0.03))
+        await start(new, 'abc')
+        await new.until(lambda: new['a'].status.last_index >= backup.snapshot.index + entries)
+        new.crash(lost)
+        await start(new, lost)
+        await until_voters(new, 'abc')
+        assert await new[lost].query('entries') == ['kept']
+
+
+async def test_restore_begins_again_if_its_node_is_lost_before_it_has_sent_the_backup() -> None:
+    async with Cluster('', peers=urls_of('abc'), load_backup=loading(await make_backup())) as new:
+        new.network.add(cut, kinds=[MessageKind.INSTALL_SNAPSHOT])
+        await start(new, 'abc')
+        await new.until(lambda: new['b'].status.cluster_id and new['c'].status.cluster_id)
+        new.crash('a')
+        new.network.heal()
+        await start(new, 'a')
+        assert await new['a'].query('entries', timeout=120) == ['kept']
+
+
+async def test_node_restores_again_after_it_has_given_up_its_first_cluster() -> None:
+    async with Cluster('', peers=urls_of('ab'), load_backup=loading(await make_backup())) as new:
+        new.network.add(delay(0.1))
+        await start(new, 'ab')
+        await new.until(lambda: len(new['a'].status.voters) == 2)
+        first = new['a'].status.cluster_id
+        new.crash('b')
+        await start(new, 'b')
+        await until_voters(new, 'ab')
+        assert new['a'].status.cluster_id != first
+        assert await new['b'].query('entries') == ['kept']
+
+
+async def test_only_the_first_peer_needs_the_backup() -> None:
+    backup = await make_backup()
+    async with Cluster('', peers=urls_of('ab')) as new:
+        await start(new, 'a', load_backup=loading(backup))
+        await start(new, 'b')
+        assert await new['b'].query('entries', timeout=30) == ['kept']
