@@ -44,7 +44,7 @@ from consensual.machines.parameters import (
 )
 from consensual.raft.errors import InvalidParameters
 from consensual.raft.handlers import CommandHandler
-from consensual.raft.interfaces import Context, Lease, MachineHooks, Processor
+from consensual.raft.interfaces import Context, Lease, MachineHooks, Processor, unshared
 from consensual.raft.overview import LOCKS_SHOWN, LockOverview, Overview
 from consensual.raft.records import PROTOCOL_2
 
@@ -452,6 +452,7 @@ class Lock:
             return self._table.expires_at(name) if turn is None else turn
         return None if turn is None or turn <= self.time else turn
 
+    @unshared
     def snapshot(self) -> Any:
         """Return a copy of the state as JSON types. Later commands do not change it."""
         jobs = self._jobs.snapshot()

@@ -39,6 +39,7 @@ if TYPE_CHECKING:
         StateMachine,
         Storage,
         SupportsSnapshot,
+        unshared,
     )
     from consensual.raft.node import Node
 else:
@@ -80,6 +81,7 @@ else:
             'Storage': 'consensual.raft.interfaces',
             'Stored': 'consensual.raft.core.effects',
             'SupportsSnapshot': 'consensual.raft.interfaces',
+            'unshared': 'consensual.raft.interfaces',
             'Unverified': 'consensual.raft.driver.reports',
             'Verification': 'consensual.raft.driver.reports',
             'Write': 'consensual.raft.core.effects',
@@ -122,6 +124,7 @@ __all__ = [
     'Sender',
     'Snapshot',
     'SupportsSnapshot',
+    'unshared',
     'StateMachine',
     'Storage',
     'Stored',

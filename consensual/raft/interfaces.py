@@ -24,6 +24,9 @@ if TYPE_CHECKING:
     from consensual.raft.schedule.scheduler import Scheduler
 
 Result = TypeVar('Result')
+Function = TypeVar('Function', bound=Callable[..., Any])
+
+_UNSHARED = '_consensual_unshared'
 
 Lease = NewType('Lease', int)
 """The id of a lease, which lasts while its holder renews it. No id is ever used again."""
@@ -283,10 +286,10 @@ class SupportsSnapshot(Protocol):
     """Optional part of a `StateMachine`: lets the node compact its log (§7)."""
 
     def snapshot(self) -> Any:
-        """Return a copy of the state, made of JSON types, that later commands do not change.
+        """Return the state, made of JSON types.
 
-        Called between two commands. It blocks the event loop, so it should be quick. The copy is
-        encoded in another thread.
+        Called between two commands. It blocks the event loop, so it should be quick. Commands wait
+        until the node has copied the result, unless this method has the decorator `unshared`.
         """
 
     def restore(self, value: Any) -> None:
@@ -294,6 +297,22 @@ class SupportsSnapshot(Protocol):
 
         Tuples come back as lists. The state machine may keep and change the value.
         """
+
+
+def unshared(snapshot: Function) -> Function:
+    """Decorate a `snapshot` method whose result has no dict or list that a command can change.
+
+    Commands then go on at once, while a thread encodes the result. If they do change it, they are
+    applied twice after a restart. An override or a wrapper needs its own decorator.
+    """
+    vars(snapshot)[_UNSHARED] = snapshot  # not True, which `functools.wraps` would pass on
+    return snapshot
+
+
+def is_unshared(snapshot: Callable[[], Any]) -> bool:
+    """Return whether a method has the decorator `unshared`."""
+    function = getattr(snapshot, '__func__', snapshot)
+    return getattr(function, _UNSHARED, None) is function
 
 
 @runtime_checkable
@@ -485,4 +504,5 @@ __all__ = [
     'current_handler',
     'is_being_cancelled',
     'result_of',
+    'unshared',
 ]

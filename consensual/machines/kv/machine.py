@@ -52,7 +52,7 @@ from consensual.machines.parameters import (
 )
 from consensual.raft.errors import InvalidParameters
 from consensual.raft.handlers import CommandHandler
-from consensual.raft.interfaces import Context, MachineHooks, Processor
+from consensual.raft.interfaces import Context, MachineHooks, Processor, unshared
 from consensual.raft.records import PROTOCOL_2, PROTOCOL_3
 
 RANGE_DEFAULT, RANGE_LIMIT = 1000, 10_000
@@ -267,6 +267,7 @@ class KeyValueStore:
         """When the leader must apply the command `expire`; see `Expiring`."""
         return self._store.next_expiry
 
+    @unshared
     def snapshot(self) -> Any:
         """Return a copy of the state as JSON types. Later commands do not change it.
 

@@ -3,8 +3,8 @@
 A state is read as lines of JSON (`snapshot_codec`). Reading starts on the event loop, between two
 commands. After `SLICE_TIME`, the event loop continues in slices: heartbeats and replication go on
 in between, but no command is applied. This *pause* is only for reading the live state. Joining the
-lines, checksums and digests are left to a thread, and so is a copy that the state machine's
-`snapshot` has made. With `may_fork`, a forked process continues instead, and there is no pause.
+lines, checksums and digests are left to a thread, and so is encoding a frozen copy of what
+`snapshot` returned. With `may_fork`, a forked process continues instead, and there is no pause.
 """
 
 import logging

@@ -20,6 +20,7 @@ from consensual.raft.driver.apply.snapshot_codec import (
     decode,
     encode_copy,
     encode_in_batches,
+    freeze,
 )
 from consensual.raft.errors import SnapshotFailed, SnapshotUnsupported
 from consensual.raft.interfaces import (
@@ -29,6 +30,7 @@ from consensual.raft.interfaces import (
     StateMachine,
     SupportsSnapshot,
     hooks_of,
+    is_unshared,
 )
 
 
@@ -73,7 +75,7 @@ class GuardedMachine:
         """Return the state as JSON lines (see `snapshot_codec`), in two iterators, and a flag.
 
         The first iterator reads the live state, so it must be used up before the next command. The
-        second reads a copy. One of the two is empty. The flag says that one line can take long.
+        second reads a copy. The flag says that one line can take long.
 
         can_fork: a forked process will read a large state, so this method need not copy it.
 
@@ -90,7 +92,11 @@ class GuardedMachine:
                 and not _replaces_only(type(machine), 'snapshot', 'lend_state')
             ):
                 return encode_copy(machine.lend_state()), iter(()), False
-            return iter(()), encode_copy(machine.snapshot()), False
+            if is_unshared(machine.snapshot):
+                return iter(()), encode_copy(machine.snapshot()), False
+            if can_fork:
+                return encode_copy(machine.snapshot()), iter(()), False
+            return *freeze(machine.snapshot()), False
         except Exception as error:
             raise _failure(error) from error
 

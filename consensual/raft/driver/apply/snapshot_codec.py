@@ -20,12 +20,14 @@ For example, `{'b': [0, 1, …, 599]}` becomes:
 All lines together are one valid JSON text.
 """
 
+import marshal
 import re
-from collections.abc import Iterable, Iterator
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
 from io import BytesIO
 from itertools import chain, islice
 from operator import length_hint
-from typing import Any
+from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 from msgspec import Struct
@@ -38,6 +40,8 @@ from consensual.raft.core.sessions import Sessions
 from consensual.raft.errors import LeaseLost, OutcomeUnknown, ProcessorFailed, SnapshotFailed
 from consensual.raft.handlers import Outcome
 from consensual.raft.schedule.state import Schedule
+
+Part = TypeVar('Part')
 
 OPENING, MIDDLE, END = b'{"sessions":[', b'],"state":', b'}'
 """The lines before the sessions, between the sessions and the state, and after the state."""
@@ -53,6 +57,9 @@ LINE_SIZE = 1 << 20
 
 ITEM_SIZE = 16
 """Characters that take about as long to encode as one more item of a dict or list."""
+
+DEPTH = 4
+"""How many outer levels of a value are split into lines."""
 
 MAX_LEVELS = 16
 """How many levels of nesting count for the size of a line. A cyclic value has no last one."""
@@ -220,17 +227,85 @@ def _encode_checked(value: Any, path: str = 'it') -> bytes:
     return data
 
 
+class _Batch(NamedTuple):
+    """Up to `BATCH_SIZE` items of a dict or list.
+
+    start: the position of the first one.
+    depth, path: those of the dict or list; see `encode_in_batches`.
+    """
+
+    items: Any
+    start: int
+    depth: int
+    path: str
+
+
 def encode_copy(state: Any) -> Iterator[bytes]:
     """Yield the lines of what `snapshot` of a state machine returned. Raises `SnapshotFailed`."""
+    return _explain(encode_in_batches(state))
+
+
+def freeze(state: Any) -> tuple[Iterator[bytes], Iterator[bytes]]:
+    """Like `encode_copy` for a state that later commands may change, in two iterators.
+
+    The first one copies the state, and yields only `STEP`. After it, commands can go on while the
+    second one checks the copy and yields its lines, which takes several times as long.
+
+    The copy is made by `marshal`. That is almost as quick as JSON, and keeps the exact types that
+    the check needs. Its bytes never leave this process.
+    """
+    frozen: deque[bytes | _Batch] = deque()
+
+    def copy() -> Iterator[bytes]:
+        for part in _freeze(state, DEPTH, 'it'):
+            frozen.append(part)
+            yield STEP
+
+    def encode() -> Iterator[bytes]:
+        while frozen:
+            if isinstance(part := frozen.popleft(), bytes):
+                yield part
+            else:
+                items = marshal.loads(part.items)  # noqa: S302 - written above
+                yield from _encode_batch(part._replace(items=items))
+
+    return _explain(copy()), _explain(encode())
+
+
+def _freeze(value: Any, depth: int, path: str) -> Iterator[bytes | _Batch]:
+    """Yield lines, and in place of most of them batches whose items are marshalled."""
+    if isinstance(value, Divided) or not _is_split(value, depth):
+        return (yield from encode_in_batches(value, depth, path))
+    yield b'{' if isinstance(value, dict) else b'['
+    # `_fits_one_line` costs more than the copy. After a short batch, look only at the first level.
+    was_short = False
+    for batch in _batches(value, depth, path):
+        items = batch.items.values() if isinstance(value, dict) else batch.items
+        seems_short = was_short and max(map(length_hint, items)) <= BATCH_SIZE
+        if not seems_short and not _fits_one_line(batch.items):
+            was_short = False
+            yield from _encode_each(batch, _freeze)
+            continue
+        try:
+            data = marshal.dumps(batch.items)
+        except ValueError:  # it has a subclass, such as `defaultdict`, or is not JSON
+            yield from _encode_batch(batch)
+        else:
+            was_short = len(data) <= LINE_SIZE
+            yield batch._replace(items=data)
+    yield b'}' if isinstance(value, dict) else b']'
+
+
+def _explain(lines: Iterator[bytes]) -> Iterator[bytes]:
     try:
-        yield from encode_in_batches(state)
+        yield from lines
     except Exception as error:
         raise SnapshotFailed(
             f'JSON cannot represent what snapshot() of the state machine returned: {error}'
         ) from error
 
 
-def encode_in_batches(value: Any, depth: int = 4, path: str = 'it') -> Iterator[bytes]:
+def encode_in_batches(value: Any, depth: int = DEPTH, path: str = 'it') -> Iterator[bytes]:
     """Yield the JSON text of a value in short lines. Only the outer `depth` levels are split.
 
     value: JSON types, or a `Divided` dict. Only with the latter, a line can be `STEP`; see
@@ -238,37 +313,53 @@ def encode_in_batches(value: Any, depth: int = 4, path: str = 'it') -> Iterator[
     path: see `_encode_checked`.
     """
     if isinstance(value, Deferred | Batches):
-        return (yield from _encode_large(value))
-    comma = b''  # what separates the next line's first item from the item before it
-    if (depth > 0 or isinstance(value, Divided)) and isinstance(value, dict) and value:
+        yield from _encode_large(value)
+    elif isinstance(value, Divided) and value:
         yield b'{'
-        items = iter(value.items())
-        while batch := dict(islice(items, BATCH_SIZE)):
-            if isinstance(value, Divided) or not _fits_one_line(batch):
-                for key, item in batch.items():
-                    yield comma + _encode_checked({key: None}, path)[1:-5]  # only '"key":'
-                    yield from encode_in_batches(item, depth - 1, f'{path}[{key!r}]')
-                    comma = b','
-            else:
-                yield comma + _encode_checked(batch, path)[1:-1]
-            comma = b','
+        yield from _encode_each(_Batch(value, 0, depth, path), encode_in_batches)
         yield b'}'
-    elif depth > 0 and isinstance(value, (list, tuple)) and value:
-        yield b'['
-        for start in range(0, len(value), BATCH_SIZE):
-            chunk = value[start : start + BATCH_SIZE]
-            if not _fits_one_line(chunk):
-                for position, item in enumerate(chunk, start):
-                    # This line has no value, so `_read_value` reads the item from the next lines.
-                    yield comma
-                    yield from encode_in_batches(item, depth - 1, f'{path}[{position}]')
-                    comma = b','
-            else:
-                yield comma + _encode_checked(chunk, f'{path}[{start}:]' if start else path)[1:-1]
-            comma = b','
-        yield b']'
+    elif _is_split(value, depth):
+        yield b'{' if isinstance(value, dict) else b'['
+        for batch in _batches(value, depth, path):
+            yield from _encode_batch(batch)
+        yield b'}' if isinstance(value, dict) else b']'
     else:
         yield _encode_checked(value, path)
+
+
+def _is_split(value: Any, depth: int) -> bool:
+    return depth > 0 and isinstance(value, dict | list | tuple) and bool(value)
+
+
+def _batches(value: Any, depth: int, path: str) -> Iterator[_Batch]:
+    starts = range(0, len(value), BATCH_SIZE)
+    if not isinstance(value, dict):
+        return (_Batch(value[start : start + BATCH_SIZE], start, depth, path) for start in starts)
+    items = iter(value.items())
+    return (_Batch(dict(islice(items, BATCH_SIZE)), start, depth, path) for start in starts)
+
+
+def _encode_batch(batch: _Batch) -> Iterator[bytes]:
+    items, start, _, path = batch
+    if not _fits_one_line(items):
+        return (yield from _encode_each(batch, encode_in_batches))
+    if start and not isinstance(items, dict):
+        path = f'{path}[{start}:]'
+    yield (b',' if start else b'') + _encode_checked(items, path)[1:-1]
+
+
+def _encode_each(
+    batch: _Batch, encode: Callable[[Any, int, str], Iterator[Part]]
+) -> Iterator[bytes | Part]:
+    """Give each item lines of its own."""
+    items, start, depth, path = batch
+    comma = b',' if start else b''
+    is_dict = isinstance(items, dict)
+    for key, item in items.items() if is_dict else enumerate(items, start):
+        # This line has no value, so `_read_value` reads the item from the next lines.
+        yield comma + (_encode_checked({key: None}, path)[1:-5] if is_dict else b'')  # '"key":'
+        yield from encode(item, depth - 1, f'{path}[{key!r}]')
+        comma = b','
 
 
 def without_steps(lines: Iterable[bytes]) -> Iterator[bytes]:
