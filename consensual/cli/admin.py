@@ -91,6 +91,12 @@ def add_to(commands: Any) -> None:
         description='Take a snapshot of the state of the node given by --node, and '
         'compact its log.',
     )
+    parser.add_argument(
+        '--accept',
+        action='store_true',
+        help='also if a command has failed on this node that had succeeded: its effect is then '
+        'lost for good',
+    )
     add_options(parser, snapshot, timeout=CAPTURE_TIMEOUT, limit=ATTACH_LIMIT)
 
     parser = commands.add_parser(
@@ -240,7 +246,8 @@ async def transfer(client: RestClient, options: argparse.Namespace) -> int:
 
 async def snapshot(client: RestClient, options: argparse.Namespace) -> int:
     """Take a snapshot; print the index of its last entry."""
-    result = await client.ask('POST', '/snapshot', timeout=options.timeout)
+    query: dict[str, Any] = {'accept': 'true'} if options.accept else {}
+    result = await client.ask('POST', '/snapshot', timeout=options.timeout, **query)
     print(f'snapshot up to entry {result["snapshot_index"]}')
     return DONE
 

@@ -40,6 +40,7 @@ from consensual.raft.driver.problems import (
     Problem,
     check_cluster,
     check_host,
+    check_replay,
     check_states,
 )
 from consensual.raft.driver.recording import Recorder
@@ -356,6 +357,7 @@ class Node:
         return [
             *check_cluster(status, metrics, settings),
             *check_states(compared.differing, compared.agreeing),
+            *check_replay(status.id, self._applier.lost_command),
             *check_host(status.id, self._storage, metrics.snapshot_size),
             *(finding for check in self._checks for finding in self._run_check(check)),
         ]

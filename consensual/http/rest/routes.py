@@ -320,7 +320,9 @@ class Rest:
     async def take_snapshot(self, request: web.Request) -> web.StreamResponse:
         """Compact the log now. Return the index of the last entry in the snapshot."""
         timeout = timeout_of(request, VERIFICATION_TIMEOUT, ATTACH_LIMIT)
-        await _within(timeout, 'the snapshot', self._node.operations.take_snapshot())
+        operations, is_accepting = self._node.operations, request.query.get('accept') == 'true'
+        take = operations.accept_state if is_accepting else operations.take_snapshot
+        await _within(timeout, 'the snapshot', take())
         return json_response({'snapshot_index': self._node.status.snapshot_index})
 
     async def verify(self, request: web.Request) -> web.StreamResponse:

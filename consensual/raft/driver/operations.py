@@ -174,6 +174,17 @@ class Operations:
         run = await self._running('take_snapshot')
         await run.snapshotter.take()
 
+    async def accept_state(self) -> None:
+        """Keep this node's state, although a command has failed here that had succeeded.
+
+        This ends the problem 'replay', and takes a snapshot. **The effect of that command is then
+        lost for good.** A state machine without snapshots reports it again after the next restart.
+
+        Raises `SnapshotFailed`.
+        """
+        run = await self._running('accept_state')
+        await run.snapshotter.accept_state()
+
     async def report_members(self) -> dict[URL, MemberReport]:
         """Return what each member of the cluster reports about itself, by URL.
 

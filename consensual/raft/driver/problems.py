@@ -12,6 +12,7 @@ from yarl import URL
 
 from consensual._host.resources import measure_memory_use
 from consensual.raft.core.state import Settings
+from consensual.raft.driver.apply.failures import ADVICE, Failure
 from consensual.raft.driver.metrics import NodeMetrics
 from consensual.raft.driver.status import NodeStatus
 from consensual.raft.interfaces import MeasuredStorage, Storage, WatchedStorage
@@ -25,6 +26,10 @@ HIGH_MEMORY = 0.8
 
 SILENCE = 5
 """Election timeouts without a reply after which the leader reports a voter."""
+
+
+LOST_COMMAND = 'replay'
+"""The kind of problem of a node on which a command has failed that had succeeded."""
 
 
 class Problem(Struct, frozen=True):
@@ -80,6 +85,12 @@ def check_states(differing: tuple[URL, ...], agreeing: tuple[URL, ...]) -> Itera
         if not agreeing:
             text = f'The states of {_names(differing)} differ, and none has a majority.'
         yield Problem('state', text, 'For advice, run: consensual verify')
+
+
+def check_replay(name: str, lost: Failure | None) -> Iterator[Problem]:
+    """Yield the problem of the node with that id if it has lost a command; see `apply.failures`."""
+    if lost is not None:
+        yield Problem(LOST_COMMAND, lost.describe_loss(name), ADVICE)
 
 
 def _why_unavailable(status: NodeStatus) -> Problem | None:

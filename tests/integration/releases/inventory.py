@@ -23,6 +23,7 @@ from consensual.machines.kv.transactions import Transaction
 from consensual.objects.machine import ObjectMachine
 from consensual.raft.core import command_batches, messages
 from consensual.raft.core.log import Entry
+from consensual.raft.driver.apply.failures import FailureRecord
 from consensual.raft.driver.apply.snapshot_codec import StoredSession
 from consensual.raft.driver.background.verification import MARKER
 from consensual.raft.driver.reports import MemberReport
@@ -52,6 +53,7 @@ ROOTS = (
     StoredSession,
     *get_args(StoredRecord),
     MemberReport,
+    FailureRecord,
     NodeStatus,
     Transaction,
     *get_args(protocol.Request),

@@ -32,6 +32,7 @@ from consensual.raft.driver.apply.capture import Capture, StateCaptures
 from consensual.raft.driver.apply.checksums import OutcomeChecksums
 from consensual.raft.driver.apply.component import Component
 from consensual.raft.driver.apply.entries import EntryCommands
+from consensual.raft.driver.apply.failures import Failure, Failures
 from consensual.raft.driver.apply.machine import GuardedMachine, PendingRestore
 from consensual.raft.driver.apply.snapshot_codec import (
     DecodedSnapshot,
@@ -191,6 +192,11 @@ class Applier:
         return self._sessions.batched
 
     @property
+    def lost_command(self) -> Failure | None:
+        """A command that has failed on this node although it had succeeded; see `failures`."""
+        return self.checksums.failures.lost
+
+    @property
     def sessions(self) -> Mapping[int, Session[Outcome]]:
         """The session table, by id. Do not change it."""
         return self._sessions.by_id
@@ -259,6 +265,7 @@ class Applier:
         self._is_reset_due = False
         self._sessions, self._scheduler.schedule = Sessions(), Schedule()
         self.checksums.begin(None, frozenset())
+        self.checksums.failures = Failures()
         try:
             self.machine.reset()
         except Exception as error:  # noqa: BLE001 - user code; the state is undefined now
@@ -316,6 +323,7 @@ class Applier:
         self.checksums.begin(None, self.machine.changes)
         self._commands = None  # not earlier: if a restore is cancelled, the batch goes on
         self.applied_index = self.restored_index = snapshot.index
+        self.checksums.failures.begin(self.applied_count)
         for component in self.components:
             component.was_restored(snapshot.index, self._sessions.by_id)
         self._report_configuration(snapshot.configuration_index, snapshot.configuration)
@@ -568,7 +576,7 @@ class Applier:
 
     def _add_scheduled_outcome(self, action: str, outcome: Outcome) -> None:
         """Handle the outcome of a timer, or of a handler at the end of a lease."""
-        self.checksums.add(action, outcome)
+        self.checksums.add(action, outcome, self.applied_count + 1)
         if outcome.error is not None:
             summary = summarise_failure(outcome.error)
             self._logger.warning('a timer or the end of a lease has failed: %s', summary)

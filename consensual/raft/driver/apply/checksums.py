@@ -8,6 +8,8 @@ node's state probably differs, too. `divergence` adds `@outcomes` entries, which
     41  put                      belongs to the next interval
     42  @outcomes  [10, 40, …]   the checksums of entries 10 to 40 on the node that wrote this
 
+From protocol version 4 on, entry 40 has a record of the failures instead of null; see `failures`.
+
 Each node computes the same checksums while it applies the log, also after a restart. A node that
 has received a snapshot since entry 10 has no checksums of that interval, and compares none.
 
@@ -28,7 +30,8 @@ from zlib import adler32, crc32
 
 from msgspec import Struct, json
 
-from consensual.raft.core.versions import PROTOCOL_2, PROTOCOL_3
+from consensual.raft.core.versions import PROTOCOL_2, PROTOCOL_3, PROTOCOL_4
+from consensual.raft.driver.apply.failures import FailureRecord, Failures
 from consensual.raft.handlers import Outcome
 
 CONSTANTS = frozenset({type(None), bool, int, float})
@@ -71,6 +74,7 @@ class OutcomeChecksums:
 
     results: the results that are not in a checksum yet, by command name. Callers may append a
         result directly if its type is in `CONSTANTS`; they must call `add` for any other.
+    failures: which commands have failed. Only used if `has_failure_records`.
     uncompared: the names of the commands whose outcomes are left out.
     on_outcome: called once there are new results and `is_watched` is False, which then turns True.
     on_process_error: called when a command raised an error that may be local, like `MemoryError`.
@@ -79,10 +83,12 @@ class OutcomeChecksums:
     def __init__(self) -> None:
         self.uncompared: Collection[str] = ()
         self.results: defaultdict[str, list[Any]] = defaultdict(list)
+        self.failures, self.has_failure_records = Failures(), False
         self.is_watched = True
         self.on_outcome: Callable[[], None] = lambda: None
         self.on_process_error: Callable[[], None] = lambda: None
         self._sums: dict[str, int] = {}
+        self._needs_record = False
         self._batch_end = 0
         self._is_protocol_2 = False
         self._start: int | None = None  # None if the node has not applied the whole interval
@@ -90,11 +96,11 @@ class OutcomeChecksums:
 
     @property
     def is_empty(self) -> bool:
-        """Whether no command was applied in this interval."""
-        return not self._sums and not self.results
+        """Whether no command was applied in this interval, and none waits for a failure record."""
+        return not self._sums and not self.results and not self._needs_record
 
-    def add(self, action: str, outcome: Outcome) -> int:
-        """Add the outcome of a command that was applied just now.
+    def add(self, action: str, outcome: Outcome, number: int) -> int:
+        """Add the outcome of a command that was applied just now. `number` is its `Context.index`.
 
         Returns the length of the error text, or of the result as JSON. That is 0 for a number or
         None, and for a result that JSON cannot represent.
@@ -102,6 +108,8 @@ class OutcomeChecksums:
         if outcome.error is not None:
             cause = outcome.error.__cause__ or outcome.error
             self.results[action].append(type(cause).__name__ if self._is_protocol_2 else 'failed')
+            if self.has_failure_records and action not in self.uncompared:
+                self.failures.add(number, action, cause)
             if _is_of_process(cause):
                 self.on_process_error()
             return len(str(outcome.error))
@@ -149,13 +157,20 @@ class OutcomeChecksums:
         changes: `Context.changes` from now on.
         """
         self._is_protocol_2 = PROTOCOL_2 in changes and PROTOCOL_3 not in changes
+        self._needs_record = self.has_failure_records and index is not None and not self.is_empty
+        self.has_failure_records = PROTOCOL_4 in changes
         self._start, self._batch_end, self.is_watched = index, 0, False
         self._sums, self.results = {}, defaultdict(list)
         self._ended.clear()
 
-    def end_interval(self, index: int) -> None:
-        """End the interval at an entry, and start the next one."""
+    def end_interval(self, index: int, *, is_recorded: bool = True) -> None:
+        """End the interval at an entry, and start the next one.
+
+        is_recorded: the entry's failure record reaches up to it. That is not so if commands have
+            entered the log while the entry was on its way.
+        """
         self._end_batch()
+        self._needs_record = not is_recorded and bool(self._sums)
         start, self._start = self._start, index
         sums, self._sums = self._sums, {}
         if start is not None and sums:
@@ -218,11 +233,8 @@ def _is_of_process(error: BaseException) -> bool:
     return isinstance(error, MemoryError | RecursionError | SystemExit)
 
 
-def decode_interval(text: str) -> Interval | None:
-    """Return the checksums in an entry; None if it only ends an interval."""
+def decode_outcomes(text: str) -> Interval | FailureRecord | None:
+    """Return the content of an `@outcomes` entry. Without checksums, it ends an interval."""
+    if text.startswith('{'):
+        return json.decode(text, type=FailureRecord)
     return json.decode(text, type=Interval | None)
-
-
-def encode_interval(interval: Interval | None) -> str:
-    """Return the parameters of an `@outcomes` entry. With None, the entry only ends an interval."""
-    return json.encode(interval).decode()

@@ -132,7 +132,7 @@ class EntryCommands:
                 awaitable: Awaitable[Any] = value
                 return awaitable
             else:
-                self._size += self._checksums.add(action, outcome)
+                self._size += self._checksums.add(action, outcome, call.index)
             outcomes[first_sequence + position] = outcome
             if clock() > end:
                 self.position = position + 1
@@ -143,7 +143,7 @@ class EntryCommands:
     def add(self, outcome: Outcome) -> None:
         """Store the outcome of the command that was awaited, and go on to the next one."""
         self._outcomes[self._command.sequence + self.position] = outcome
-        self._size += self._checksums.add(self._actions[self.position], outcome)
+        self._size += self._checksums.add(self.action, outcome, self._first_number + self.position)
         self.position += 1
 
     def take_applied(self) -> AppliedCommands:

@@ -9,6 +9,8 @@ While commands are applied, the leader writes the checksums of their outcomes ev
 - If no state has a majority, nothing stops. Logging, the dashboard and the metrics name the nodes.
 - If all states are equal, only the results of a command differ. A warning names the command.
 
+A node that has lost a command (see `apply.failures`) counts for no majority of states.
+
 A node that finds itself named in the log, for example after a restart, is *suspect*. It serves
 nothing from its state until a comparison shows that a majority has the same one.
 """
@@ -27,12 +29,13 @@ from consensual.raft.core.versions import PROTOCOL_2
 from consensual.raft.driver.apply.checksums import (
     INTERVALS_KEPT,
     Interval,
-    decode_interval,
-    encode_interval,
+    decode_outcomes,
 )
 from consensual.raft.driver.apply.component import Component
+from consensual.raft.driver.apply.failures import ADVICE, Failure, FailureRecord
 from consensual.raft.driver.background.snapshots import Snapshotter
 from consensual.raft.driver.background.verification import Verifier
+from consensual.raft.driver.problems import LOST_COMMAND
 from consensual.raft.driver.reports import (
     MemberReport,
     MemberReports,
@@ -95,6 +98,7 @@ class Divergence(Component):
         self._compared: dict[str, float] = {}
         self._disputed: list[Interval] = []  # the checksums in the log that differ from this node's
         self._has_read_log = False
+        self._logged_loss: Failure | None = None
         # When a suspect node compares its state next, and how long it waits after that.
         self._recheck_at, self._recheck_delay = -inf, INTERVAL
         checksums.on_outcome, checksums.on_process_error = self._start, self._hurry
@@ -102,24 +106,34 @@ class Divergence(Component):
         self._is_stopped = False
 
     def before_step(self) -> None:
-        """Find out whether the stored log names this node, before any of it is applied."""
+        """Read the stored log before any of it is applied. Go on checking a suspect node."""
         state = self._runtime.state
         if not self._has_read_log:
             self._has_read_log = True
-            first = max(state.snapshot_index, self._applier.applied_index) + 1
-            self._applier.is_suspect |= any(
-                state.id in json.decode(command.parameters, type=RightState).wrong
-                for entry in state.log.entries(first, state.log.last_index)
-                if type(command := entry.payload) is Command
-                and not command.session
-                and command.action == RIGHT_STATE
-            )
+            self._read_log()
         if not self._applier.is_suspect:
             return
         if state.is_attached and state.configuration.members == (state.me,):
             self._trust()  # an operator has chosen this replica, for example by `solo`
         else:
             self._start()
+
+    def _read_log(self) -> None:
+        """Find out whether the stored log names this node, and which commands have failed."""
+        state = self._runtime.state
+        first = max(state.snapshot_index, self._applier.applied_index) + 1
+        markers = [
+            command
+            for entry in state.log.entries(first, state.log.last_index)
+            if type(command := entry.payload) is Command and not command.session
+        ]
+        self._applier.is_suspect |= any(
+            state.id in json.decode(command.parameters, type=RightState).wrong
+            for command in markers
+            if command.action == RIGHT_STATE
+        )
+        outcomes = (decode_outcomes(it.parameters) for it in markers if it.action == OUTCOMES)
+        self._checksums.failures.expect(it for it in outcomes if isinstance(it, FailureRecord))
 
     def _trust(self) -> None:
         if self._applier.is_suspect:
@@ -144,8 +158,11 @@ class Divergence(Component):
     @property
     def _is_active(self) -> bool:
         state = self._runtime.state
-        has_others = state.is_attached and len(state.configuration.members) > 1
-        return has_others and FIRST_PROTOCOL in self._applier.machine.changes
+        if not state.is_attached:
+            return False
+        has_others = len(state.configuration.members) > 1
+        can_compare = has_others and FIRST_PROTOCOL in self._applier.machine.changes
+        return can_compare or self._checksums.has_failure_records
 
     def _wake(self) -> None:
         """Compare the states without a pause."""
@@ -198,13 +215,18 @@ class Divergence(Component):
 
     async def _write_checksums(self) -> None:
         """Add an entry that ends the current interval of the log, then one with its checksums."""
-        await self._verifier.add_entry(OUTCOMES, encode_interval(None), INTERVAL)
-        if (interval := self._checksums.latest) is not None:
-            await self._verifier.add_entry(OUTCOMES, encode_interval(interval), INTERVAL)
+        checksums, record = self._checksums, None
+        if checksums.has_failure_records:
+            record = checksums.failures.record(self._applier.applied_count)
+        await self._verifier.add_entry(OUTCOMES, json.encode(record).decode(), INTERVAL)
+        if (interval := checksums.latest) is not None:
+            await self._verifier.add_entry(OUTCOMES, json.encode(interval).decode(), INTERVAL)
 
     def _handle_outcomes(self, text: str) -> None:
         """End the current interval if the entry has no checksums; else compare them with ours."""
-        interval = decode_interval(text)
+        interval = decode_outcomes(text)
+        if isinstance(interval, FailureRecord):
+            return self._handle_failures(interval)
         if interval is None:
             return self._checksums.end_interval(self._applier.applied_index + 1)
         now = self._runtime.loop.time()
@@ -218,6 +240,15 @@ class Divergence(Component):
             self._disputed = [*self._disputed[-INTERVALS_KEPT:], interval]
             self._wake()
         return None
+
+    def _handle_failures(self, record: FailureRecord) -> None:
+        is_recorded = record.end == self._applier.applied_count
+        self._checksums.end_interval(self._applier.applied_index + 1, is_recorded=is_recorded)
+        self._checksums.failures.check(record)
+        lost = self._applier.lost_command
+        if lost is not None and lost != self._logged_loss:
+            self._logged_loss = lost
+            self._logger.error('%s %s', lost.describe_loss(self._runtime.state.id), ADVICE)
 
     async def _find_wrong_states(self) -> None:
         """Compare the states, because outcomes differ or this node is suspect."""
@@ -267,7 +298,8 @@ class Divergence(Component):
 
         disputed: checksums in the log that differ from those of this node.
         """
-        index, right = verification.index, {id_of(url) for url in verification.agreeing}
+        index = verification.index
+        right = {id_of(url) for url in verification.agreeing if not _has_lost(reports[url])}
         compared = [reports[url] for url in verification.agreeing + verification.differing]
         if not self._is_majority(right) or any(
             _code_of(report) != _code_of(compared[0]) for report in compared
@@ -322,6 +354,10 @@ class Divergence(Component):
             )
             self._applier.fatal_error = error  # nothing can be applied to this state any more
             self._runtime.fail(error)
+
+
+def _has_lost(report: MemberReport) -> bool:
+    return any(problem.kind == LOST_COMMAND for problem in report.problems)
 
 
 def _code_of(report: MemberReport) -> object:

@@ -20,6 +20,7 @@ from consensual.raft.core.effects import Stored
 from consensual.raft.core.events import SnapshotTaken
 from consensual.raft.driver.apply.capture import Capture
 from consensual.raft.driver.apply.component import Component
+from consensual.raft.driver.apply.failures import ADVICE
 from consensual.raft.driver.apply.snapshot_codec import join_lines
 from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.errors import ConsensualError, NotMember, SnapshotFailed
@@ -51,6 +52,7 @@ class Snapshotter(Component):
                 self._is_requested or snapshots.is_due(state, applied_index, self._applier.batched)
             )
             and not self._applier.captures.has_forked
+            and self._applier.lost_command is None
         ):
             self._is_requested = False
             if self._applier.machine.can_snapshot:
@@ -81,6 +83,7 @@ class Snapshotter(Component):
         if self._taking is not None:
             await self._wait_for(self._taking)
         await self._applier.captures.until_free()
+        self._check_nothing_is_lost()
         state = self._runtime.state
         if self._applier.applied_index > state.commit_index:
             raise SnapshotFailed(
@@ -90,6 +93,17 @@ class Snapshotter(Component):
         # Another caller that has waited, too, may have started one by now: share that.
         await self._wait_for(self._taking or self._start())
         await self._runtime.until_durable()
+
+    async def accept_state(self) -> None:
+        """Take a snapshot although a command was lost; see `Operations.accept_state`."""
+        if self._applier.lost_command is not None:
+            self._applier.checksums.failures.begin(self._applier.applied_count)
+        if self._applier.machine.can_snapshot:
+            await self.take()
+
+    def _check_nothing_is_lost(self) -> None:
+        if (lost := self._applier.lost_command) is not None:
+            raise SnapshotFailed(f'{lost.describe_loss(self._runtime.state.id)} {ADVICE}')
 
     async def back_up(self) -> Stored:
         """Return the present state as the contents of a storage: a snapshot, and no log entries.
@@ -114,6 +128,7 @@ class Snapshotter(Component):
         state, index = self._runtime.state, self._applier.applied_index
         if not state.log.base_index <= index <= state.commit_index or not index:
             raise NotMember(f'{state.id} has left its cluster, so its state cannot be backed up')
+        self._check_nothing_is_lost()
         # A new incarnation (the random id of a node's data): a node that starts with a copy of this
         # backup must not vote as this node.
         hard_state = routing.assign_to_node(state.hard_state, state.id, token_hex(8))
@@ -148,6 +163,7 @@ class Snapshotter(Component):
         index, incarnation, capturing = started
         data, checksum = await _result_of(capturing)
         await runtime.stage_snapshot(data)
+        self._check_nothing_is_lost()  # that may have been noticed since the start
         runtime.metrics_reporter.record_snapshot(len(data), runtime.loop.time() - started_at)
         runtime.add_event(SnapshotTaken(incarnation, index, data, checksum))
         self._applier.captures.snapshot_failure = None

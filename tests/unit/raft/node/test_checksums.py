@@ -14,7 +14,7 @@ from consensual.raft.handlers import Outcome, failure_of
 def sum_of(outcome, protocol=3):
     checksums = OutcomeChecksums()
     checksums.begin(1, changes_of(Program(protocol)))
-    checksums.add('go', outcome)
+    checksums.add('go', outcome, 2)
     checksums.end_interval(2)
     return checksums.latest.sums['go']
 

@@ -135,7 +135,7 @@ async def test_nodes_that_join_are_compared() -> None:
         await cluster['c'].execute('count')
         last_index = cluster['c'].status.last_index
         await asyncio.sleep(NOTICED)
-        assert cluster['c'].status.last_index == last_index
+        assert cluster['c'].status.last_index == last_index + 2
         for name in 'de':
             cluster.make(name)
         assert await cluster['c'].attach_nodes([cluster['d'].url, cluster['e'].url]) is None

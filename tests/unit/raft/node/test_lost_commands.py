@@ -1,0 +1,159 @@
+"""A node on which a command fails that had succeeded keeps its log, and reports a problem."""
+
+import asyncio
+
+import pytest
+
+from consensual.raft.driver.apply.failures import LIMIT, Failures
+from consensual.raft.errors import ProcessorFailed, SnapshotFailed
+from tests.support.cluster import Cluster, join
+from tests.support.marks import in_virtual_time
+from tests.unit.objects.clusters import use_protocol
+from tests.unit.raft.node.snapshotting_cluster import PausableExecutor
+from tests.unit.raft.node.test_divergence import NOTICED
+
+pytestmark = in_virtual_time
+
+
+class Guests:
+    """Stores names, but raises for those in `bad`."""
+
+    def __init__(self, bad=(), result='welcome'):
+        self.names, self.bad, self.result = [], bad, result
+        self.processors = {'add': self.add, 'slowly': self.slowly, 'later': self.later}
+        self.queries = {'names': lambda _: self.names}
+
+    def add(self, name):
+        if name in self.bad:
+            raise MemoryError
+        self.names.append(name)
+        return self.result
+
+    async def slowly(self, name):
+        await asyncio.sleep(0.01)
+        return self.add(name)
+
+    def later(self, name, *, context):
+        context.call_later(0, 'add', name)
+
+    def snapshot(self):
+        return self.names
+
+    def restore(self, value):
+        self.names = value
+
+    def reset(self):
+        self.names = []
+
+
+async def form(cluster, names, bad=()):
+    PausableExecutor()
+    for name in names:
+        cluster.make(name, state_machine=Guests(bad))
+    await join(cluster, names)
+
+
+async def restart(cluster, machines, **options):
+    await asyncio.sleep(NOTICED)
+    for name in machines:
+        await cluster[name].stop()
+    for name, machine in machines.items():
+        await cluster.recover(name, state_machine=machine, **options).start()
+    await asyncio.sleep(NOTICED)
+
+
+def reports(node):
+    return [str(problem) for problem in node.problems() if problem.kind == 'replay']
+
+
+@pytest.mark.parametrize('action', ['add', 'slowly', 'later'])
+async def test_single_node_keeps_the_log_of_a_command_that_fails_after_a_restart(action):
+    async with Cluster('', heartbeat=0.4) as cluster:
+        await form(cluster, 'a')
+        await asyncio.gather(*(cluster['a'].execute(action, name) for name in 'xyz'))
+        await restart(cluster, {'a': Guests('y')}, snapshot_every=1)
+        (report,) = reports(cluster['a'])
+        assert 'MemoryError' in report
+        for capture in cluster['a'].operations.take_snapshot, cluster['a'].operations.back_up:
+            with pytest.raises(SnapshotFailed, match='snapshot --accept'):
+                await capture()
+        await restart(cluster, {'a': Guests()})
+        assert (await cluster['a'].query('names'), reports(cluster['a'])) == ([*'xyz'], [])
+
+
+@pytest.mark.parametrize('bad', ['xxx', 'xyz', 'xx-'], ids=['same', 'different', 'majority'])
+async def test_three_nodes_keep_their_logs_and_stop_no_right_one(bad):
+    async with Cluster('', heartbeat=0.4) as cluster:
+        await form(cluster, 'abc')
+        for name in 'xyz':
+            await cluster['a'].execute('add', name)
+        await restart(cluster, dict(zip('abc', map(Guests, bad), strict=True)), snapshot_every=1)
+        assert [len(reports(cluster[name])) for name in 'abc'] == [each != '-' for each in bad]
+        await asyncio.gather(cluster['a'].execute('add', 'x'), return_exceptions=True)
+        await asyncio.sleep(8 * NOTICED)
+        await asyncio.gather(cluster['a'].execute('add', 'x'), return_exceptions=True)
+        await asyncio.sleep(NOTICED)
+        assert cluster['c'].status.failure is None
+        await restart(cluster, {name: Guests() for name in 'abc'})
+        for name in 'abc':
+            assert await cluster[name].query('names') == [*'xyzxx']
+
+
+async def test_commands_right_after_a_snapshot_have_a_record():
+    async with Cluster('', heartbeat=0.4) as cluster:
+        await form(cluster, 'a')
+        await cluster['a'].execute('add', 'x')
+        await cluster['a'].operations.take_snapshot()
+        await cluster['a'].execute('add', 'y')
+        await restart(cluster, {'a': Guests('y')})
+        assert reports(cluster['a'])
+
+
+@pytest.mark.parametrize(('bad', 'is_reported'), [('x', False), ('', False), ('y', True)])
+async def test_only_a_new_failure_counts_and_not_another_result(bad, is_reported):
+    async with Cluster('', heartbeat=0.4) as cluster:
+        await form(cluster, 'a', bad='x')
+        await cluster['a'].execute('add', 'y')
+        with pytest.raises(ProcessorFailed):
+            await cluster['a'].execute('add', 'x')
+        await restart(cluster, {'a': Guests(bad, result='hello')}, snapshot_every=1)
+        assert bool(reports(cluster['a'])) == is_reported
+        assert is_reported or await cluster['a'].take_snapshot() is None
+
+
+async def test_operator_accepts_the_state_for_good():
+    async with Cluster('', heartbeat=0.4) as cluster:
+        await form(cluster, 'a')
+        for name in 'xy':
+            await cluster['a'].execute('add', name)
+        await restart(cluster, {'a': Guests('x')})
+        await cluster['a'].operations.accept_state()
+        assert reports(cluster['a']) == []
+        await restart(cluster, {'a': Guests('x')})
+        assert (await cluster['a'].query('names'), reports(cluster['a'])) == (['y'], [])
+
+
+async def test_failures_before_protocol_4_are_not_recorded_as_successes(monkeypatch):
+    async with Cluster('', heartbeat=0.4) as cluster:
+        with monkeypatch.context() as patch:
+            use_protocol(patch, 3)
+            await form(cluster, 'a', bad='x')
+        with pytest.raises(ProcessorFailed):
+            await cluster['a'].execute('add', 'x')
+        last_index = cluster['a'].status.last_index
+        await asyncio.sleep(NOTICED)
+        assert cluster['a'].status.last_index == last_index
+        await restart(cluster, {'a': Guests('x')})
+        await cluster['a'].operations.upgrade()
+        await cluster['a'].execute('add', 'y')
+        await restart(cluster, {'a': Guests('x')})
+        assert reports(cluster['a']) == []
+
+
+async def test_failures_that_a_writer_has_forgotten_are_outside_of_its_record():
+    writer, reader, error = Failures(), Failures(), ValueError()
+    for index in range(1, LIMIT + 3):
+        writer.add(index, 'add', error)
+    reader.add(2, 'add', error)
+    reader.check(record := writer.record(LIMIT + 2))
+    assert (record.after, reader.lost) == (2, None)
