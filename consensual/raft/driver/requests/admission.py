@@ -4,6 +4,8 @@ A command must not enter the log before the versions of all members have it: a m
 would stop. The log records what all of them have: the *active version*; see `core.versions`.
 """
 
+from consensual._host.logs import describe_error
+from consensual._host.signals import is_from_signal_handler
 from consensual.raft.core.events import MemberProgram
 from consensual.raft.core.state import ConfigurationEntry
 from consensual.raft.core.upgrades import choose_version
@@ -16,8 +18,28 @@ from consensual.raft.core.versions import (
 )
 from consensual.raft.driver.reports import MemberReports
 from consensual.raft.driver.runtime import RaftRuntime
-from consensual.raft.errors import NotInUse
+from consensual.raft.errors import ConsensualError, InvalidParameters, NotInUse, TooLarge
 from consensual.raft.schema import compatibility
+
+COMPLETED_LIMIT = 7 << 19
+"""Bytes up to which defaults may enlarge a command. An entry that fits into no message of the
+transport would block the log."""
+
+
+def refusal_of(action: str, error: BaseException) -> ConsensualError:
+    """Return the caller's error for whatever a handler's options have raised before the log.
+
+    Raises the exception again if it interrupts the process, and so is not the caller's.
+    """
+    is_exit = isinstance(error, SystemExit) and is_from_signal_handler(error)
+    if is_exit or isinstance(error, KeyboardInterrupt):
+        raise error
+    if isinstance(error, TooLarge):
+        return error
+    text = describe_error(error, str if isinstance(error, ValueError) else repr)
+    refusal = InvalidParameters(f'invalid parameters of {action!r}: {text}')
+    refusal.__cause__ = error
+    return refusal
 
 
 class CommandCheck:
@@ -69,7 +91,7 @@ class CommandCheck:
         """Return `text`, the parameters as JSON, in a form that all members understand.
 
         Raises `NotInUse` if there is no such form, as far as this node knows; see `is_certain`.
-        Raises `ValueError` if the parameters do not fit their types.
+        Raises `TooLarge`, and whatever the handler's options raise; see `refusal_of`.
         """
         committed = self._runtime.state.committed_configuration
         used = committed.change.program
@@ -78,6 +100,11 @@ class CommandCheck:
             return text
         if used is not None and handler.complete is not None:
             text = handler.complete(text)  # adds the defaults, or each node would compute its own
+            if (size := len(text.encode())) > max(COMPLETED_LIMIT, handler.size_limit):
+                raise TooLarge(
+                    f'parameters of {action!r} are too large: {size} bytes with their defaults, '
+                    f'and the limit is {COMPLETED_LIMIT}; split the command'
+                )
         if action in self.unchanged[1]:
             return text
         if not committed.index or used is None or handler.release > used.release:

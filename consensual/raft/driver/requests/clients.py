@@ -16,6 +16,7 @@ from consensual.raft import parameters
 from consensual.raft.calls.bulk import Round
 from consensual.raft.core.log import Command
 from consensual.raft.core.versions import PROTOCOL_3
+from consensual.raft.driver.requests.admission import refusal_of
 from consensual.raft.driver.requests.commands import PendingCommand
 from consensual.raft.driver.requests.rounds import PendingRound
 from consensual.raft.errors import (
@@ -98,7 +99,7 @@ class ClientSessions:
         leader has dropped the session's results up to this command or a later one.
         """
         run = self._running()
-        text = admit(action, text, self._applier.handlers, self._node_id, parameters.check)
+        text = self._admit(action, text)
         if not 0 <= lowest <= sequence <= MAX_COUNTER or not 0 <= session <= MAX_COUNTER:
             raise InvalidParameters(
                 f'invalid numbers for {action!r}: session {session}, sequence {sequence}, lowest '
@@ -146,13 +147,22 @@ class ClientSessions:
                 if round_.is_complete:
                     admit(action, CheckedText(text.encode()), handlers, self._node_id)
                 else:
-                    texts[position] = admit(action, text, handlers, self._node_id, parameters.check)
+                    texts[position] = self._admit(action, text)
             except ConsensualError as error:
                 if not position:
                     raise
                 count, refusal = position, error
                 break
         return run.round_requests.submit(round_, count, refusal, timeout)
+
+    def _admit(self, action: str, text: str) -> str:
+        """Like `admit`, but raise only errors that a client can get."""
+        try:
+            return admit(action, text, self._applier.handlers, self._node_id, parameters.check)
+        except ConsensualError:
+            raise
+        except BaseException as error:  # it would end the connection, and the client would retry
+            raise refusal_of(action, error) from error
 
     def close_session(self, session: int) -> None:
         """Let all nodes drop the results of a session, because its client has ended.

@@ -19,13 +19,12 @@ from consensual.raft.core.log import Command, OpenSession
 from consensual.raft.core.messages import Accepted, Propose, Reply
 from consensual.raft.core.sessions import Rejection, Session
 from consensual.raft.driver.apply.entries import AppliedCommands
-from consensual.raft.driver.requests.admission import CommandCheck
+from consensual.raft.driver.requests.admission import CommandCheck, refusal_of
 from consensual.raft.driver.requests.base import LeaderCall, LeaderRequests
 from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.driver.status import CHECK_MAJORITY
 from consensual.raft.errors import (
     ConsensualError,
-    InvalidParameters,
     NoLeader,
     NotInUse,
     OutcomeUnknown,
@@ -108,8 +107,8 @@ class CommandSender(LeaderRequests[AnyCommandCall]):
             elif self._check.is_certain(call.unfit_since) and not self._check.is_coming():
                 return self._check.explain(action, missing)
             return None
-        except ValueError as error:
-            return InvalidParameters(f'invalid parameters of {action!r}: {error}')
+        except BaseException as error:  # noqa: BLE001 - would stop the node
+            return refusal_of(action, error)
 
     def _timeout_error(self, call: AnyCommandCall) -> ConsensualError:
         if call.is_proposed:
@@ -272,10 +271,13 @@ class CommandRequests(CommandSender[PendingCommand]):
                 call.is_proposed = True  # its pending copy is sent, so it may be applied
                 self._duplicates.setdefault(call.key, []).append(call)
                 continue
-            self._pending[call.key] = call
-            self._pending_size += call.size
             if text is not call.text and isinstance(call.payload, Command):
                 call.payload = replace(call.payload, parameters=text)
+                size = max(call.size, len(text))  # defaults can make it much larger
+                self._waiting_size += size - call.size
+                call.size = size
+            self._pending[call.key] = call
+            self._pending_size += call.size
             self._unsent.append(call)
         if unfit:
             waiting = [call for call in unfit if not call.future.done()]

@@ -128,7 +128,7 @@ async def test_difference_is_noticed_although_async_commands_never_pause() -> No
 
 
 async def test_nodes_that_join_are_compared() -> None:
-    """A cluster of one compares nothing."""
+    """A cluster of one writes its checksums once, and is then quiet."""
     async with Counters('ab') as cluster:
         cluster.make('c')
         assert await cluster['c'].solo() is None
