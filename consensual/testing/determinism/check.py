@@ -16,8 +16,9 @@ from consensual.raft import Context, Lease
 from consensual.raft.calls.waiting import CONDITIONAL
 from consensual.raft.handlers import handler_of
 from consensual.testing.determinism import definitions
+from consensual.testing.determinism.cached_state import find_cached, find_cached_state
 from consensual.testing.determinism.comparison import find_difference
-from consensual.testing.determinism.process import Call, Request, apply
+from consensual.testing.determinism.process import Call, Request, apply, run_without_loop
 from consensual.testing.simulation.simulated_object import object_machine
 
 State = TypeVar('State')
@@ -40,7 +41,8 @@ def check_commands(
     The calls are made on two replicas of the object. The first one never stops. The second is
     restored from a snapshot after each call, in a process that seems to run on another host, 20
     years later. Then both replicas get all calls again, to show what the first ones have left in
-    variables and caches outside of the state.
+    variables and caches outside of the state. Data that commands keep in a `cached_property` is
+    found even if no call reads it.
 
     make_object: returns the object that is passed to `Cluster`, such as its class.
     calls: the calls of commands and queries, in order. Each is the name of a method with its
@@ -69,6 +71,9 @@ def check_commands(
     make = make_object if isinstance(make_object, type) else partial(_same, make_object())
     twice = [*caller.calls, *(_repeat(call, caller.calls[-1].context) for call in caller.calls)]
     difference = find_difference(Request(definitions.dumps(make), initial, twice))
+    if difference is None and caller.has_cached:
+        search = find_cached_state(lambda: object_machine(make_object(), initial), twice)
+        difference = run_without_loop(search)
     if difference is not None:
         raise CopiesDiffer(difference)
 
@@ -133,6 +138,7 @@ class _Caller:
 
     def __init__(self, machine: MethodMachine) -> None:
         self.calls: list[Call] = []
+        self.has_cached = False  # a `cached_property` had a value after a call
         self.handle: Any = self
         self._machine = machine
         self._log = TimerLog(machine.consensual_hooks.encode_call)
@@ -159,6 +165,7 @@ class _Caller:
         call = Call(action, text, Context(index, 1, self._waited + index / 10), is_query)
         self.calls.append(call)
         outcome = await apply(self._machine, call, self._log)
+        self.has_cached = self.has_cached or bool(find_cached(self._machine))
         for key, *timer in self._log.events:
             self._timers.pop(key, None)
             if timer:

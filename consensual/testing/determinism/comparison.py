@@ -25,8 +25,9 @@ HIDDEN = (
 )
 IDENTITY = (
     'It does something else when the object is a copy, as after a restart. Does it use the order '
-    'of a set? Sort the set. Does it use `is`? Use `==`. Does a `cached_property` keep an outdated '
-    'value? Use `property`. If the class has `snapshot()`, that must return all data'
+    'of a set? Sort the set. Does it use `is`? Use `==`. Does a `cached_property` keep state, or '
+    'an outdated value? Use an annotated attribute, or `property`. If the class has `snapshot()`, '
+    'that must return all data'
 )
 COMPUTED = (
     'each process computes that when it imports the module, with another result. Let the caller '

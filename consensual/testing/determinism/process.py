@@ -206,7 +206,7 @@ def _respond(make: Callable[[], Any], request: Request) -> Report:
         def apply_chunk(part: Request = part, last: Any = last) -> list[Step]:
             _restore(machine, last)
             # Starting an event loop takes longer than a command. A replicated object needs no loop.
-            run = _run if isinstance(machine, MethodMachine) else asyncio.run
+            run = run_without_loop if isinstance(machine, MethodMachine) else asyncio.run
             return run(_apply_all(machine, part))
 
         steps += _in_fork(apply_chunk)
@@ -215,7 +215,7 @@ def _respond(make: Callable[[], Any], request: Request) -> Report:
     return Report(steps, state)
 
 
-def _run(coroutine: Coroutine[Any, Any, Result]) -> Result:
+def run_without_loop(coroutine: Coroutine[Any, Any, Result]) -> Result:
     """Run a coroutine that waits for nothing, except in `sleep(0)`."""
     try:
         while True:
