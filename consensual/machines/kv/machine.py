@@ -53,7 +53,7 @@ from consensual.machines.parameters import (
 from consensual.raft.errors import InvalidParameters
 from consensual.raft.handlers import CommandHandler
 from consensual.raft.interfaces import Context, MachineHooks, Processor, unshared
-from consensual.raft.records import PROTOCOL_2, PROTOCOL_3
+from consensual.raft.records import PROTOCOL_2, PROTOCOL_3, PROTOCOL_4
 
 RANGE_DEFAULT, RANGE_LIMIT = 1000, 10_000
 """Number of items that `range` returns at most: by default, and as the maximum of `limit`."""
@@ -175,6 +175,13 @@ class _SetAlarm(Struct, forbid_unknown_fields=True):
 
 class _Hash(Struct, forbid_unknown_fields=True):
     revision: Annotated[int, Meta(ge=0)] = 0  # 0: the present one
+
+
+def _protocol_of(context: Context) -> int:
+    """Return the protocol version whose rules a transaction follows; see `Transaction.run`."""
+    if PROTOCOL_4 in context.changes:
+        return 4
+    return 3 if PROTOCOL_3 in context.changes else 2
 
 
 def _for_nodes(function: Processor, advice: str) -> CommandHandler:
@@ -349,7 +356,7 @@ class KeyValueStore:
         request = decode_text('transaction', parameters, _transaction_decoder)
         self._store.start_command(context)
         limit = RESULT_LIMIT if PROTOCOL_2 in context.changes else OLD_RESULT_LIMIT
-        return self._run(request, limit, is_protocol_3=PROTOCOL_3 in context.changes)
+        return self._run(request, limit, protocol=_protocol_of(context))
 
     def _base64_put(self, parameters: Any, *, context: Context) -> int:
         """Do the same as a `base64_transaction` with one plain put. Return only the revision."""
@@ -367,7 +374,7 @@ class KeyValueStore:
                 f'base64_transaction takes all keys and values as base64: {error}'
             ) from error
         self._store.start_command(context)
-        return self._run(request, RESULT_LIMIT, is_protocol_3=PROTOCOL_3 in context.changes)
+        return self._run(request, RESULT_LIMIT, protocol=_protocol_of(context))
 
     def _grant(self, parameters: Any, *, context: Context) -> Any:
         request = decode('grant', parameters, _Grant)
@@ -500,15 +507,15 @@ class KeyValueStore:
         request = decode('read', parameters, Transaction)
         if not request.is_read_only:
             raise InvalidParameters('`read` cannot write: use the action `transaction`')
-        return self._run(request, is_protocol_3=True)
+        return self._run(request, protocol=4)
 
-    def _run(self, request: Transaction, result_limit: float = inf, *, is_protocol_3: bool) -> Any:
+    def _run(self, request: Transaction, result_limit: float = inf, *, protocol: int) -> Any:
         if self._store.alarms:
             check_alarms(self._store.alarms, adds_data=request.has_put)
         check_room = None if self._store.quota is None else self._check_room
         try:
             result = request.run(
-                self._store, result_limit, is_protocol_3=is_protocol_3, check_room=check_room
+                self._store, result_limit, protocol=protocol, check_room=check_room
             )
         except TransactionFailed as error:
             result = {'error': str(error)}

@@ -80,7 +80,7 @@ def parse_record(text: str) -> Record:
     return tuple.__new__(Record, text.split(' ', 4))  # as `Record._make`, without a call
 
 
-class Lease(NamedTuple):
+class LeaseTimes(NamedTuple):
     """The time to live of a lease, in seconds, and what remains of it."""
 
     ttl: float
@@ -399,7 +399,7 @@ class Store:
         for key in sorted(self._lease_keys.get(lease_id, ())):
             self.delete(key)
 
-    def lease(self, lease_id: str, lease_time: float = 0.0) -> Lease | None:
+    def lease(self, lease_id: str, lease_time: float = 0.0) -> LeaseTimes | None:
         """Return a lease; None if it does not exist.
 
         lease_time: the present `Context.lease_time`, if it is later than the latest command.
@@ -409,7 +409,7 @@ class Store:
             return None
         # A lease can have expired, and wait until a command deletes it.
         now = max(lease_time, self.time - self.downtime)
-        return Lease(ttl, max(0.0, self._lease_ends.instants[lease_id] - now))
+        return LeaseTimes(ttl, max(0.0, self._lease_ends.instants[lease_id] - now))
 
     def leases(self) -> list[str]:
         """Return the ids of all leases, the oldest first."""

@@ -45,6 +45,9 @@ That is about 100,000 small keys. Outcomes of commands depend on it, so it must 
 SCAN_SIZE = 16
 """What it counts to pass over one change in the history, in the same bytes."""
 
+NUMBERS_SIZE = 256
+"""The four numbers of a record are within this many characters: each has about 20 at most."""
+
 Key = Annotated[str, Meta(min_length=1)]
 Field = Literal['create_revision', 'mod_revision', 'version', 'lease', 'value']
 Relation = Literal['=', '!=', '<', '>']
@@ -105,8 +108,9 @@ class Compare(Keys, frozen=True):
 
     def is_true(self, store: Store) -> bool:
         """Return whether the condition is met."""
-        records = [store.find(key) for key in self.find(store)] or [None]
-        return all(self._is_true_for(record) for record in records)
+        parse = parse_record if self.field == 'value' else _parse_numbers
+        records: list[Record | None] = [parse(store.records[key]) for key in self.find(store)]
+        return all(self._is_true_for(record) for record in records or [None])
 
     def _is_true_for(self, record: Record | None) -> bool:
         if record is None:
@@ -163,12 +167,13 @@ class Range(Keys, frozen=True, tag_field='op', tag='range'):
         if self.is_count:
             return {'count': count}
         if self._has_limits:
-            items = (item for item in items if self._is_within_limits(parse_record(item[1])))
+            items = (item for item in items if self._is_within_limits(_parse_numbers(item[1])))
         if self.sort_by != 'key':  # equal ones stay in the order of their keys
             convert = str if self.sort_by == 'value' else int
+            parse = parse_record if self.sort_by == 'value' else _parse_numbers
             items = sorted(
                 items,
-                key=lambda item: convert(getattr(parse_record(item[1]), self.sort_by)),
+                key=lambda item: convert(getattr(parse(item[1]), self.sort_by)),
                 reverse=self.is_descending,
             )
         elif self.is_descending:
@@ -216,7 +221,12 @@ class Range(Keys, frozen=True, tag_field='op', tag='range'):
 
 def without_value(text: str) -> str:
     """Return the text of a record with its four numbers, but with an empty value."""
-    return ' '.join([*text.split(' ', 4)[:4], ''])
+    return ' '.join([*text[:NUMBERS_SIZE].split(' ', 4)[:4], ''])
+
+
+def _parse_numbers(text: str) -> Record:
+    """Return a record whose value may be cut off. Copying a large one would take long."""
+    return parse_record(text[:NUMBERS_SIZE])
 
 
 class Put(_Request, frozen=True, tag_field='op', tag='put'):
@@ -334,23 +344,23 @@ class Transaction(_Request, frozen=True, tag_field='op', tag='transaction'):
         store: Store,
         result_limit: float = inf,
         *,
-        is_protocol_3: bool = False,
+        protocol: int = 2,
         check_room: Callable[[int], None] | None = None,
     ) -> dict[str, Any]:
         """Apply the transaction. Raises `TransactionFailed` if an operation is not possible.
 
         result_limit: maximum size of all records that are returned, in characters.
-        is_protocol_3: raise `TooLarge` if it would visit too much data; see `Work`. Without it, a
-            range counts all its records towards `result_limit`, also those that it leaves out.
+        protocol: from version 3 on, raise `TooLarge` if it would visit too much data; see `Work`.
+            Before, a range counts all its records towards `result_limit`, even those left out.
         check_room: gets the bytes by which the store may grow, and raises if that is too much.
 
         Nothing is changed if it raises.
         """
         writes: list[Operation] = []
         reads: list[Operation] = []
-        plan = self.choose(store, writes, reads, Work(store) if is_protocol_3 else None)
-        if is_protocol_3 and len(writes) + len(reads) > 1:
-            Work(store).add(plan.operations())
+        plan = self.choose(store, writes, reads, Work(store, protocol) if protocol >= 3 else None)
+        if protocol >= 3 and len(writes) + len(reads) > 1:
+            Work(store, protocol).add(plan.operations())
         written = _span_of(writes if reads else [])
         # Check writes before reads, as etcd does. Otherwise the caller could get another error.
         for operation in writes + reads:
@@ -358,7 +368,7 @@ class Transaction(_Request, frozen=True, tag_field='op', tag='transaction'):
                 operation.check(store)
             if result_limit == inf:
                 continue
-            if is_protocol_3 and isinstance(operation, Range):
+            if protocol >= 3 and isinstance(operation, Range):
                 result_limit -= operation.result_size(store, written)
             else:
                 result_limit -= _size_read_by(operation, store)
@@ -396,16 +406,27 @@ class Work:
     Each of the two may visit the whole store once, and `WORK_ALLOWANCE` more. So the time and the
     memory of a transaction depend on the size of the store, but are never a multiple of it.
     Counting ends at the limit, and so has the same bound.
+
+    protocol: from version 4 on, a value counts only if the step may read it.
     """
 
-    __slots__ = '_is_counting', '_remaining', '_store', '_uncounted', '_written', '_written_keys'
+    __slots__ = (
+        '_is_counting',
+        '_protocol',
+        '_remaining',
+        '_store',
+        '_uncounted',
+        '_written',
+        '_written_keys',
+    )
 
-    def __init__(self, store: Store) -> None:
+    def __init__(self, store: Store, protocol: int) -> None:
         self._store = store
+        self._protocol = protocol
         self._remaining = store.size + WORK_ALLOWANCE
         self._uncounted: list[Compare | Operation] = []
         self._is_counting = False
-        # The sizes of the records that earlier operations write, which later ones will find.
+        # The sizes of the values that earlier operations write, which later ones will find.
         self._written: dict[str, int] = {}
         self._written_keys: SortedKeys[str] | None = None  # None until a range needs them
 
@@ -420,31 +441,37 @@ class Work:
                 self._count(step)
 
     def _count(self, step: 'Compare | Operation') -> None:
-        store = self._store
-        keys = _keys_of(step)
-        for key in keys.find(store):
-            self._spend(len(key) + len(store.records[key]) + ITEM_SIZE)
-        if not keys.end:
-            self._spend(self._written.get(keys.key, 0))
-        elif self._written:
-            self._written_keys = self._written_keys or SortedKeys(self._written)
-            for key in self._written_keys.between(*keys.limits):
-                self._spend(self._written[key])
+        sizes = []
+        for key, size in self._visit(step):
+            self._spend(len(key) + ITEM_SIZE)
+            sizes.append(size)
+        most = _most_values_read_by(step) if self._protocol >= 4 else None
+        self._spend(sum(sizes if most is None else nlargest(most, sizes)))
         if isinstance(step, Put):
             self._remember(step)
-        elif isinstance(step, Range) and step.revision:
-            if step.end:  # a single key is found by an index
-                self._spend(
-                    SCAN_SIZE * (store.count_changes_after(step.revision) + len(self._written))
-                )
+        elif isinstance(step, Range) and step.revision and step.end:  # one key has an index
+            changes = self._store.count_changes_after(step.revision) + len(self._written)
+            self._spend(SCAN_SIZE * changes)
+
+    def _visit(self, step: 'Compare | Operation') -> Iterator[tuple[str, int]]:
+        """Yield the key and the size of each record that a step may come across."""
+        store, keys = self._store, _keys_of(step)
+        for key in keys.find(store):
+            yield key, len(store.records[key])
+        if keys.end and self._written:
+            self._written_keys = self._written_keys or SortedKeys(self._written)
+            for key in self._written_keys.between(*keys.limits):
+                yield key, self._written[key]
+        elif keys.key in self._written:
+            yield keys.key, self._written[keys.key]
+        if isinstance(step, Range) and step.revision:
             for change in store.changes_after(step.revision, *step.limits):
-                self._spend(len(change.key) + len(change.before or '') + ITEM_SIZE)
+                yield change.key, len(change.before or '')
 
     def _remember(self, put: Put) -> None:
         if self._written_keys is not None and put.key not in self._written:
             self._written_keys.add(put.key)
-        size = len(put.key) + len(put.value or '') + ITEM_SIZE
-        self._written[put.key] = max(size, self._written.get(put.key, 0))
+        self._written[put.key] = max(len(put.value or ''), self._written.get(put.key, 0))
 
     def _spend(self, size: int) -> None:
         self._remaining -= size
@@ -454,6 +481,18 @@ class Work:
                 f'more than the whole store and {WORK_ALLOWANCE >> 20} MiB. Let its ranges overlap '
                 'less, or split it'
             )
+
+
+def _most_values_read_by(step: Compare | Operation) -> int | None:
+    """Return how many values a step may compare, copy or return; None for all that it visits."""
+    match step:
+        case Compare(field='value') | Range(sort_by='value', is_count=False):
+            return None
+        case Compare() | Range(is_count=True) | Range(has_values=False):
+            return 0
+        case Range(limit=limit) if limit > 0:
+            return limit
+    return None
 
 
 Request = TypeVar('Request', bound=_Request)

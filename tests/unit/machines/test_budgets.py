@@ -125,8 +125,9 @@ def _small_allowance(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.usefixtures('_small_allowance')
 @pytest.mark.parametrize('kind', COSTLY)
-def test_costly_transaction_is_refused_before_its_work_is_done(kind: str) -> None:
-    store = new_store(200)
+@pytest.mark.parametrize('release', [3, 4])
+def test_costly_transaction_is_refused_before_its_work_is_done(kind: str, release: int) -> None:
+    store = new_store(200, release=release)
     before = store.machine.snapshot()
     with count_calls() as calls, pytest.raises(TooLarge):
         store.transaction(**COSTLY[kind])
@@ -136,7 +137,8 @@ def test_costly_transaction_is_refused_before_its_work_is_done(kind: str) -> Non
 
 @pytest.mark.usefixtures('_small_allowance')
 def test_entry_of_an_earlier_protocol_version_keeps_its_meaning_but_a_query_is_refused() -> None:
-    store, costly = new_store(10, 10_000, release=2), {'compare': [ALL | {'relation': '>'}] * 10}
+    store = new_store(10, 10_000, release=2)
+    costly = {'compare': [ALL | {'field': 'value', 'relation': '>', 'operand': ''}] * 10}
     assert store.transaction(**costly)['succeeded']
     with pytest.raises(TooLarge):
         store.read(**costly)
@@ -148,3 +150,31 @@ def test_transaction_may_compare_and_read_a_store_of_any_size() -> None:
     steps = [{'op': 'range', **ALL}, {'op': 'range', 'key': 'k0'}]
     result = store.read(compare=[ALL | {'relation': '>'}, {'key': 'new'}], success=steps)
     assert [response['count'] for response in result['responses']] == [100, 1]
+
+
+@pytest.mark.usefixtures('_small_allowance')
+@pytest.mark.parametrize(
+    'step',
+    [
+        {'op': 'range', 'has_values': False, 'sort_by': 'version', **ALL},
+        {'op': 'range', 'is_count': True, **ALL},
+        {'op': 'range', 'limit': 1, 'sort_by': 'create_revision', **ALL},
+        nested(ALL),
+    ],
+)
+def test_values_that_are_not_read_count_only_in_commands_of_protocol_version_3(step: Any) -> None:
+    earlier, present = (new_store(30, 10_000, release=release) for release in (3, 4))
+    expected = present.read(success=[step])['responses'] * 3
+    assert present.transaction(success=[step] * 3)['responses'] == expected
+    assert earlier.read(success=[step] * 3)['responses'] == expected
+    with pytest.raises(TooLarge):
+        earlier.transaction(success=[step] * 3)
+
+
+@pytest.mark.usefixtures('_small_allowance')
+@pytest.mark.parametrize(
+    'options', [{}, {'limit': 29}, {'limit': 1, 'has_values': False, 'sort_by': 'value'}]
+)
+def test_values_count_if_they_are_returned_or_sorted(options: dict[str, Any]) -> None:
+    with pytest.raises(TooLarge):
+        new_store(30, 10_000).read(success=[{'op': 'range', **ALL, **options}] * 3)
