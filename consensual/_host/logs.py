@@ -44,6 +44,27 @@ def filtering(name: str, keep: Callable[[logging.LogRecord], bool]) -> Iterator[
         logger.removeFilter(own)
 
 
+def copy_to(name: str, record: logging.LogRecord) -> bool:
+    """Give a record to the handlers of another package's logger, too. For a filter; returns True.
+
+    No handler gets the record twice.
+    """
+    other = logging.getLogger(name)
+    reached = {*_handlers_of(logging.getLogger(record.name)), *logging.getLogger().handlers}
+    handlers = [each for each in _handlers_of(other) if each not in reached]
+    if handlers and other.isEnabledFor(record.levelno) and other.filter(record):
+        for handler in handlers:
+            if record.levelno >= handler.level:
+                handler.handle(record)
+    return True
+
+
+def _handlers_of(logger: logging.Logger | None) -> Iterator[logging.Handler]:
+    while logger is not None:
+        yield from logger.handlers
+        logger = logger.parent if logger.propagate else None
+
+
 def _make_own_record_safe(record: logging.LogRecord) -> bool:
     return make_safe(record) if record.pathname.startswith(FOLDER) else True
 

@@ -10,6 +10,7 @@ node. Each can have its own token.
 import os
 import re
 import socket
+import sys
 import tomllib
 from argparse import BooleanOptionalAction
 from collections.abc import Callable, Mapping
@@ -151,13 +152,12 @@ def retention(value: int | str) -> Retention:
 
 
 def data_directory(text: str, base: Path = Path()) -> Path:
-    """Return the path of a data directory, like `path_of`. Raises `ValueError` for an empty text.
-
-    Earlier releases took that for `base`, so it is accepted if data is there.
-    """
+    """Return the path of a data directory, like `path_of`. An empty text stands for `base`."""
     if not text and not (base / DATABASE_NAME).exists():
-        raise ValueError(
-            'the directory is an empty text; is a variable not set? For the current one, pass "."'
+        print(
+            'consensual: warning: data-dir is an empty text, so the data goes to '
+            f'{escape(str(base.absolute()))}. Is a variable not set? If you mean it, pass "."',
+            file=sys.stderr,
         )
     return path_of(text, base)
 

@@ -149,11 +149,14 @@ class Maintenance:
     async def list_alarms(self, value: Any) -> dict[str, Any]:
         """List the alarms, or those of one kind. Rejects a request that would change them."""
         message = _alarm_message(value)
-        if message.get('action', GET) != GET:
+        action = message.get('action', GET)
+        if action not in (GET, DEACTIVATE):
             raise permission_denied()
         await self._node.ensure_linearizable()
         kind = ALARMS[message.get('alarm', 0)]
         alarms = [each for each in alarms_of(self._node) if kind in ('NONE', each['alarm'])]
+        if action == DEACTIVATE and alarms:
+            raise permission_denied()
         return {'header': await self.header(), **without_defaults({'alarms': alarms})}
 
     async def alarm(self, value: Any) -> dict[str, Any]:
@@ -170,6 +173,8 @@ class Maintenance:
                 SET_ALARM, {**change, 'is_active': action == ACTIVATE}
             )
         except errors.NotInUse as error:
+            if action == DEACTIVATE:  # there is no alarm before that protocol version
+                return {'header': await self.header()}
             raise EtcdError(FAILED_PRECONDITION, f'etcdserver: {error}') from None
         fields = without_defaults({'alarms': alarm_members(self._node, result)})
         return {'header': self._header(result['revision']), **fields}

@@ -17,7 +17,7 @@ from aiohttp.http_exceptions import HttpProcessingError
 from yarl import URL
 
 from consensual import raft
-from consensual._host.logs import filtering
+from consensual._host.logs import copy_to, filtering
 from consensual._net.access import Access, InsecureAddress, is_loopback, needs_certificate
 from consensual._net.backpressure import Backpressure
 from consensual._net.connections import AcceptedConnections
@@ -378,6 +378,7 @@ server_logger = getLogger('consensual.http.server')
 """Receives what aiohttp logs about the connections of a receiver's own listener."""
 
 server_logger.addFilter(_hide_malformed_request)
+server_logger.addFilter(partial(copy_to, 'aiohttp.server'))  # where applications of 0.5 listen
 
 
 def assemble(

@@ -1,6 +1,7 @@
 """Command handlers, the user's functions that apply commands, and outcomes; see `Processor`."""
 
 import inspect
+import logging
 from asyncio import CancelledError
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import KW_ONLY, dataclass, replace
@@ -74,6 +75,12 @@ def collect_processors(
         if not isinstance(name, str) or not callable(processor):
             raise InvalidParameters(
                 f'invalid processor {processor!r} for action {name!r}: pass functions by name'
+            )
+        if callable(getattr(processor, 'check', None)) and handler_of(processor).check is None:
+            logging.getLogger('consensual').warning(
+                'the node does not call the method `check` of the handler for %r. If it should, '
+                'pass CommandHandler(handler, check=handler.check); else CommandHandler(handler)',
+                name,
             )
     return with_conditional_forms(handlers)
 

@@ -227,13 +227,14 @@ def test_token_file_may_have_a_second_token_which_is_not_sent(tmp_path: Path) ->
         read_tokens(path, 'VARIABLE')
 
 
-def test_empty_data_dir_is_rejected_unless_data_is_there(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+def test_empty_data_dir_is_the_present_one_with_a_warning_unless_data_is_there(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.chdir(tmp_path)
     file = tmp_path / 'node.toml'
     file.write_text('url = "http://127.0.0.1:1"\ndata-dir = ""')
-    with pytest.raises(ConfigError, match='empty text'):
-        config_of({}, file)
+    assert config_of({}, file).data_dir == tmp_path
+    assert 'empty text' in capsys.readouterr().err
     (tmp_path / 'node.db').touch()
     assert config_of({}, file).data_dir == tmp_path
+    assert not capsys.readouterr().err

@@ -7,6 +7,7 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from logging.handlers import BufferingHandler
 from typing import Any
 
 import pytest
@@ -184,6 +185,26 @@ async def test_token_in_a_malformed_request_is_not_logged(
     assert 'Error handling request' in caplog.text
     assert CLIENT not in caplog.text
     assert logging.getLogger('aiohttp.server').filters == []
+
+
+@pytest.mark.parametrize(
+    'names',
+    [['aiohttp.server'], ['aiohttp'], ['consensual.http.server'], ['aiohttp', 'consensual'], ['']],
+)
+async def test_handler_of_either_library_gets_one_record_of_a_malformed_request(
+    names: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    url, handler = free_url(), BufferingHandler(100)
+    async with Receiver(Node.from_url(url, sender=Sender(url))):
+        with monkeypatch.context() as patch:
+            for name in names:
+                patch.setattr(logging.getLogger(name), 'handlers', [handler])
+            reader, writer = await asyncio.open_connection('127.0.0.1', url.port)
+            writer.write(f'GET / HTTP/1.1\r\nno header {CLIENT}\r\n\r\n'.encode())
+            await reader.readline()
+            writer.close()
+    (record,) = [each for each in handler.buffer if each.name.endswith('.server')]
+    assert CLIENT not in handler.format(record)
 
 
 async def test_application_that_ends_leaves_the_log_filter_of_another_one() -> None:

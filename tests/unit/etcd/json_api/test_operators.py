@@ -159,7 +159,7 @@ async def test_unknown_member_and_last_member_are_not_removed() -> None:
         ('cluster/member/remove', {'ID': 7}, True),
         ('maintenance/transfer-leadership', {'targetID': 7}, True),
         ('maintenance/alarm', {'action': 'ACTIVATE', 'alarm': 'NOSPACE'}, True),
-        ('maintenance/alarm', {'action': 'DEACTIVATE', 'alarm': 'NOSPACE'}, True),
+        ('maintenance/alarm', {'action': 'DEACTIVATE', 'alarm': 'NOSPACE'}, False),
         ('maintenance/alarm', {}, False),
         ('maintenance/defragment', {}, False),
         ('auth/status', {}, False),
@@ -214,6 +214,16 @@ async def test_alarm_restricts_all_members_until_it_is_disarmed(
         assert await ask(b, 'maintenance/alarm', {'action': 'DEACTIVATE', **alarm}) == listed
         assert await ask(a, 'maintenance/alarm', {}) == (200, {})
         assert await ask(a, 'kv/put', {'key': A}) == (200, {})
+
+
+async def test_client_cannot_disarm_an_alarm_that_is_active() -> None:
+    access = Access(client_token='client', operator_token='operator')  # noqa: S106
+    path, alarm = 'maintenance/alarm', {'alarm': 'NOSPACE'}
+    async with Stores('a') as cluster, served(cluster['a'], access) as client:
+        listed = await ask(client, path, {'action': 'ACTIVATE', **alarm}, Authorization='operator')
+        refusal = await ask(client, path, {'action': 'DEACTIVATE', **alarm}, Authorization='client')
+        assert refusal[0] == 403
+        assert await ask(client, path, {}, Authorization='client') == listed
 
 
 async def test_hash_of_a_revision_is_the_same_on_all_members_and_after_further_writes() -> None:
