@@ -6,9 +6,7 @@ import sys
 from collections.abc import Mapping
 from pathlib import Path
 
-import pytest
-
-from tests.integration.releases.history import ROOT, extract
+from tests.integration.releases.history import ROOT, check_out
 
 Code = Mapping[str, str]
 """The environment of a process that uses the code of one release, and today's tests."""
@@ -25,11 +23,7 @@ PRESENT = code_in(ROOT)
 
 def code_of(commit: str, folder: Path) -> Code:
     """Write the code of a commit to a folder. Skip the test if the repository does not have it."""
-    try:
-        extract(commit, folder)
-    except (OSError, subprocess.CalledProcessError):
-        pytest.skip(f'needs git and the commit {commit}: run `git fetch --unshallow`')
-    code = code_in(folder)
+    code = code_in(check_out(commit, folder, 'consensual'))
     program = [sys.executable, '-c', 'import consensual; print(consensual.__file__)']
     found = subprocess.run(
         program, env=os.environ | code, capture_output=True, text=True, check=True

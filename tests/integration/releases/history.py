@@ -1,24 +1,67 @@
-"""`extract`: the code of an earlier release, from the history of this repository."""
+"""The code of an earlier release, from the history of this repository, and running with it."""
 
 import io
+import os
 import subprocess
+import sys
 import tarfile
 from pathlib import Path
+from shutil import copytree, ignore_patterns
+
+import pytest
 
 ROOT = Path(__file__).parents[3]
 
 
-def extract(commit: str, folder: Path) -> None:
-    """Write the package `consensual`, as it was in a commit, to a folder.
+def extract(commit: str, folder: Path, path: str = 'consensual') -> None:
+    """Write a directory of the repository, as it was in a commit, to a folder.
 
     Raises `OSError` if git is not installed, and `CalledProcessError` if the commit is not there,
     as in a shallow clone.
     """
     archive = subprocess.run(
-        ['git', 'archive', commit, 'consensual'],  # noqa: S607 - found by PATH, as in a shell
+        ['git', 'archive', commit, path],  # noqa: S607 - found by PATH, as in a shell
         cwd=ROOT,
         capture_output=True,
         check=True,
     ).stdout
     with tarfile.open(fileobj=io.BytesIO(archive)) as files:
         files.extractall(folder, filter='data')
+
+
+def check_out(commit: str, folder: Path, path: str = '.') -> Path:
+    """Like `extract`, but skip the test without the commit. Return the folder."""
+    try:
+        extract(commit, folder, path)
+    except (OSError, subprocess.CalledProcessError):
+        pytest.skip(f'needs git and the commit {commit}: run `git fetch --unshallow`')
+    return folder
+
+
+def copy_present(folder: Path, *changes: tuple[str, str, str]) -> Path:
+    """Copy the present package to a folder, and return the folder.
+
+    changes: each has a file of the package, a text in it, and the replacement.
+    """
+    package = copytree(ROOT / 'consensual', folder / 'consensual', ignore=ignore_patterns('*.pyc*'))
+    for name, old, new in changes:
+        text = (package / name).read_text(encoding='utf-8')
+        assert text.count(old) == 1, f'{name} must have {old!r} once'
+        (package / name).write_text(text.replace(old, new), encoding='utf-8')
+    return folder
+
+
+def run_with(code: Path, *arguments: str | Path) -> str:
+    """Run Python in a folder, with the package in it; return the output. It must succeed."""
+    variables = {name: it for name, it in os.environ.items() if not name.startswith('PYTEST_')}
+    done = subprocess.run(
+        [sys.executable, '-P', *arguments],
+        cwd=code,
+        env=variables | {'PYTHONPATH': str(code), 'PYTHONHASHSEED': '0'},
+        capture_output=True,
+        text=True,
+        timeout=1200,
+        check=False,
+    )
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout

@@ -1,0 +1,266 @@
+"""An application with all ready parts, timers, leases, a lock and rich types; see `test_parts`.
+
+    python office.py DIRECTORY STEP...
+
+It runs with each release from 3 on, and prints what its steps have seen as JSON. It ends without a
+shutdown, so that its leases stay in the data.
+"""
+
+import asyncio
+import collections
+import json
+import os
+import sys
+from collections.abc import Awaitable, Callable
+from contextlib import AsyncExitStack, suppress
+from dataclasses import dataclass, field, fields, is_dataclass
+from datetime import date
+from decimal import Decimal
+from ipaddress import IPv4Address
+from pathlib import PurePosixPath
+from typing import Any
+
+from pydantic import BaseModel
+
+from consensual import Cluster, Lease, command, context, on_lease_end
+from consensual.collections import Barrier, Counter, Dict, Group, List, Queue, Semaphore, Set
+
+HOUR = 3600.0
+"""Leases and timers last for hours, so they end only when the step `go_on` moves the clock."""
+
+trail: list[Any] = []
+"""The state at each `mark` that this process has applied. A wrong step may leave no other trace."""
+
+
+class Mail(BaseModel, extra='allow'):
+    to: str
+    postage: Decimal = Decimal('1.50')
+    day: date | None = None
+
+
+@dataclass
+class Deposit:
+    amount: int
+
+
+@dataclass
+class Refund:
+    amount: int
+
+
+Event = Deposit | Refund | PurePosixPath | str | None
+
+EVENTS: list[Event] = [Deposit(1), Refund(1), PurePosixPath('/a'), '/a', None]
+MAIL = Mail(to='ü', day=date(2020, 2, 29), colour='red')
+
+
+@dataclass
+class Archive:
+    recent: collections.deque[int] = field(default_factory=lambda: collections.deque(maxlen=3))
+    letters: collections.Counter[str] = field(default_factory=collections.Counter)
+    ratios: collections.defaultdict[str, list[float]] = field(
+        default_factory=lambda: collections.defaultdict(list)
+    )
+    hosts: dict[tuple[int, int], IPv4Address] = field(default_factory=dict)
+    anything: Any = None
+
+
+@dataclass
+class Branch:
+    jobs: Queue[Event] = field(default_factory=lambda: Queue(max_size=50, retry_delay=HOUR / 2))
+
+
+@dataclass
+class Office:
+    jobs: Queue[Event] = field(default_factory=lambda: Queue(max_attempts=2))
+    branch: Branch = field(default_factory=Branch)
+    permits: Semaphore = field(default_factory=lambda: Semaphore(3))
+    staff: Group[Mail] = field(default_factory=Group)
+    meeting: Barrier = field(default_factory=lambda: Barrier(2))
+    table: Dict[tuple[str, int], Event] = field(default_factory=Dict)
+    tags: Set[str] = field(default_factory=Set)
+    mails: List[Mail] = field(default_factory=List)
+    counter: Counter = field(default_factory=lambda: Counter(7))
+    archive: Archive = field(default_factory=Archive)
+    rung: list[Event] = field(default_factory=list)
+    seats: dict[Lease, str] = field(default_factory=dict)
+
+    @command
+    def mark(self) -> None:
+        trail.append(describe(self))
+
+    @command
+    def store(self, numbers: collections.deque[int], host: IPv4Address, anything: Any) -> None:
+        self.archive.recent.extend(numbers)
+        self.archive.letters.update('abca')
+        self.archive.ratios['x'] += 2, 0.5
+        self.archive.hosts[1, 2], self.archive.anything = host, anything
+
+    @command
+    def remind(self, hours: float, event: Event, key: str | None = None) -> None:
+        context().call_later(hours * HOUR, self.ring, event, key=key)
+
+    @command
+    def forget(self, key: str) -> None:
+        context().cancel(key)
+
+    @command
+    def ring(self, event: Event) -> None:
+        self.rung.append(event)
+
+    @command
+    def sit(self, lease: Lease, name: str) -> None:
+        self.seats[lease] = name
+
+    @on_lease_end
+    def leave(self, lease: Lease) -> None:
+        self.seats.pop(lease, None)
+
+
+def describe(value: Any) -> Any:
+    """Return a value as JSON, with its types and its order. Only records become objects."""
+    if is_dataclass(value) or isinstance(value, Counter):
+        names = [it.name for it in fields(value)] if is_dataclass(value) else vars(value)
+        return {'class': type(value).__name__} | {it: describe(getattr(value, it)) for it in names}
+    if isinstance(value, BaseModel):
+        return f'{value!r} with {sorted(value.model_fields_set)}'
+    if type(value) is dict:
+        return [[repr(key), describe(item)] for key, item in value.items()]
+    if type(value) is list:
+        return [*map(describe, value)]
+    return repr(value)
+
+
+class Loop(asyncio.SelectorEventLoop):
+    """Its clock can be put forward. Virtual time would not wait for the thread of the storage."""
+
+    ahead = 0.0
+
+    def time(self) -> float:
+        return super().time() + self.ahead
+
+
+class Steps:
+    """What the application can do. Each public method is a step, and returns what it has seen."""
+
+    def __init__(self, cluster: Cluster[Office], held: AsyncExitStack) -> None:
+        self._cluster, self._office, self._hold = cluster, cluster.state, held.enter_async_context
+
+    async def write(self) -> None:
+        """Use each command of each part, and keep some leases."""
+        office = self._office
+        anything = {'z': [1, 1.0, True, None, 1 << 62], '$type': 'ł'}
+        await office.store(collections.deque(range(5)), IPv4Address('127.0.0.1'), anything)
+        await self._use_containers()
+        await self._use_queue()
+        async with self._cluster.lease(ttl=HOUR) as lease:
+            await self._take_everything(lease, 'gone')
+        await self._mark(office.permits.resize(7))
+        for name in 'zoe', 'ann', 'bo':
+            await self._take_everything(await self._hold(self._cluster.lease(ttl=HOUR)), name)
+        await self._mark(office.meeting.await_round(0), office.staff.set_value('bo', Mail(to='b')))
+        for key in 'kept', 'replaced', 'cancelled', None:
+            await office.remind(2, key, key)
+        await self._hold(self._cluster.lock('held', ttl=HOUR))
+
+    async def write_more(self) -> None:
+        """Change what `write` has left, which may be in a snapshot by now."""
+        office = self._office
+        await self._mark(office.remind(3, Refund(9), 'replaced'), office.forget('cancelled'))
+        await self._mark(office.jobs.put('urgent', priority=-1), self._fail())
+
+    async def snapshot(self) -> None:
+        await self._cluster.node.operations.take_snapshot()
+
+    async def upgrade(self) -> None:
+        await self._cluster.node.operations.upgrade()
+
+    async def look(self) -> Any:
+        await self._cluster.node.ensure_linearizable()
+        return {'state': describe(self._office), 'is locked': await self._is_locked()}
+
+    async def trail(self) -> Any:
+        await self._cluster.node.ensure_linearizable()
+        return [*trail]
+
+    async def go_on(self) -> Any:
+        """Let all leases and timers end, and empty the queues."""
+        office, deliveries = self._office, []
+        await self._pass_time(lambda: Refund(9) in office.rung and not office.seats)
+        await self._pass_time(lambda: not office.branch.jobs.delayed)
+        for queue in office.jobs, office.branch.jobs:
+            await queue.put('new')
+            for _ in range((await queue.sizes()).ready):
+                async with queue.receive(ttl=HOUR) as job:
+                    deliveries.append(repr((job.id, job.attempt, job.item)))
+        return {'deliveries': deliveries, **await self.look()}
+
+    async def _mark(self, *calls: Awaitable[object]) -> None:
+        for call in calls:
+            await call
+            await self._office.mark()
+
+    async def _use_containers(self) -> None:
+        office = self._office
+        table, tags, mails = office.table, office.tags, office.mails
+        await self._mark(table.set(('x', 0), 'x'), table.clear())
+        await self._mark(table.update({('k', n): event for n, event in enumerate(EVENTS)}))
+        for key in ('k', 0), ('k', 1), ('new', 0):
+            await self._mark(table.compare_and_set(key, Refund(1), 'b'), table.setdefault(key, 'a'))
+        await self._mark(table.pop(('k', 3)), table.pop(('k', 3)))
+        await self._mark(tags.add('x'), tags.clear(), tags.pop(), tags.update([*'dbeac']))
+        await self._mark(tags.add('b'), tags.pop(), tags.discard('e'))
+        await self._mark(mails.append(MAIL), mails.clear(), mails.extend([MAIL] * 4))
+        await self._mark(mails.insert(1, Mail(to='a')), mails.set(-2, Mail(to='b')))
+        await self._mark(mails.pop(), mails.remove(MAIL))
+        await self._mark(office.counter.add(), office.counter.set(1 << 40))
+
+    async def _use_queue(self) -> None:
+        jobs = self._office.jobs
+        await self._mark(jobs.put('soon', delay=0.01))
+        async with jobs.take(ttl=HOUR):
+            pass
+        for name in 'dropped', 'retried', 'failed':
+            await self._mark(jobs.put(name, priority=3), self._fail(), self._fail())
+        await self._mark(jobs.drop_failed(2), jobs.retry_failed(3), jobs.put('late', delay=HOUR))
+        for queue in jobs, self._office.branch.jobs:
+            await self._mark(*(queue.put(it, priority=n % 3) for n, it in enumerate(EVENTS * 2)))
+
+    async def _fail(self) -> None:
+        async with self._cluster.lease(ttl=HOUR) as lease:
+            await self._office.jobs.claim(lease)
+
+    async def _take_everything(self, lease: Lease, name: str) -> None:
+        office = self._office
+        await self._mark(office.jobs.claim(lease), office.jobs.claim(lease))
+        await self._mark(office.branch.jobs.claim(lease), office.permits.claim(lease, 2))
+        await self._mark(office.staff.claim(lease, name, MAIL), office.meeting.arrive(lease))
+        await self._mark(office.sit(lease, name))
+
+    async def _is_locked(self) -> bool:
+        with suppress(TimeoutError):
+            async with self._cluster.lock('held', timeout=0, ttl=HOUR):
+                return False
+        return True
+
+    async def _pass_time(self, is_done: Callable[[], bool]) -> None:
+        for _ in range(200):  # less than a day, after which a protocol version is activated
+            if is_done():
+                return
+            asyncio.get_running_loop().ahead += HOUR / 20
+            await self._office.counter.add(0)
+        raise TimeoutError(f'a timer or a lease has not ended: {self._office}')
+
+
+async def main(directory: str, *names: str) -> None:
+    url = 'memory://a'
+    cluster = Cluster(url, peers=[url], state=Office(), data=directory, timeout=600)
+    async with cluster, AsyncExitStack() as held:
+        steps = Steps(cluster, held)
+        json.dump({name: await getattr(steps, name)() for name in names}, sys.stdout)
+        sys.stdout.flush()
+        os._exit(0)
+
+
+if __name__ == '__main__':
+    Loop().run_until_complete(main(*sys.argv[1:]))

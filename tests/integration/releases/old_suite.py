@@ -1,0 +1,135 @@
+"""Rewrites a copy of a release's tests, so that they check only what is promised to applications.
+
+- Wording is not promised, so `match=` and assertions about `caplog` are removed.
+- A test is removed if it still reads the log, or uses an internal name or a private attribute, also
+  by way of a function or a fixture. That depends only on the release, so no later change can make
+  the selection shrink.
+- The remaining tests share their modules and helper classes with the removed ones. So an internal
+  name is imported from where it is now. If it is gone, a mock takes its place.
+"""
+
+import ast
+import re
+from collections.abc import Container, Iterator
+from difflib import get_close_matches
+from functools import cache
+from pathlib import Path
+from pkgutil import resolve_name
+
+from tests.integration.releases.history import ROOT
+
+Function = ast.FunctionDef | ast.AsyncFunctionDef
+
+PRIVATE = re.compile(r"\._[a-z]|attr\(.*'_[a-z]|'consensual\.|caplog\.(text|record|messages)")
+HARMLESS = 'consensual.testing.free_ports'
+"""An internal module whose use says nothing about a test."""
+
+
+class OldSuite:
+    """The tests in a checkout of a release.
+
+    public: the paths of the public names of that release.
+    """
+
+    def __init__(self, checkout: Path, public: Container[str]) -> None:
+        self._public = public
+        self._files = {_module_of(path, checkout): path for path in checkout.glob('tests/**/*.py')}
+        self._trees: dict[str, ast.Module] = {}
+        self._internal: dict[str, set[str]] = {}
+
+    def rewrite(self, package: str) -> None:
+        """Rewrite the modules of a package, and all that they import."""
+        for module in sorted(self._files):
+            if module.startswith(f'{package}.'):
+                self._find_internal(module)
+        for module, internal in self._internal.items():
+            tree, tests = self._trees[module], {it for it in internal if it.startswith('test_')}
+            tree.body = [it for it in tree.body if getattr(it, 'name', '') not in tests]
+            text = ast.unparse(_PresentImports(self._public).visit(tree))
+            self._files[module].write_text(text, encoding='utf-8')
+
+    def _find_internal(self, module: str) -> set[str]:
+        """Return the internal names that a module imports, and its functions that use any."""
+        if module in self._internal or module not in self._files:
+            return self._internal.get(module, set())
+        tree = self._trees[module] = ast.parse(self._files[module].read_bytes())
+        _WithoutWording().visit(tree)
+        names = self._internal[module] = set()
+        for source, alias in _imports_of(tree):
+            path = f'{source}.{alias.name}'
+            self._find_internal(path)  # it may be a module, which must be rewritten, too
+            is_internal = _is_internal(path, self._public) and source != HARMLESS
+            if is_internal or alias.name in self._find_internal(source):
+                names.add(alias.asname or alias.name)
+        functions = [it for it in tree.body if isinstance(it, Function)]
+        names |= {it.name for it in functions if PRIVATE.search(ast.unparse(it))}
+        uses = {it.name: _names_in(it) for it in functions}
+        while users := {name for name, used in uses.items() if used & names} - names:
+            names |= users
+        return names
+
+
+class _WithoutWording(ast.NodeTransformer):
+    def visit_Assert(self, node: ast.Assert) -> ast.AST:
+        return ast.Pass() if 'caplog' in ast.unparse(node) else node
+
+    def visit_Call(self, node: ast.Call) -> ast.AST:
+        if getattr(node.func, 'attr', '') in ('raises', 'warns'):
+            node.keywords = [it for it in node.keywords if it.arg != 'match']
+        return self.generic_visit(node)
+
+
+class _PresentImports(ast.NodeTransformer):
+    def __init__(self, public: Container[str]) -> None:
+        self._public = public
+
+    def visit_ImportFrom(self, node: ast.ImportFrom) -> list[ast.stmt]:
+        lines = []
+        for alias in node.names:
+            home = node.module
+            if _is_internal(f'{home}.{alias.name}', self._public):
+                home = _find_home(home, alias.name)
+            if home is None:
+                lines += (
+                    'import unittest.mock',
+                    f'{alias.asname or alias.name} = unittest.mock.MagicMock()',
+                )
+            else:
+                lines.append(f'from {home} import {ast.unparse(alias)}')
+        return ast.parse('\n'.join(lines)).body
+
+
+def _is_internal(path: str, public: Container[str]) -> bool:
+    return path.startswith('consensual.') and path not in public
+
+
+def _imports_of(tree: ast.Module) -> Iterator[tuple[str, ast.alias]]:
+    for node in ast.walk(tree):
+        if isinstance(node, ast.ImportFrom):
+            yield from ((node.module, alias) for alias in node.names)
+
+
+def _names_in(function: Function) -> set[str]:
+    fixtures = {it.arg for it in (*function.args.args, *function.args.kwonlyargs)}
+    return fixtures | {it.id for it in ast.walk(function) if isinstance(it, ast.Name)}
+
+
+@cache
+def _find_home(module: str, name: str) -> str | None:
+    """Return the present module with a name that was in `module`; None if there is none."""
+    try:
+        resolve_name(f'{module}.{name}')
+    except (ImportError, AttributeError):
+        definition = re.compile(rf'^(class |def |async def )?{name}(\(|:| =)', re.MULTILINE)
+        homes = [
+            _module_of(path, ROOT)
+            for path in ROOT.glob('consensual/**/*.py')
+            if definition.search(path.read_text(encoding='utf-8'))
+        ]
+        homes += [_module_of(it.parent, ROOT) for it in ROOT.glob(f'consensual/**/{name}.py')]
+        return next(iter(get_close_matches(module, homes, cutoff=0)), None)
+    return module
+
+
+def _module_of(path: Path, root: Path) -> str:
+    return '.'.join(path.relative_to(root).with_suffix('').parts).removesuffix('.__init__')

@@ -1,0 +1,88 @@
+"""Collections, timers, leases and rich types that a release has stored keep their meaning.
+
+The application `office` writes them with the code of that release.
+"""
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+from shutil import copytree
+from typing import Any, NamedTuple
+
+import pytest
+
+from consensual.raft import RELEASE
+from tests.integration.releases.history import ROOT, check_out, copy_present, run_with
+from tests.integration.releases.inventory import read_releases
+
+COMMITS = [it['commit'] for n, it in read_releases().items() if n >= 3 and 'commit' in it]
+FORMS = {'log': ('write', 'write_more'), 'snapshot': ('write', 'snapshot', 'write_more')}
+READING = 'trail', 'look', 'go_on'
+
+
+class Written(NamedTuple):
+    """A data directory, and what its own release sees in the steps `READING`."""
+
+    data: Path
+    seen: dict[str, Any]
+
+
+def run_office(code: Path, data: Path, *steps: str) -> dict[str, Any]:
+    return json.loads(run_with(code, Path(__file__).with_name('office.py'), data, *steps))
+
+
+def compare(old: Any, new: Any, place: str = '') -> Iterator[str]:
+    """Yield the differences. A field that a record has got since is none."""
+    if isinstance(old, dict) and isinstance(new, dict):
+        for name, value in old.items():
+            yield from compare(value, new.get(name), f'{place}.{name}')
+    elif isinstance(old, list) and isinstance(new, list) and len(old) == len(new):
+        for index, value in enumerate(old):
+            yield from compare(value, new[index], f'{place}[{index}]')
+    elif old != new:
+        yield f'{place}: {old!s:.200} is now {new!s:.200}'
+
+
+@pytest.fixture(
+    scope='module', params=[(commit, form) for commit in COMMITS for form in FORMS], ids=' '.join
+)
+def written(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Written:
+    commit, form = request.param
+    folder = tmp_path_factory.mktemp('written')
+    code, data = check_out(commit, folder / 'code'), folder / 'data'
+    at_the_end = run_office(code, data, *FORMS[form], 'look')['look']
+    seen = run_office(code, copytree(data, folder / 'copy'), *READING)
+    assert seen['trail']
+    assert seen['look'] == at_the_end
+    assert (seen['look']['is locked'], seen['go_on']['is locked']) == (True, False)
+    return Written(data, seen)
+
+
+def test_present_code_replays_and_goes_on_like_the_release(
+    written: Written, tmp_path: Path
+) -> None:
+    seen = run_office(ROOT, copytree(written.data, tmp_path / 'data'), *READING)
+    assert [*compare(written.seen, seen)] == []
+
+
+def test_state_survives_the_upgrade_and_a_snapshot(written: Written, tmp_path: Path) -> None:
+    data = copytree(written.data, tmp_path / 'data')
+    run_office(ROOT, data, 'upgrade', 'snapshot')
+    seen = run_office(ROOT, data, *READING)
+    assert seen['trail'] == []  # all comes from the snapshot
+    assert [*compare(written.seen['look'], seen['look'])] == []
+    assert seen['go_on']['state']['rung'] == written.seen['go_on']['state']['rung']
+
+
+@pytest.mark.parametrize('has_version', [False, True])
+def test_new_meaning_is_found_unless_it_waits_for_its_protocol_version(
+    has_version: bool, written: Written, tmp_path: Path
+) -> None:
+    head = 'def take_back(self, lease: Lease) -> None:'
+    changed = f"""{head}
+        if {not has_version} or 'consensual {RELEASE}' in context().changes:
+            for number in self.taken.get(lease, ()):
+                self.jobs[number].priority += 1"""
+    code = copy_present(tmp_path, ('collections/queue.py', head, changed))
+    seen = run_office(code, copytree(written.data, tmp_path / 'data'), 'trail')
+    assert any(compare(written.seen['trail'], seen['trail'])) is not has_version

@@ -1,0 +1,104 @@
+"""Applications of the last release keep working: its public API is there, and its tests pass.
+
+If a test fails, change the code. Only a difference that breaks no correct application goes to
+`accepted.toml`, with the reason.
+"""
+
+import json
+import tomllib
+from pathlib import Path
+from shutil import copytree, ignore_patterns
+
+import pytest
+
+from tests.integration.releases import surface
+from tests.integration.releases.history import ROOT, check_out, copy_present, run_with
+from tests.integration.releases.inventory import read_releases
+from tests.integration.releases.old_suite import OldSuite
+from tests.integration.releases.surface import Surface, find_differences, find_public_paths
+
+LAST, COMMIT = max((n, it['commit']) for n, it in read_releases().items() if 'commit' in it)
+ACCEPTED = tomllib.loads(Path(__file__).with_name('accepted.toml').read_text('utf-8'))[str(LAST)]
+
+FOLDERS = (
+    'collections',
+    'http',
+    'machines',
+    'objects',
+    'raft/node',
+    'raft/schedule',
+    'storage',
+    'testing',
+)
+"""The folders of `tests/unit` with tests of the public API."""
+
+
+@pytest.fixture(scope='module')
+def release(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return check_out(COMMIT, tmp_path_factory.mktemp('release'))
+
+
+@pytest.fixture(scope='module')
+def promised(release: Path) -> Surface:
+    return surface_of(release, release)
+
+
+def surface_of(code: Path, release: Path) -> Surface:
+    return json.loads(run_with(code, surface.__file__, *find_public_paths(release)))
+
+
+def prepare_tests(release: Path, promised: Surface, folder: str, place: Path) -> list[str]:
+    """Copy a release without its package; return the arguments for Python that run a folder."""
+    copytree(release, place, ignore=ignore_patterns('consensual'), dirs_exist_ok=True)
+    OldSuite(place, promised).rewrite(f'tests/unit/{folder}'.replace('/', '.'))
+    return [
+        *('-m', 'pytest', f'tests/unit/{folder}', '-m', 'not more and not long', '--tb=short'),
+        *('--override-ini', 'consensual_check_commands=false', f'--basetemp={place / "tmp"}'),
+        *('-W', 'ignore::DeprecationWarning'),
+        *(f'--deselect=tests/unit/{test}' for test in ACCEPTED['tests']),
+    ]
+
+
+def test_names_parameters_defaults_and_options_are_kept(release: Path, promised: Surface) -> None:
+    differences = find_differences(promised, surface_of(ROOT, release))
+    assert differences.keys() == ACCEPTED['surface'].keys(), json.dumps(differences, indent=1)
+
+
+@pytest.mark.parametrize('folder', FOLDERS)
+def test_tests_of_the_public_api_pass(
+    folder: str, release: Path, promised: Surface, tmp_path: Path
+) -> None:
+    arguments = prepare_tests(release, promised, folder, tmp_path)
+    print(run_with(copy_present(tmp_path), *arguments))  # noqa: T201 - for `pytest -rP`
+
+
+def test_each_accepted_difference_has_a_reason() -> None:
+    assert all(reason.strip() for table in ACCEPTED.values() for reason in table.values())
+
+
+# The checks find deliberate breaks.
+
+
+@pytest.mark.parametrize(
+    ('parameters', 'fact'),
+    [
+        ('amount: int = 2', '(amount) default'),
+        ('amount: int', '(amount) default'),
+        ('step: int = 1', '(amount)'),
+        ('*, amount: int = 1', '(amount) position'),
+        ('amount: int = 1, *, reason: str', '(reason) default'),
+    ],
+)
+def test_changed_parameter_is_found(
+    parameters: str, fact: str, release: Path, promised: Surface, tmp_path: Path
+) -> None:
+    code = copy_present(tmp_path, ('collections/containers.py', 'amount: int = 1', parameters))
+    differences = find_differences(promised, surface_of(code, release))
+    assert f'consensual.collections.Counter.add{fact}' in differences
+
+
+def test_changed_behaviour_is_found(release: Path, promised: Surface, tmp_path: Path) -> None:
+    arguments = prepare_tests(release, promised, 'collections', tmp_path)
+    code = copy_present(tmp_path, ('collections/containers.py', '+= amount', '-= amount'))
+    with pytest.raises(AssertionError, match='FAILED tests/unit/collections'):
+        run_with(code, *arguments, '--exitfirst')
