@@ -1,7 +1,8 @@
 """`take_inventory`: everything in the present code that other releases have to understand.
 
 That are the formats of files, the commands of the built-in machines, and all records in messages,
-log entries and snapshots. `releases.toml` says since which release each of them exists.
+log entries and snapshots. `releases.toml` says since which release each of them exists. The list
+for the collections is in `consensual.objects.ready_parts`, because nodes need it; see `test_parts`.
 """
 
 import tomllib

@@ -8,6 +8,7 @@ shutdown, so that its leases stay in the data.
 
 import asyncio
 import collections
+import inspect
 import json
 import os
 import sys
@@ -18,6 +19,7 @@ from datetime import date
 from decimal import Decimal
 from ipaddress import IPv4Address
 from pathlib import PurePosixPath
+from types import FrameType
 from typing import Any
 
 from pydantic import BaseModel
@@ -168,6 +170,21 @@ class Steps:
         office = self._office
         await self._mark(office.remind(3, Refund(9), 'replaced'), office.forget('cancelled'))
         await self._mark(office.jobs.put('urgent', priority=-1), self._fail())
+
+    async def list_names(self) -> dict[str, list[str]]:
+        """Run `write`; return the parameters of the parts' methods that ran, and their classes."""
+        names: dict[str, list[str]] = {}
+
+        def note(frame: FrameType, *_: object) -> None:
+            if frame.f_globals.get('__name__', '').startswith('consensual.collections.'):
+                names[frame.f_code.co_qualname] = inspect.getargs(frame.f_code).args
+                for kind in filter(inspect.isclass, frame.f_globals.values()):
+                    names[kind.__name__] = [*vars(kind), *inspect.get_annotations(kind)]
+
+        sys.setprofile(note)
+        await self.write()
+        sys.setprofile(None)
+        return names
 
     async def snapshot(self) -> None:
         await self._cluster.node.operations.take_snapshot()

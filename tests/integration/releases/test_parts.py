@@ -11,11 +11,12 @@ from typing import Any, NamedTuple
 
 import pytest
 
+from consensual.objects.ready_parts import NAMES
 from consensual.raft import RELEASE
 from tests.integration.releases.history import ROOT, check_out, copy_present, run_with
 from tests.integration.releases.inventory import read_releases
 
-COMMITS = [it['commit'] for n, it in read_releases().items() if n >= 3 and 'commit' in it]
+COMMITS = {n: it['commit'] for n, it in read_releases().items() if n >= 3 and 'commit' in it}
 FORMS = {'log': ('write', 'write_more'), 'snapshot': ('write', 'snapshot', 'write_more')}
 READING = 'trail', 'look', 'go_on'
 
@@ -44,7 +45,9 @@ def compare(old: Any, new: Any, place: str = '') -> Iterator[str]:
 
 
 @pytest.fixture(
-    scope='module', params=[(commit, form) for commit in COMMITS for form in FORMS], ids=' '.join
+    scope='module',
+    params=[(commit, form) for commit in COMMITS.values() for form in FORMS],
+    ids=' '.join,
 )
 def written(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Written:
     commit, form = request.param
@@ -86,3 +89,18 @@ def test_new_meaning_is_found_unless_it_waits_for_its_protocol_version(
     code = copy_present(tmp_path, ('collections/queue.py', head, changed))
     seen = run_office(code, copytree(written.data, tmp_path / 'data'), 'trail')
     assert any(compare(written.seen['trail'], seen['trail'])) is not has_version
+
+
+@pytest.mark.parametrize('number', COMMITS)
+def test_release_has_what_is_listed_for_it_and_its_data_have_each_command(
+    number: int, tmp_path: Path
+) -> None:
+    """An addition that is listed for an earlier release would not wait for its protocol version."""
+    listed: dict[str, set[str]] = {}
+    for protocol in range(3, number + 1):
+        for owner, names in NAMES[protocol].items():
+            listed.setdefault(owner, set()).update(names.replace('?', '').split())
+    code = check_out(COMMITS[number], tmp_path / 'code', 'consensual')
+    used = run_office(code, tmp_path / 'data', 'list_names')['list_names']
+    assert listed.keys() - used.keys() == set(), 'let office.py use these'
+    assert [(owner, it) for owner in listed for it in listed[owner] - {*used[owner]}] == []
