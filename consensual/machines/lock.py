@@ -42,11 +42,11 @@ from consensual.machines.parameters import (
     decode,
     first_number,
 )
-from consensual.raft.errors import InvalidParameters
+from consensual.raft.errors import InvalidParameters, LeaseLost
 from consensual.raft.handlers import CommandHandler
 from consensual.raft.interfaces import Context, Lease, MachineHooks, Processor, unshared
 from consensual.raft.overview import LOCKS_SHOWN, LockOverview, Overview
-from consensual.raft.records import PROTOCOL_2
+from consensual.raft.records import PROTOCOL_2, PROTOCOL_4
 
 TURN = 2.0
 """Seconds for which a free lock is kept for the first caller, and then for each further group.
@@ -408,23 +408,25 @@ class Lock:
     def __init__(self, *, prefix: str = '') -> None:
         self._wake_action = f'{prefix}wake'
         self.consensual_hooks = MachineHooks(overview=self.__overview)
+        # A subclass may have any name that was free before. So later methods have mangled names,
+        # and further commands begin with '@'; see `raft.built_in.ADDED_COMMANDS`.
         self.processors: Mapping[str, Processor] = {
             'acquire': self._acquire,
             'join_queue': CommandHandler(self._join_queue, release=2),
             'leave_queue': CommandHandler(self._leave_queue, release=2),
             'renew': self._renew,
             'release': self._release,
-            'request': CommandHandler(self._request, release=3),
+            'request': CommandHandler(self.__request, release=3),
             'lease_ended': CommandHandler(
-                self._lease_ended, release=3, at_lease_end=True, check=_reject_lease_ended
+                self.__lease_ended, release=3, at_lease_end=True, check=_reject_lease_ended
             ),
-            'wake': CommandHandler(self._wake, release=3),
-            'job': CommandHandler(self._job, release=3),
+            'wake': CommandHandler(self.__wake, release=3),
+            'job': CommandHandler(self.__job, release=3),
         }
         self.queries: Mapping[str, Processor] = {
             'holder': self._holder,
             'lease': self._lease,
-            'grant': self._grant,
+            'grant': self.__grant,
         }
         Lock.reset(self)  # not an override: the subclass has not set its attributes yet
 
@@ -455,7 +457,7 @@ class Lock:
     @unshared
     def snapshot(self) -> Any:
         """Return a copy of the state as JSON types. Later commands do not change it."""
-        jobs = self._jobs.snapshot()
+        jobs = self.__jobs.snapshot()
         added = {'queues': self._queues.snapshot(), 'jobs': jobs if jobs['records'] else None}
         # Protocol version 1 cannot read queues, and protocol version 2 cannot read jobs.
         return self._table.snapshot() | {key: part for key, part in added.items() if part}
@@ -472,16 +474,16 @@ class Lock:
             if 'jobs' in value:
                 jobs.restore(value.pop('jobs'))
         self._table.restore(value)
-        self._queues, self._jobs = queues, jobs
-        self._names: dict[int, str] = dict(queues.leases())
-        self._names |= {it: name for name, (_, it) in self._table.items() if isinstance(it, int)}
+        self._queues, self.__jobs = queues, jobs
+        self.__names: dict[int, str] = dict(queues.leases())
+        self.__names |= {it: name for name, (_, it) in self._table.items() if isinstance(it, int)}
 
     def reset(self) -> None:
         """Delete everything."""
         self._table = Table()  # by the name of the lock: its token and its owner
         self._queues = Queues()
-        self._names = {}  # of the lock that each lease holds or waits for
-        self._jobs = Table()  # by the name of a job that is not due: when its last run started
+        self.__names = {}  # of the lock that each lease holds or waits for
+        self.__jobs = Table()  # by the name of a job that is not due: when its last run started
 
     def _start_command(self, context: Context) -> None:
         # Rounding can turn the lease time back, which must not revive a lock that has expired.
@@ -569,27 +571,27 @@ class Lock:
         self._serve_lease(request.name, context)
         return {'released': True}
 
-    def _request(self, parameters: Any, *, context: Context) -> Any:
+    def __request(self, parameters: Any, *, context: Context) -> Any:
         """Grant the lock to a lease, or queue it. This can be repeated after a timeout."""
         request = decode('request', parameters, _Request)
         name, lease = request.name, request.lease
         context.check_lease(lease)
-        if self._names.get(lease, name) != name:
+        if self.__names.get(lease, name) != name:
             raise InvalidParameters(f'the lease {lease} has requested another lock: open a new one')
         self._start_command(context)
-        if lease not in self._names:
+        if lease not in self.__names:
             if self._queues.count(name) >= WAITING_LIMIT:
                 return None
             is_free = self._table.find(name) is None
             self._queues.add(name, lease, self.time if is_free else self._table.expires_at(name))
-            self._names[lease] = name
+            self.__names[lease] = name
         self._serve_lease(name, context)
         token, owner = self._table.find(name) or (0, '')
         return {'token': token if owner == lease else 0}
 
-    def _lease_ended(self, parameters: Any, *, context: Context) -> None:
+    def __lease_ended(self, parameters: Any, *, context: Context) -> None:
         lease = decode('lease_ended', parameters, _LeaseEnded).lease
-        if (name := self._names.pop(lease, None)) is None:
+        if (name := self.__names.pop(lease, None)) is None:
             return
         self._start_command(context)
         _, owner = self._table.find(name) or (0, '')
@@ -599,7 +601,7 @@ class Lock:
         context.cancel(self._timer_key(name))  # the last lease may have left the queue
         self._serve_lease(name, context)
 
-    def _wake(self, parameters: Any, *, context: Context) -> None:
+    def __wake(self, parameters: Any, *, context: Context) -> None:
         name = decode('wake', parameters, _Name).name
         self._start_command(context)
         self._serve_lease(name, context)
@@ -609,6 +611,8 @@ class Lock:
 
         Call this after each change of the lock or of its queue.
         """
+        if PROTOCOL_4 in context.changes:
+            self.__drop_ended_leases(name, context)
         lease = self._queues.first_lease(name)
         if lease is None or (turn := self._queues.turn(name, lease)) is None:
             return
@@ -622,18 +626,28 @@ class Lock:
             key = self._timer_key(name)
             context.call_later(turn - self.time, self._wake_action, {'name': name}, key=key)
 
+    def __drop_ended_leases(self, name: str, context: Context) -> None:
+        """Free a lock whose `lease_ended` never ran, because a user's machine has wrapped it."""
+        _, owner = self._table.find(name) or (0, '')
+        if isinstance(owner, int) and _has_ended(owner, context):
+            del self.__names[owner]
+            self._free(name)
+        while (lease := self._queues.first_lease(name)) is not None and _has_ended(lease, context):
+            del self.__names[lease]
+            self._queues.remove(name, lease)
+
     def _timer_key(self, name: str) -> str:
         return f'{self._wake_action} {blake2b(name.encode(), digest_size=16).hexdigest()}'
 
-    def _job(self, parameters: Any, *, context: Context) -> Any:
+    def __job(self, parameters: Any, *, context: Context) -> Any:
         request = decode('job', parameters, _Job)
         self._start_command(context)
-        self._jobs.advance(context.time)
-        _, started_at = self._jobs.find(request.name) or (0, -inf)
+        self.__jobs.advance(context.time)
+        _, started_at = self.__jobs.find(request.name) or (0, -inf)
         if request.elapsed is not None and context.time - request.elapsed > started_at:
             started_at = context.time - request.elapsed
             ttl = request.every - request.elapsed
-            self._jobs.write(request.name, started_at, context.index, ttl)
+            self.__jobs.write(request.name, started_at, context.index, ttl)
         return {'remaining': max(0.0, started_at + request.every - context.time)}
 
     def _free(self, name: str) -> bool:
@@ -647,7 +661,7 @@ class Lock:
         token, owner = entry
         return {'owner': _name_of(owner), 'token': token}
 
-    def _grant(self, parameters: Any) -> Any:
+    def __grant(self, parameters: Any) -> Any:
         token, owner = self._table.find(decode('grant', parameters, _Name).name) or (0, '')
         return {'lease': owner, 'token': token} if isinstance(owner, int) else None
 
@@ -662,6 +676,14 @@ class Lock:
         request = decode('lease', parameters, _Lease)
         end = self.lease_end(request.name, request.owner)
         return None if end is None else {'end': end, 'time': self.time}
+
+
+def _has_ended(lease: int, context: Context) -> bool:
+    try:
+        context.check_lease(Lease(lease))
+    except LeaseLost:
+        return True
+    return False
 
 
 def _name_of(owner: Slot) -> str:

@@ -3,6 +3,8 @@
 See `schedule.scheduler`. Clients need this module, too.
 """
 
+from msgspec import Struct
+
 PREFIX = '@consensual.'
 """Begins the name of each command that a node has without any state machine."""
 
@@ -22,3 +24,26 @@ MAX_SECONDS = 1e9
 
 MAX_LEASES = 100_000
 """Maximum number of leases that have not ended."""
+
+ADDED_COMMANDS = (
+    ('leave_queue', {'request': 3, 'lease_ended': 3, 'wake': 3, 'job': 3}),
+    ('base64_put', {'@quota': 3, '@retention': 3, '@alarm': 3}),
+)
+"""For `Lock` and `KeyValueStore`: a command by which a machine that is built on it is recognised,
+and the protocol versions of its later commands. Each further name must begin with '@', because a
+user's machine may have any other."""
+
+DESCRIBE_HANDLERS = f'{PREFIX}handlers'
+"""A local query that each node has. It returns `HandlerFacts` by command name."""
+
+
+class HandlerFacts(Struct, frozen=True):
+    """What a client must know of a handler before it relies on a ready state machine.
+
+    release, at_lease_end: see `CommandHandler`.
+    is_users: the application has written or wrapped the function.
+    """
+
+    release: int
+    at_lease_end: bool
+    is_users: bool

@@ -9,12 +9,12 @@ from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from msgspec import Raw, Struct
+from msgspec import Raw, Struct, structs
 
 from consensual._host.logs import describe_error, escape
 from consensual._host.signals import is_from_signal_handler
 from consensual.raft import parameters
-from consensual.raft.built_in import AT_LEASE_END
+from consensual.raft.built_in import ADDED_COMMANDS, AT_LEASE_END, HandlerFacts
 from consensual.raft.built_in import PREFIX as BUILT_IN
 from consensual.raft.calls.waiting import CONDITIONAL, apply_if
 from consensual.raft.core.log import Entry
@@ -38,6 +38,7 @@ from consensual.raft.interfaces import current_handler as current_handler  # noq
 from consensual.raft.overview import MethodOverview
 from consensual.raft.parameters import SIZE_LIMIT, CheckedText
 from consensual.raft.schema.compatibility import describe_names
+from consensual.raft.schema.types import Addition, decode
 
 if TYPE_CHECKING:
     from consensual.raft.schedule.scheduler import Scheduler
@@ -65,7 +66,10 @@ def collect_processors(
             f'invalid state machine {state_machine!r}: it needs `processors`, a dict of functions '
             'by command name, and `reset()`'
         )
+    added = find_added_commands(machine_handlers)
     for name, processor in machine_handlers.items():
+        if name in handlers and name in added:
+            continue  # the name was free in an earlier release, so the user's handler keeps it
         if name in handlers:
             raise InvalidParameters(
                 f'duplicate action {name!r}: it is both in processors= and in the state machine'
@@ -83,6 +87,20 @@ def collect_processors(
                 name,
             )
     return with_conditional_forms(handlers)
+
+
+def find_added_commands(handlers: Mapping[str, Processor]) -> dict[str, int]:
+    """Return the protocol version of each command that a release has added to a ready machine.
+
+    They are recognised by their names, because a user's wrapper may have dropped their options.
+    """
+    return {
+        name: protocol
+        for earlier, added in ADDED_COMMANDS
+        if earlier in handlers
+        for name, protocol in added.items()
+        if name in handlers
+    }
 
 
 def with_conditional_forms(handlers: Mapping[str, Processor]) -> dict[str, Processor]:
@@ -131,12 +149,31 @@ def describe(
         )
     names = names_for_schema(processors or {})
     hooks = hooks_of(state_machine)
+    added: dict[str, int] = {}
     if hooks is None:  # a state machine that does not describe itself
-        names |= names_for_schema(getattr(state_machine, 'processors', {}))
+        handlers = getattr(state_machine, 'processors', {})
+        handlers = {name: each for name, each in handlers.items() if name not in names}
+        names |= names_for_schema(handlers)
+        added = find_added_commands(handlers)
     shape = '' if hooks is None else hooks.shape
-    return Program(
-        shape=describe_names(names, shape) if names else shape, changes=tuple(sorted({*changes}))
-    )
+    if names:
+        shape = _with_additions(describe_names(names, shape), added)
+    return Program(shape=shape, changes=tuple(sorted({*changes})))
+
+
+def _with_additions(shape: str, added: Mapping[str, int]) -> str:
+    """Return a schema in which these commands wait for their protocol versions.
+
+    As the application's own, they would be activated at once, and end the way back. They stay in
+    the schema, because nodes of protocol version 3 run `lease_ended` only if the active one has it.
+    """
+    schema = decode(shape)
+    additions = [
+        Addition(added[command], name)
+        for name in schema.commands
+        if (command := name.removeprefix(AT_LEASE_END)) in added
+    ]
+    return structs.replace(schema, additions=(*schema.additions, *additions)).encode()
 
 
 # Without slots: `functools.wraps` then copies the options to a function that wraps the handler.
@@ -210,6 +247,21 @@ def handler_of(processor: Processor) -> CommandHandler:
     names = _OPTIONS if is_plain or type(processor) is partial else ('decode',)
     options = {name: getattr(processor, name) for name in names if hasattr(processor, name)}
     return CommandHandler(processor, **options)
+
+
+def describe_handlers(processors: Mapping[str, Processor]) -> dict[str, HandlerFacts]:
+    """Return the result of the query `DESCRIBE_HANDLERS`."""
+    handlers = {name: handler_of(each) for name, each in processors.items()}
+    return {
+        name: HandlerFacts(each.release, each.at_lease_end, _is_users(each.function))
+        for name, each in handlers.items()
+    }
+
+
+def _is_users(function: Processor) -> bool:
+    if not inspect.ismethod(function) or hasattr(function, '__wrapped__'):
+        return True
+    return not function.__module__.startswith('consensual.machines.')
 
 
 def list_methods(
