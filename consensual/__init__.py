@@ -9,8 +9,7 @@ only those after it; `lint-imports` checks that. Names with an underscore are pr
     objects      replicated Python objects: `Cluster`, `command`, `query`
     http         nodes on a network: the transport, clients, REST, the dashboard
     etcd         etcd's API, by JSON and by gRPC
-    _calls       calls of an object's methods, and proxies, for nodes and clients
-    _locks       holding a lock
+    _handles     the callers' side, for nodes and clients: methods, proxies, locks and jobs
     _net         sockets and HTTP, for `http` and `etcd`
     tls          certificates
     machines     built-in state machines: the key-value store and locks

@@ -32,8 +32,8 @@ MOVED: Mapping[str, Mapping[str, str]] = {
     'consensual.http.etcd': {'consensual.etcd': 'EtcdApi'},
     'consensual.http.handshake': {'consensual.http.peer.handshake': 'VERSION HandshakeFailed'},
     'consensual.locks': {
-        'consensual._locks.api': 'FIRST_PAUSE LONGEST_PAUSE BlockingLocks Locks',
-        'consensual._locks.leases': 'ACQUIRE',
+        'consensual._handles.jobs': 'FIRST_PAUSE LONGEST_PAUSE',
+        'consensual._handles.locks.strategy': 'ACQUIRE',
     },
     'consensual.objects.copying': {
         'consensual.objects.codec.codec': 'Copier',
@@ -49,6 +49,11 @@ MOVED: Mapping[str, Mapping[str, str]] = {
             'Write is_being_cancelled result_of'
         ),
     },
+    'consensual.raft.bulk': {
+        'consensual.raft.calls.bulk': 'BlockingBulkCall BulkCall CommandOutcome PreparedCommand'
+    },
+    'consensual.raft.lease_holder': {'consensual.raft.calls.lease_holder': 'LeaseHolder'},
+    'consensual.raft.waiting': {'consensual.raft.calls.waiting': 'Conditions QueryResults'},
     'consensual.testing.nemesis': {},
     'consensual.testing.trace': {
         'consensual.testing.traces.codec': 'Begin InvalidTrace LoadedTrace Note Record Step load',
@@ -63,6 +68,10 @@ Its package must call `load_lazily` or `add_old_modules`. It also has its names 
 
 RENAMED: Mapping[str, Mapping[str, str]] = {
     # Names in modules.
+    'consensual.locks': {
+        'BlockingLocks': 'consensual._handles.blocking.BlockingHandle',
+        'Locks': 'consensual._handles.handle.Handle',
+    },
     'consensual.http.clients': {'Clients': 'consensual.http.client.server.ClientServer'},
     'consensual.raft': {
         'Measures': 'consensual.raft.NodeMetrics',

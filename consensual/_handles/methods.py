@@ -1,18 +1,17 @@
 """Carries out the call of a decorated method: a command, a conditional one, a query or a watch."""
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Hashable, Mapping
+from collections.abc import AsyncIterator, Callable, Coroutine, Hashable, Mapping
 from contextlib import AbstractAsyncContextManager
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple, ParamSpec, Protocol, TypeVar
+from typing import Any, NamedTuple, ParamSpec, Protocol, TypeVar
 
 import msgspec
 
+from consensual._handles.backend import Backend
 from consensual._parts import MARK
 from consensual.raft.calls.bulk import PreparedCommand
-from consensual.raft.calls.waiting import CONDITIONAL, Conditions
-
-if TYPE_CHECKING:
-    from consensual.raft import Lease
+from consensual.raft.calls.waiting import CONDITIONAL
+from consensual.raft.interfaces import Lease
 
 P = ParamSpec('P')
 R = TypeVar('R')
@@ -41,7 +40,7 @@ class DecoratedMethod(Protocol):
 class ClusterHandle(Protocol):
     """What a method that runs at the caller can use of its `Cluster` or `Client`."""
 
-    def lease(self, *, ttl: float = 10.0) -> AbstractAsyncContextManager['Lease']:
+    def lease(self, *, ttl: float = 10.0) -> AbstractAsyncContextManager[Lease]:
         """Hold a lease; see `Cluster.lease`."""
 
     def lock(self, name: str, *, ttl: float = 10.0) -> AbstractAsyncContextManager[int]:
@@ -54,7 +53,7 @@ class ClusterHandle(Protocol):
 
 
 class Caller(Protocol):
-    """Carries out the calls of decorated methods; see `Cluster`."""
+    """Gets the calls of decorated methods: a `MethodCaller`, or a check that only collects them."""
 
     @property
     def handle(self) -> ClusterHandle:
@@ -63,12 +62,48 @@ class Caller(Protocol):
     def call(
         self, action: str, method: Any, packed: Any, timeout: float | None = None
     ) -> Coroutine[Any, Any, Any]:
+        """See `MethodCaller.call`."""
+
+
+class MethodCaller:
+    """Carries out the calls of decorated methods, for each kind of handle."""
+
+    def __init__(self, handle: ClusterHandle, backend: Backend) -> None:
+        self.handle, self.backend = handle, backend
+
+    async def call(
+        self, action: str, method: DecoratedMethod, packed: Any, timeout: float | None = None
+    ) -> Any:
         """Run a method on the cluster.
 
         action: the name of the command or query in the cluster.
         packed: the arguments, from `DecoratedMethod.pack`.
         timeout: see `with_timeout`; None for the default.
         """
+        backend = self.backend
+        seconds = backend.timeout if timeout is None else timeout
+        if method.when is not None:
+            text = bytes(packed).decode()
+            send = partial(backend.execute, action + CONDITIONAL, packed)
+            group = method.condition_key(text)
+            result = await backend.conditions.execute(
+                action, text, send, timeout, group, backend.timeout
+            )
+        elif method.is_command:
+            result = await backend.execute(action, packed, timeout=seconds)
+        else:
+            result = await backend.query(action, msgspec.Raw(bytes(packed)), timeout=seconds)
+        return method.unpack_result(result)
+
+    def watch(
+        self, query: object, arguments: tuple[Any, ...], keywords: Mapping[str, Any]
+    ) -> AsyncIterator[Any]:
+        """Return the results of a bound query; see `Handle.watch`."""
+        _, action, method, *_ = target_of(query, 'watch(state.flags.get, "colour")')
+        if method.is_command:
+            raise TypeError(f'{action} is a command, so it cannot be watched: pass a @query')
+        packed = msgspec.Raw(bytes(method.pack(arguments, keywords)))
+        return _Results(self.backend.watch_query(action, packed), method.unpack_result)
 
 
 class Target(NamedTuple):
@@ -106,20 +141,6 @@ def target_of(function: object, usage: str) -> Target:
     return target
 
 
-def execute_when(
-    conditions: Conditions,
-    execute: Callable[[str, Any], Awaitable[Any]],
-    action: str,
-    method: DecoratedMethod,
-    packed: Any,
-    timeout: float | None,
-) -> Awaitable[Any]:
-    """Apply a command that has a condition; see `Node.execute_when`. The result is JSON types."""
-    text = bytes(packed).decode()
-    send = partial(execute, action + CONDITIONAL, packed)
-    return conditions.execute(action, text, send, timeout, method.condition_key(text))
-
-
 def prepare_method(command: object) -> Callable[..., PreparedCommand[Any]]:
     """Return a function that packs the arguments of a bound command; see `prepare`."""
     _, action, method, *_ = target_of(command, 'prepare(state.add)(1)')
@@ -141,20 +162,6 @@ def prepare_method(command: object) -> Callable[..., PreparedCommand[Any]]:
         return PreparedCommand(name, method.pack(arguments, keywords), convert)
 
     return prepared
-
-
-def watch_method(
-    watch_query: Callable[[str, Any], AsyncIterator[Any]],
-    query: object,
-    arguments: tuple[Any, ...],
-    keywords: Mapping[str, Any],
-) -> AsyncIterator[Any]:
-    """Return the results of a bound query; see `Cluster.watch`."""
-    _, action, method, *_ = target_of(query, 'watch(state.flags.get, "colour")')
-    if method.is_command:
-        raise TypeError(f'{action} is a command, so it cannot be watched: pass a @query')
-    results = watch_query(action, msgspec.Raw(bytes(method.pack(arguments, keywords))))
-    return _Results(results, method.unpack_result)
 
 
 class _Results:

@@ -3,20 +3,12 @@
 See `consensual._parts` for decorated methods and parts.
 """
 
-from collections.abc import AsyncIterator, Iterator
-from contextlib import AbstractAsyncContextManager
-from functools import wraps
-from inspect import getattr_static, iscoroutine
+from inspect import getattr_static
 from types import MethodType
 from typing import Any
 
-from consensual._handles.locks.api import ThreadLock
 from consensual._handles.methods import Caller, Target
-from consensual._host.portal import LoopThread
 from consensual._parts import AT_CALLER, class_of, find_method, find_parts, is_part
-
-CHECK_INTERVAL = 10.0
-"""The `ttl` of `ThreadLock` for a block whose own is unknown."""
 
 
 class RemoteObject:
@@ -74,50 +66,3 @@ def _unavailable(type_: Any, name: str) -> AttributeError:
         f'{class_of(type_).__name__}.{name} is not available on a proxy, which has no replica of '
         'the object: only methods with the decorator @command, @query or @at_caller are'
     )
-
-
-class BlockingObject:
-    """A `RemoteObject` whose calls block. They run on the event loop of `thread`.
-
-    Where a method with `at_caller` is used with `async with` or `async for`, leave out `async`.
-    """
-
-    def __init__(self, proxy: RemoteObject, thread: LoopThread) -> None:
-        vars(self)['_consensual_inner'] = proxy, thread
-
-    def __repr__(self) -> str:
-        return repr(self._consensual_inner[0])
-
-    def __getattr__(self, name: str) -> Any:
-        proxy, thread = self._consensual_inner
-        found = getattr(proxy, name)
-        if isinstance(found, RemoteObject):
-            return BlockingObject(found, thread)
-        if isinstance(found, Target):
-            return found._replace(finish=thread.run)
-
-        @wraps(found)
-        def call(*arguments: Any, **keywords: Any) -> Any:
-            result = found(*arguments, **keywords)
-            if iscoroutine(result):
-                return thread.run(result)
-            if isinstance(result, AbstractAsyncContextManager):
-                return ThreadLock(thread, lambda: result, CHECK_INTERVAL)
-            return iterate(result, thread) if isinstance(result, AsyncIterator) else result
-
-        return call
-
-    def __setattr__(self, name: str, value: Any) -> None:
-        setattr(self._consensual_inner[0], name, value)
-
-
-def iterate(items: AsyncIterator[Any], thread: LoopThread) -> Iterator[Any]:
-    """Yield the items of an iterator that runs on the event loop of `thread`."""
-
-    async def take_one() -> list[Any]:
-        async for item in items:
-            return [item]
-        return []
-
-    while taken := thread.run(take_one()):
-        yield taken[0]

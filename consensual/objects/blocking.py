@@ -1,21 +1,19 @@
 """`BlockingCluster`: a `Cluster` for applications without an event loop."""
 
-from collections.abc import Callable, Collection, Coroutine, Iterable, Iterator
+from collections.abc import Collection, Coroutine
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
 from yarl import URL
 
-from consensual._handles.locks.api import BlockingLocks
-from consensual._handles.proxy import BlockingObject, RemoteObject, iterate
+from consensual._handles.blocking import BlockingHandle
 from consensual._host.portal import LoopThread
 from consensual.objects.cluster import NO_STATE, Cluster
-from consensual.raft.calls.bulk import BlockingBulkCall, PreparedCommand
 from consensual.raft.errors import InvalidParameters, NodeStopped
 
 if TYPE_CHECKING:
     from consensual._net.limits import Tokens
-    from consensual.raft import Node, Problem
+    from consensual.raft import Node, Problem, Verification
     from consensual.tls import TLS
 
 if TYPE_CHECKING:  # without a `state`, there is nothing to infer it from
@@ -25,10 +23,9 @@ if TYPE_CHECKING:  # without a `state`, there is nothing to infer it from
 else:
     S = TypeVar('S')
 T = TypeVar('T')
-P = ParamSpec('P')
 
 
-class BlockingCluster(BlockingLocks, Generic[S]):
+class BlockingCluster(BlockingHandle, Generic[S]):
     """A `Cluster` for applications without an event loop. Threads may share it.
 
     url, peers, state, data, token, tls, timeout, heartbeat, verify_every, changes, hold, may_fork,
@@ -41,8 +38,6 @@ class BlockingCluster(BlockingLocks, Generic[S]):
     The node runs in a thread of its own, which changes `state`, the replicated object. So do not
     read the attributes of `state` directly. Call a method that is decorated with `@query`: for a
     method `total`, that is `cluster.object().total()`, or `cluster.run(cluster.state.total())`.
-
-    The methods `lock` and `run_exclusively` come from `BlockingLocks`.
     """
 
     def __init__(  # noqa: PLR0913 - most have defaults
@@ -97,7 +92,7 @@ class BlockingCluster(BlockingLocks, Generic[S]):
             # Follows "the cluster was opened by another process, before fork():" in an error.
             fork_advice='the node runs there. Here, use a BlockingClient of consensual.http',
         )
-        self._connect_locks(self._cluster, self._thread)
+        super().__init__(self._cluster, self._thread)
         if self.node.url.scheme == 'memory' and len(peers) > 1:  # `peers` includes this node
             raise InvalidParameters(
                 'nodes with memory:// addresses reach each other on one event loop only, and each '
@@ -132,6 +127,10 @@ class BlockingCluster(BlockingLocks, Generic[S]):
         """
         self._thread.run(self._cluster.ready())
 
+    def verify(self) -> 'Verification':
+        """Compare all nodes' replicas of the object; see `Cluster.verify`."""
+        return self._thread.run(self._cluster.verify())
+
     def problems(self) -> 'list[Problem]':
         """Return the problems that the members report; see `Cluster.problems`."""
         return self._thread.run(self._cluster.problems())
@@ -162,23 +161,7 @@ class BlockingCluster(BlockingLocks, Generic[S]):
         of `state`; see `run`.
         """
         own = getattr(self.state, '__orig_class__', type(self.state))
-        proxy = RemoteObject(own if type_ is None else type_, self._cluster)
-        return BlockingObject(proxy, self._thread)
-
-    def watch(
-        self, query: Callable[P, Coroutine[Any, Any, T]], /, *args: P.args, **kwargs: P.kwargs
-    ) -> Iterator[T]:
-        """Yield the results of a query of `state` or of `object()`; see `Cluster.watch`."""
-        return iterate(self._cluster.watch(query, *args, **kwargs), self._thread)
-
-    def execute_many(
-        self, commands: Iterable[PreparedCommand[T]], *, timeout: float | None = None
-    ) -> BlockingBulkCall[T]:
-        """Apply many commands in order, and yield their outcomes; see `Cluster.execute_many`.
-
-        Nothing is sent until you iterate. The commands are read in the thread that iterates.
-        """
-        return BlockingBulkCall(commands, *self._cluster.round_sender(timeout), self._thread.run)
+        return super().object(own if type_ is None else type_)
 
     def run(self, call: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine of `state` or of `node`, as in `cluster.run(cluster.state.total())`.

@@ -3,41 +3,31 @@
 import asyncio
 import logging
 import os
-from asyncio import (
-    AbstractEventLoop,
-    CancelledError,
-    get_running_loop,
-    shield,
-    wait,
-)
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Coroutine
+from asyncio import AbstractEventLoop, CancelledError, get_running_loop, shield, wait
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from numbers import Real
 from pathlib import Path
 from threading import Lock
-from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 from weakref import WeakKeyDictionary
 
 from yarl import URL
 
 from consensual import raft
-from consensual._handles.locks.api import Locks
+from consensual._compat import added_property
+from consensual._handles.handle import Handle
+from consensual._handles.methods import DecoratedMethod
 from consensual._host.owning_loop import OwningLoop, wrong_loop_error
 from consensual._host.scheduling import Timer
 from consensual._host.signals import must_uvicorn_exit
 from consensual._host.threads import own_threads
-from consensual.raft.errors import (
-    InvalidAddress,
-    InvalidParameters,
-    StorageFailed,
-    StorageMismatch,
-)
+from consensual.raft.errors import InvalidAddress, InvalidParameters, StorageFailed, StorageMismatch
 
 if TYPE_CHECKING:
     from consensual._net.limits import Tokens
-    from consensual.objects.methods import Method
-    from consensual.raft.calls.bulk import BulkCall, Commands, PreparedCommand, Round, SendRound
+    from consensual.objects.backend import NodeBackend
     from consensual.tls import TLS
 
 # The code of a node is imported only when a `Cluster` is created. This halves the time of
@@ -49,11 +39,12 @@ if TYPE_CHECKING:  # without a `state`, there is nothing to infer it from
     S = TypeVarWithDefault('S', default=Any)
 else:
     S = TypeVar('S')
-P = ParamSpec('P')
-R = TypeVar('R')
 
 EXIT_CHECK_INTERVAL = 0.1
 """Seconds between two checks of whether uvicorn has to exit; see `_until_exit`."""
+
+STOP_GRACE = 5.0
+"""Seconds for which a cancelled `stop` still waits. The limit is for a disk that hangs."""
 
 NO_STATE: Any = None
 """The default of `state`, with a type that fits to each `Cluster[S]`."""
@@ -64,7 +55,43 @@ _memory_nodes: 'dict[str, raft.Endpoint]' = {}
 """The nodes of this process whose URLs start with `memory://`, by host and port."""
 
 
-class Cluster(Locks, Generic[S]):
+class NodeHandle(Handle, Generic[S]):
+    """The handle of a caller on a node. A `Cluster` or the simulator starts and stops that node."""
+
+    def __init__(self, backend: 'NodeBackend', state: S) -> None:
+        super().__init__(backend)
+        self.state = state
+        self.node = backend.node
+        self._preparation = backend.preparation
+
+    async def ready(self) -> None:
+        """Wait until the cluster has formed, and this node has its latest state."""
+        preparation = self._preparation.begin()
+        await wait([preparation])  # `shield` would log its error if the caller was cancelled
+        preparation.result()
+
+    async def verify(self) -> 'raft.Verification':
+        """Compare all nodes' replicas of the object at one moment; return which nodes differ.
+
+        Replicas differ if a command is not deterministic. Waits until the cluster is ready. Raises
+        the errors of `Node.verify`.
+        """
+        await self.ready()
+        return await self.node.verify()
+
+    async def problems(self) -> 'list[raft.Problem]':
+        """Return the problems that the members report, with what to do about each.
+
+        Takes two election timeouts at most. A stopped node returns only its own problems.
+        """
+        problems = self.node.problems()
+        if self.node.status.role != 'detached':
+            for report in (await self.node.operations.report_members()).values():
+                problems += report.problems
+        return [*dict.fromkeys(problems)]
+
+
+class Cluster(NodeHandle[S]):
     """One node of a cluster that keeps an object the same on all its nodes.
 
     Every process runs the same application, with the same list of peers. Only its own URL differs.
@@ -134,6 +161,7 @@ class Cluster(Locks, Generic[S]):
         restore: str | Path | None = None,
     ) -> None:
         from consensual.objects.attributes import NoState  # noqa: PLC0415 - see above
+        from consensual.objects.backend import NodeBackend  # noqa: PLC0415
         from consensual.objects.machine import ObjectMachine  # noqa: PLC0415
         from consensual.objects.preparation import Preparation  # noqa: PLC0415
         from consensual.raft.validation import check_timeout  # noqa: PLC0415
@@ -143,9 +171,8 @@ class Cluster(Locks, Generic[S]):
         url, addresses = _check_addresses(url, peers if peers_dns is None else [url])
         if url.scheme == 'memory' and (bind is not None or peers_dns is not None):
             raise InvalidParameters(f'{url} is not on a network: remove bind and peers_dns')
-        self.state = state
         self._machine = ObjectMachine(NoState() if state is None else state)
-        self._timeout = check_timeout(timeout)
+        timeout = check_timeout(timeout)
         if verify_every is not None and not (isinstance(verify_every, Real) and verify_every > 0):
             raise InvalidParameters(
                 f'invalid verify_every {verify_every!r}: pass a number of seconds above 0'
@@ -181,8 +208,8 @@ class Cluster(Locks, Generic[S]):
 
         self._receiver: raft.Receiver
         if url.scheme == 'memory':
-            self.node = make_node(url, raft.communication.Sender([url], _memory_nodes))
-            self._receiver = raft.communication.Receiver(self.node, _memory_nodes)
+            node = make_node(url, raft.communication.Sender([url], _memory_nodes))
+            self._receiver = raft.communication.Receiver(node, _memory_nodes)
         else:
             try:
                 from consensual.http.receiver import assemble  # noqa: PLC0415 - needs aiohttp
@@ -191,7 +218,7 @@ class Cluster(Locks, Generic[S]):
                     f'http addresses need another package ({error}): pip install aiohttp '
                     'prometheus-client'
                 ) from error
-            _, self.node, self._receiver = assemble(
+            _, node, self._receiver = assemble(
                 url,
                 make_node,
                 tls=tls,
@@ -202,8 +229,8 @@ class Cluster(Locks, Generic[S]):
                 insecure_text=f'anyone who can reach {url} could control this node: pass the same '
                 'secret to all nodes, as token=…',
             )
-        self._preparation = Preparation(self.node, self._machine, timeout=self._timeout)
-        self._connect_locks(self.node, self._machine.locks, self._timeout)
+        preparation = Preparation(node, self._machine, timeout=timeout)
+        super().__init__(NodeBackend(node, preparation, timeout=timeout), state)
 
     def __repr__(self) -> str:
         return f'Cluster({self.node!r})'
@@ -223,9 +250,7 @@ class Cluster(Locks, Generic[S]):
 
     async def _start(self) -> None:
         from consensual.raft.problem_log import log_problems  # noqa: PLC0415 - see above
-        from consensual.raft.regular_verification import (  # noqa: PLC0415 - see above
-            verify_regularly,
-        )
+        from consensual.raft.regular_verification import verify_regularly  # noqa: PLC0415 - see above
 
         if self._owning_loop is not None and self._owning_loop.loop.is_closed():
             await self._stop()
@@ -240,7 +265,7 @@ class Cluster(Locks, Generic[S]):
             return
         try:
             for part in self._machine.parts:
-                part.connect(self)
+                part.connect(self._method_caller)
             await _wait_for(self._receiver.start())
             await self.node.start()
             work = verify_regularly(self.node, self._verify_every), log_problems(self.node)
@@ -284,38 +309,24 @@ class Cluster(Locks, Generic[S]):
         if self._owning_loop is not None and not self._owning_loop.is_current:
             raise wrong_loop_error(self.node.status.id, self._owning_loop)
         async with _until_exit():
-            preparation = self._preparation.begin()
-            await wait([preparation])  # `shield` would log its error if the caller was cancelled
-            preparation.result()
-
-    async def verify(self) -> 'raft.Verification':
-        """Compare all nodes' replicas of the object at one moment; return which nodes differ.
-
-        Replicas differ if a command is not deterministic. Waits until the cluster is ready. Raises
-        the errors of `Node.verify`.
-        """
-        await self.ready()
-        return await self.node.verify()
-
-    async def problems(self) -> 'list[raft.Problem]':
-        """Return the problems that the members report, with what to do about each.
-
-        Takes two election timeouts at most. A stopped node returns only its own problems.
-        """
-        problems = self.node.problems()
-        if self.node.status.role != 'detached':
-            for report in (await self.node.operations.report_members()).values():
-                problems += report.problems
-        return [*dict.fromkeys(problems)]
+            await super().ready()
 
     async def stop(self) -> None:
-        """Stop the node, and release its address. It remains a member of the cluster."""
+        """Stop the node, and release its address. It remains a member of the cluster.
+
+        If this is cancelled, it still waits for at most 5 s; then it goes on in the background.
+        """
 
         async def run() -> None:
             async with self._start_lock:
                 await self._stop()
 
-        await shield(get_running_loop().create_task(run()))  # completes even after a cancellation
+        stopping = get_running_loop().create_task(run())
+        try:
+            await shield(stopping)
+        except CancelledError:
+            await wait([stopping], timeout=STOP_GRACE)  # the caller may use the address next
+            raise
 
     async def _stop(self) -> None:
         # If `_claim_loop` returns True, any task is on a closed event loop and cannot be cancelled.
@@ -343,86 +354,16 @@ class Cluster(Locks, Generic[S]):
     async def __aexit__(self, *_: object) -> None:
         await self.stop()
 
-    def watch(
-        self, query: Callable[P, Coroutine[Any, Any, R]], /, *args: P.args, **kwargs: P.kwargs
-    ) -> AsyncIterator[R]:
-        """Yield the present result of a query, and then each one that differs from the last.
-
-        `async for colour in cluster.watch(cluster.state.flags.get, 'colour'):`
-
-        States may be skipped, but the newest one never is. The query runs again whenever this node
-        has applied commands, so it should be quick. Watching writes nothing to the log.
-
-        query: a method of `state` or of a part, with `@query`. Its arguments follow.
-
-        The iteration raises `NoLeader` if this node has been without a leader for the `timeout` of
-        the cluster, because the last result may be out of date. It also raises the errors of the
-        query and of `Node.watch_query`. After an error, the same iterator can go on.
-        """
-        from consensual._handles.methods import watch_method  # noqa: PLC0415 - see above
-
-        watch_query = partial(self.node.watch_query, timeout=self._timeout)
-        return watch_method(watch_query, query, args, kwargs)
-
-    def execute_many(
-        self, commands: 'Commands[PreparedCommand[R]]', *, timeout: float | None = None
-    ) -> 'BulkCall[R]':
-        """Apply many commands in order, each once; yield a `CommandOutcome` for each.
-
-        With `add = prepare(cluster.state.add)`:
-        `async for outcome in cluster.execute_many(add(n) for n in numbers):`
-
-        commands: calls from `prepare`, of any methods, in any iterable or async iterable.
-        timeout: seconds for each round of commands. Default: the timeout of the cluster.
-
-        See `Node.execute_many`, also for the errors.
-        """
-        from consensual.raft.calls.bulk import BulkCall  # noqa: PLC0415 - see above
-
-        return BulkCall(commands, *self.round_sender(timeout))
-
-    def round_sender(self, timeout: float | None) -> 'tuple[SendRound, float]':
-        """Return how a bulk call sends its rounds, and their timeout; for the library's own use."""
-        from consensual.raft.validation import check_timeout  # noqa: PLC0415 - see above
-
-        async def send(round_: 'Round', seconds: float) -> None:
-            if not all(map(self._preparation.allows, {*round_.actions})):
-                await self._preparation.attempt()
-            await self.node.client_sessions.send_round(round_, seconds)
-
-        return send, self._timeout if timeout is None else check_timeout(timeout)
-
-    @property
-    def handle(self) -> Self:
-        """This cluster, for the library's own use; see `Caller`."""
+    @added_property
+    def handle(self) -> 'Cluster[S]':
+        """This cluster. Only for programs of earlier releases."""
         return self
 
     async def call(
-        self, action: str, method: 'Method', packed: Any, timeout: float | None = None
+        self, action: str, method: DecoratedMethod, packed: Any, timeout: float | None = None
     ) -> Any:
-        """Run a command or query on the cluster. Called by its decorator; see `Caller`."""
-        if method.when is not None:
-            from consensual._handles.methods import execute_when  # noqa: PLC0415 - see above
-
-            call = execute_when(
-                self.node.conditions, self._execute, action, method, packed, timeout
-            )
-            return method.unpack_result(await call)
-        if not self._preparation.allows(action):
-            await self._preparation.attempt()  # other nodes may have been upgraded meanwhile
-        seconds = self._timeout if timeout is None else timeout
-        if method.is_command:
-            result = await self.node.execute(action, packed, timeout=seconds)
-        else:
-            # Hooks are left to the state machine, which knows their `decimal` context.
-            arguments = packed if method.packer.has_hooks else method.packer.decode(packed)
-            result = await self.node.query(action, arguments, timeout=seconds)
-        return method.unpack_result(result)
-
-    async def _execute(self, action: str, packed: Any) -> Any:
-        if not self._preparation.allows(action):
-            await self._preparation.attempt()
-        return await self.node.execute(action, packed, timeout=self._timeout)
+        """Run a packed call of a method. Only for programs of earlier releases."""
+        return await self._method_caller.call(action, method, packed, timeout)
 
 
 @asynccontextmanager

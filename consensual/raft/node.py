@@ -16,10 +16,11 @@ from msgspec import Raw
 from msgspec.structs import replace
 from yarl import URL
 
-from consensual._compat import with_old_names
+from consensual._compat import added_property, with_old_names
 from consensual._host.logs import describe_error
 from consensual._host.resources import measure_memory_use
 from consensual.raft import parameters as codec
+from consensual.raft.built_in import DESCRIBE_HANDLERS
 from consensual.raft.calls.bulk import AnyCommand, BulkCall, Commands, R
 from consensual.raft.calls.lease_holder import LeaseHolder, is_temporary
 from consensual.raft.calls.waiting import CONDITIONAL, Conditions, QueryResults
@@ -53,6 +54,7 @@ from consensual.raft.handlers import (
     admit,
     collect_processors,
     describe,
+    describe_handlers,
     forbid_in_handler,
     list_methods,
 )
@@ -255,7 +257,7 @@ class Node:
         queries: Mapping[str, Processor] = getattr(self._state_machine, 'queries', {})
         return queries
 
-    @property
+    @added_property
     def schedule(self) -> Schedule:
         """The timers and leases after the last applied command. Read it at once; do not keep it."""
         return self._applier.schedule
@@ -270,12 +272,12 @@ class Node:
         """The interface for servers that pass on the commands of clients in other processes."""
         return self._client_sessions
 
-    @property
+    @added_property
     def lease_holder(self) -> LeaseHolder:
         """Holds the leases of this node, for `lease` and for the locks of a `Cluster`."""
         return self._lease_holder
 
-    @property
+    @added_property
     def conditions(self) -> Conditions:
         """The calls of this node that wait for a condition, for `execute_when` and `Cluster`."""
         return self._conditions
@@ -329,7 +331,7 @@ class Node:
         """Return what the application has on this node: parts, locks, leases, timers and so on."""
         own, schedule, state = (
             self._applier.machine.hooks.overview(),
-            self.schedule,
+            self._applier.schedule,
             self._lifecycle.state,
         )
         timer, loop, due = schedule.next_timer, self._lifecycle.loop, None
@@ -535,8 +537,8 @@ class Node:
         call, or one with an unknown outcome, may have taken.
 
         Entering waits while there is no leader. Leaving waits for at most a second. If the lease is
-        not renewed for `ttl` seconds, the body is cancelled, as by `asyncio.timeout`. That happens
-        before the cluster ends the lease, unless this process is paused or its event loop blocked.
+        not renewed for 90 % of `ttl`, the body is cancelled, and again every 10 s until it ends.
+        The other 10 % are left for its cleanup, unless this process is paused or its loop blocked.
         One command renews all leases of the node. Call this method once for each `async with`.
 
         Raises `LeaseLost` if the lease was not renewed in time, and `InvalidParameters`. Before the
@@ -583,6 +585,8 @@ class Node:
         Raises `UnknownQuery`, `InvalidParameters`, the errors of `ensure_linearizable`, and any
         exception of the query itself.
         """
+        if name == DESCRIBE_HANDLERS and consistency == 'local':
+            return describe_handlers(self._processors)
         queries = self.queries
         if not isinstance(name, str) or name not in queries:
             raise UnknownQuery(
@@ -644,7 +648,7 @@ class Node:
         """
         text = codec.encode(action, parameters)
         send = partial(self.execute, action + CONDITIONAL, Raw(text.encode()))
-        return await self.conditions.execute(action, text, send, timeout)
+        return await self._conditions.execute(action, text, send, timeout)
 
     # Membership.
 

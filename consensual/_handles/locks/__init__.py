@@ -1,1 +1,1 @@
-"""Holding a lock: the caller's side. The state machines of locks are in `consensual.machines`."""
+"""Holding a lock. `service` chooses among the strategies `leased`, `key_value` and `legacy`."""

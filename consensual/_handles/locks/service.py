@@ -1,112 +1,58 @@
-"""`LockService`: how one node or client gets locks, and keeps the schedules of periodic jobs.
-
-From protocol version 3 on, a lock belongs to a lease; see `Node.lease`. A caller opens a lease and
-requests the lock with it. If it has to wait, the cluster grants it the lock in the command that
-frees it, and the caller learns that by watching a query. The end of the lease releases the lock, or
-leaves the queue.
-
-Before that version, and in a `KeyValueStore`, a lock has an expiry time of its own; see `leases`.
-"""
+"""`LockService`: the locks of one handle. It chooses their strategy once for each cluster."""
 
 import logging
-import re
-from abc import ABC, abstractmethod
-from asyncio import Future, Task, get_running_loop, sleep, timeout
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AsyncExitStack, asynccontextmanager
-from dataclasses import dataclass, field
+from asyncio import get_running_loop, sleep, timeout
+from collections.abc import AsyncIterator, Callable
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any
 
-from consensual._handles.locks.leases import PREFIX, Lease, hold, lock_lost, reason_of
-from consensual.machines.lock import WAITING_LIMIT
-from consensual.raft.calls.lease_holder import RETRY_DELAY, LeaseHolder
+import msgspec
+
+from consensual._handles.backend import Backend
+from consensual._handles.locks.key_value import KeyValueLocks
+from consensual._handles.locks.leased import LeasedLocks
+from consensual._handles.locks.legacy import LegacyLocks
+from consensual._handles.locks.strategy import PREFIX, LockStrategy, persist, reason_of
+from consensual.raft.built_in import DESCRIBE_HANDLERS, HandlerFacts
+from consensual.raft.calls.holding import Holding
+from consensual.raft.calls.lease_holder import RETRY_DELAY
 from consensual.raft.errors import (
     ConsensualError,
-    LeaseLost,
-    LockLost,
+    InvalidParameters,
     NotInUse,
-    Overloaded,
-    TooManyWaiting,
+    ProcessorFailed,
     UnknownAction,
+    UnknownQuery,
 )
-
-if TYPE_CHECKING:
-    from consensual.http.client.client import Client
-    from consensual.raft import Node
-
-Result = TypeVar('Result')
 
 logger = logging.getLogger('consensual')
 
 
-def has_leases(in_use: str) -> bool:
-    """Return whether `NodeStatus.in_use` names protocol version 3, or a later one."""
-    found = re.match(r'consensual ([0-9]+)', in_use)
-    return found is not None and int(found[1]) >= 3
+class LockService:
+    """The locks of one handle, and the schedules of its periodic jobs."""
 
+    def __init__(self, backend: Backend) -> None:
+        self._backend = backend
+        self._strategy: LockStrategy | None = None  # None while the choice can still change
+        self._cluster_id = ''  # for which it was chosen
+        self._holdings: dict[int, Holding] = {}  # of the bodies that run, by token
 
-@dataclass(slots=True, eq=False)
-class _Waiters:
-    """The callers of this process that have requested one lock. They share one watch.
+    async def _find_strategy(self) -> LockStrategy:
+        if (known := self._known_strategy()) is not None:
+            return known
+        strategy, is_final = await choose_locks(self._backend)
+        # Callers that chose at the same time must get one object, because they share its watches.
+        if is_final and self._known_strategy() is None:
+            self._strategy, self._cluster_id = strategy, self._backend.cluster_id
+        return self._known_strategy() or strategy
 
-    tokens: for the lease of each caller, the future of its token.
-    watching: the task that completes these futures; None until a caller has to wait.
-    """
-
-    tokens: dict[int, Future[int]] = field(default_factory=dict)
-    watching: Task[None] | None = None
-
-
-class LockService(ABC):
-    """The locks and jobs of one node or client.
-
-    caller: sends the commands and the queries.
-    holder: holds its leases.
-    seconds: the timeout of one command.
-    open_timed: takes a name and a `ttl`, and returns a lock with an expiry time of its own.
-    """
-
-    def __init__(
-        self,
-        caller: 'Node | Client',
-        holder: LeaseHolder,
-        seconds: float,
-        open_timed: Callable[[str, float], Lease],
-    ) -> None:
-        self.holder = holder
-        self._caller, self._seconds, self._open_timed = caller, seconds, open_timed
-        self._prefix: str | None = None  # the last result of `_probe`
-        self._waiters: dict[str, _Waiters] = {}  # by the name of the lock
-
-    @abstractmethod
-    async def _probe(self) -> str | None:
-        """Return what precedes the commands of `Lock`; None unless its locks can have leases."""
-
-    async def _find_prefix(self) -> str | None:
-        if self._prefix is None:
-            self._prefix = await self._probe()
-        return self._prefix
-
-    async def _persist(self, name: str, call: Callable[[], Awaitable[Result]]) -> Result:
-        """Return the result of a call for a lock. Repeat it after temporary errors."""
-        has_warned = False
-        while True:
-            try:
-                return await call()
-            except ConsensualError as error:
-                if isinstance(error, TooManyWaiting) or not self.holder.can_retry(error):
-                    raise
-                if not has_warned:
-                    has_warned = True
-                    logger.warning('still waiting for the lock %r: %s', name, reason_of(error))
-            await sleep(RETRY_DELAY)
-
-    # Locks.
+    def _known_strategy(self) -> LockStrategy | None:
+        return self._strategy if self._cluster_id == self._backend.cluster_id else None
 
     @asynccontextmanager
     async def lock(self, name: str, ttl: float, patience: float | None) -> AsyncIterator[int]:
-        """Hold a lock while the body runs; see `Locks.lock`, where `patience` is `timeout`."""
+        """Hold a lock while the body runs; see `Handle.lock`, where `patience` is `timeout`."""
         started_at = get_running_loop().time()
 
         def begin_to_wait() -> None:
@@ -115,10 +61,10 @@ class LockService(ABC):
 
         async with AsyncExitStack() as stack:
             # The first attempt has the time of a command, or even a free lock could time out.
-            limit = timeout(None if patience is None else max(patience, self._seconds))
+            limit = timeout(None if patience is None else max(patience, self._backend.timeout))
             try:
                 async with limit:
-                    token = await stack.enter_async_context(self._hold(name, ttl, begin_to_wait))
+                    token, holding = await self._acquire(stack, name, ttl, begin_to_wait)
             except TimeoutError:
                 if not limit.expired():
                     raise
@@ -126,84 +72,42 @@ class LockService(ABC):
                     f'the lock {name!r} was not acquired within {patience:g} s: another caller has '
                     'it, or the cluster does not respond'
                 ) from None
-            yield token
-
-    @asynccontextmanager
-    async def _hold(self, name: str, ttl: float, on_wait: Callable[[], None]) -> AsyncIterator[int]:
-        """Wait for a lock without a timeout, and hold it. Call `on_wait` if it is not free."""
-        while (prefix := await self._persist(name, self._find_prefix)) is not None:
-            lease, has_begun = None, False
-            try:
-                async with self.holder.hold(ttl, lambda _: lock_lost(name)) as lease:
-                    token = await self._acquire(prefix, name, lease, on_wait)
-                    if self.holder.is_held(lease):  # otherwise this process was paused meanwhile
-                        has_begun = True
-                        yield token
-                        return
-            except (LockLost, LeaseLost):
-                if has_begun or lease is None:
-                    raise
-                # The lease was lost before the body began: queue again, with another one.
-            except UnknownAction:  # also `NotInUse`: the caller has reached another cluster
-                if has_begun:
-                    raise
-                self._prefix = None
-                await sleep(RETRY_DELAY)
-        async with hold(partial(self._open_timed, name, ttl), on_wait) as token:
+            self._holdings[token] = holding
+            stack.callback(self._holdings.pop, token, None)
             yield token
 
     async def _acquire(
-        self, prefix: str, name: str, lease: int, on_wait: Callable[[], None]
-    ) -> int:
-        """Return the token as soon as a lease has the lock."""
-        loop, waiters = get_running_loop(), self._waiters.setdefault(name, _Waiters())
-        # Before the request, because the watch can see the grant before the response arrives.
-        granted: Future[int] = loop.create_future()
-        waiters.tokens[lease] = granted
-        try:
-            request = {'name': name, 'lease': lease}
-            send = partial(self._caller.execute, f'{prefix}request', request, timeout=self._seconds)
-            response = await self._persist(name, send)
-            if response is None:
-                raise Overloaded(
-                    f'the lock {name!r} was not acquired: {WAITING_LIMIT} callers wait for it, '
-                    'which is the limit. Retry later'
-                )
-            if token := response['token']:
-                return int(token)
-            on_wait()
-            if waiters.watching is None or waiters.watching.done():
-                waiters.watching = loop.create_task(self._watch(prefix, name, waiters))
-            return await granted
-        finally:
-            del waiters.tokens[lease]
-            if not granted.cancel() and not granted.cancelled():
-                granted.exception()  # or asyncio would log an error that came during the request
-            if not waiters.tokens:
-                del self._waiters[name]
-                if waiters.watching is not None:
-                    waiters.watching.cancel()
+        self, stack: AsyncExitStack, name: str, ttl: float, on_wait: Callable[[], None]
+    ) -> tuple[int, Holding]:
+        """Enter `LockStrategy.hold`. Choose again if the cluster lacks its commands."""
+        was_refused = False
+        while True:
+            strategy = await persist(self._backend, name, self._find_strategy)
+            try:
+                return await stack.enter_async_context(strategy.hold(name, ttl, on_wait))
+            except NotInUse:  # the caller has reached a node that is behind, or another cluster
+                self._strategy = None
+                await sleep(RETRY_DELAY)
+            except UnknownAction as error:
+                self._strategy = None
+                if was_refused:
+                    raise UnknownAction(
+                        'this cluster has no locks: use nodes of a `Cluster`, or with the state '
+                        f'machine `KeyValueStore` or `Lock` ({error})'
+                    ) from error
+                was_refused = True
 
-    async def _watch(self, prefix: str, name: str, waiters: _Waiters) -> None:
-        """Complete the future of each caller whose lease gets the lock, until this is cancelled."""
-        try:
-            grants = self._caller.watch_query(f'{prefix}grant', {'name': name})
-            while True:
-                grant = await self._persist(name, partial(anext, grants))
-                granted = None if grant is None else waiters.tokens.get(grant['lease'])
-                if granted is not None and not granted.done():
-                    granted.set_result(grant['token'])
-        except ConsensualError as error:
-            for granted in waiters.tokens.values():
-                if not granted.done():
-                    granted.set_exception(error)
+    def is_lost(self, token: int) -> bool:
+        """Return whether the body with this token runs, although its lock is lost."""
+        holding = self._holdings.get(token)
+        return holding is not None and holding.is_lost
 
     # Periodic jobs. Call these methods with the lock of the job. Without protocol version 3, they
     # keep no schedule, so a job is always due.
 
     async def find_delay(self, name: str, every: float) -> float:
         """Return the seconds until a job is due, however long the cluster has no leader."""
-        return await self._persist(name, partial(self._track, name, every, None))
+        return await persist(self._backend, name, partial(self._track, name, every, None))
 
     async def record_run(self, name: str, every: float, started_at: float, ttl: float) -> None:
         """Record that a run is complete. `started_at` is in the time of the event loop.
@@ -215,44 +119,108 @@ class LockService(ABC):
         async def record() -> None:
             try:
                 async with timeout(ttl):
-                    await self._persist(name, partial(self._track, name, every, started_at))
+                    await persist(
+                        self._backend, name, partial(self._track, name, every, started_at)
+                    )
             except (ConsensualError, TimeoutError) as error:
                 text = 'the run of the job %r was not recorded, so it may be repeated: %s'
                 logger.warning(text, name, reason_of(error))
 
-        await self.holder.complete(record())
+        await self._backend.leases.complete(record())
 
     async def _track(self, name: str, every: float, started_at: float | None) -> float:
         """Record a run, unless `started_at` is None. Return the seconds until the next one."""
-        if (prefix := await self._find_prefix()) is None:
-            return await self._track_elsewhere(name, every, started_at)
-        request: dict[str, Any] = {'name': name, 'every': every}
-        if started_at is not None:
-            request['elapsed'] = max(0, get_running_loop().time() - started_at)
-        try:
-            response = await self._caller.execute(f'{prefix}job', request, timeout=self._seconds)
-        except NotInUse:  # the caller has reached a node that is behind, or another cluster
-            self._prefix = None
-            return await self._track(name, every, started_at)
-        return float(response['remaining'])
-
-    async def _track_elsewhere(self, name: str, every: float, started_at: float | None) -> float:  # noqa: ARG002 - for subclasses
-        """Do the same as `_track` in a cluster whose locks have no leases."""
-        return 0.0
+        while True:
+            strategy = await self._find_strategy()
+            try:
+                return await strategy.track_job(name, every, started_at)
+            except NotInUse:  # as in `_acquire`
+                self._strategy = None
+                await sleep(RETRY_DELAY)
 
 
-class NodeLocks(LockService):
-    """The locks and jobs of a `Cluster`, for callers on one of its nodes."""
+async def choose_locks(backend: Backend) -> tuple[LockStrategy, bool]:
+    """Return the strategy for a cluster, and whether it stays the right one after an upgrade.
 
-    def __init__(
-        self, node: 'Node', seconds: float, open_timed: Callable[[str, float], Lease]
-    ) -> None:
-        super().__init__(node, node.lease_holder, seconds, open_timed)
-        self._node = node
+    This sends only queries: a state machine of a user may have commands with the same names.
+    """
+    if await _is_query_of_lock(backend, PREFIX, 'grant'):
+        if await _has_leases(backend, f'{PREFIX}grant'):
+            return LeasedLocks(backend, PREFIX), True
+        return LegacyLocks(backend, PREFIX), False
+    if await _is_query_of_lock(backend, '', 'holder'):
+        return await _choose_for_machine(backend)
+    if await _has_key_value_store(backend):
+        return KeyValueLocks(backend), True
+    return LegacyLocks(backend, PREFIX), False  # an earlier `Cluster`, or there are no locks
 
-    async def _probe(self) -> str | None:
-        status = self._node.status
-        is_current = status.leader is not None and status.commit_index == status.last_index
-        if not is_current and not has_leases(status.in_use):  # it may have started a moment ago
-            await self._node.ensure_linearizable(timeout=self._seconds)
-        return PREFIX if has_leases(self._node.status.in_use) else None
+
+async def _choose_for_machine(backend: Backend) -> tuple[LockStrategy, bool]:
+    """Do `choose_locks` for `Lock`, or for a user's state machine that is built on it."""
+    has_leases = await _has_leases(backend, 'holder')
+    has_grants = has_leases and await _is_query_of_lock(backend, '', 'grant')
+    # If a machine has both, choose as clients of the last release do, or two could hold a lock.
+    if not has_grants and await _has_key_value_store(backend):
+        return KeyValueLocks(backend), has_leases
+    if not has_grants:
+        return LegacyLocks(backend, ''), has_leases
+    try:
+        handlers = msgspec.convert(await _ask(backend, DESCRIBE_HANDLERS), dict[str, HandlerFacts])
+    except UnknownQuery:  # the node is of an earlier release: do as its clients do
+        return LeasedLocks(backend, ''), True
+    if _works_with_leases(handlers):
+        return LeasedLocks(backend, ''), True
+    has_schedules = 'job' in handlers and handlers['job'].release == 3
+    return LegacyLocks(backend, '', has_schedules=has_schedules), True
+
+
+def _works_with_leases(handlers: dict[str, HandlerFacts]) -> bool:
+    """Return whether a state machine has left intact what protocol version 3 added to `Lock`."""
+    added = {name for name, each in handlers.items() if each.release == 3}
+    if not added >= {'request', 'lease_ended', 'wake', 'job'}:  # one is missing, or is the user's
+        return False
+    if not handlers['lease_ended'].at_lease_end:  # a wrapper has lost it: no lock would be freed
+        return False
+    # An unchanged `request` would bypass the user's rules around the earlier commands.
+    changed = {name for name, each in handlers.items() if each.is_users}
+    earlier = {'acquire', 'join_queue', 'leave_queue', 'renew', 'release'}
+    return 'request' in changed or changed.isdisjoint(earlier)
+
+
+async def _ask(backend: Backend, query: str) -> Any:
+    return await backend.query(query, {}, consistency='local', timeout=backend.timeout)
+
+
+async def _has_leases(backend: Backend, query: str) -> bool:
+    """Return whether protocol version 3 is active. `query` is any that takes the name of a lock."""
+    if await backend.find_protocol_version() >= 3:
+        return True
+    if backend.is_current:
+        return False
+    # The node may have started a moment ago. It is current after a linearizable read.
+    with suppress(UnknownQuery):  # a client has gone on to a node of an earlier release
+        await backend.query(query, {'name': 'any'}, timeout=backend.timeout)
+    return await backend.find_protocol_version() >= 3
+
+
+async def _has_key_value_store(backend: Backend) -> bool:
+    """Return whether the cluster responds to an empty transaction like a `KeyValueStore`."""
+    try:
+        result = await _ask(backend, 'read')
+    except (UnknownQuery, ProcessorFailed, InvalidParameters):
+        return False
+    return isinstance(result, dict) and result.keys() == {'revision', 'succeeded', 'responses'}
+
+
+async def _is_query_of_lock(backend: Backend, prefix: str, query: str) -> bool:
+    """Return whether a query rejects empty parameters as that of `Lock` does.
+
+    Only the text of the error identifies it behind a user's wrapper, and on earlier releases.
+    """
+    try:
+        await _ask(backend, prefix + query)
+    except InvalidParameters as error:
+        return str(error).startswith(f'{query} takes {{name}}: ')
+    except (UnknownQuery, ProcessorFailed):
+        pass
+    return False

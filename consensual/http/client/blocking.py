@@ -1,21 +1,20 @@
 """The client for applications without an event loop: the calls of `Client`, but blocking."""
 
 import ssl
-from collections.abc import Callable, Collection, Iterable, Iterator
-from typing import Any, Self, cast, overload
+from collections.abc import Callable, Collection, Iterator
+from typing import Any, Self, overload
 
 from yarl import URL
 
-from consensual._handles.locks.api import BlockingLocks
-from consensual._handles.proxy import BlockingObject, RemoteObject, iterate
+from consensual._handles.backend import Consistency
+from consensual._handles.blocking import BlockingHandle, BlockingIterator
 from consensual._host.portal import LoopThread
-from consensual.http.client.client import Client, ClientClosed, Consistency
+from consensual.http.client.client import Client, ClientClosed
 from consensual.machines import KeyChange
 from consensual.raft import NodeStatus
-from consensual.raft.calls.bulk import AnyCommand, BlockingBulkCall, R
 
 
-class BlockingClient(BlockingLocks):
+class BlockingClient(BlockingHandle):
     """A `Client` for applications without an event loop: its calls block. Threads may share it.
 
     seeds: URLs of some nodes of the cluster. One that is reachable is enough.
@@ -40,7 +39,7 @@ class BlockingClient(BlockingLocks):
     ) -> None:
         self._client = Client(seeds, token=token, ssl=ssl, timeout=timeout)
         self._thread = LoopThread('client', ClientClosed)
-        self._connect_locks(self._client, self._thread)
+        super().__init__(self._client, self._thread)
 
     def __repr__(self) -> str:
         return f'Blocking{self._client!r}'
@@ -65,14 +64,11 @@ class BlockingClient(BlockingLocks):
         """
         return self._thread.run(self._client.execute(action, parameters, timeout=timeout))
 
-    def execute_many(
-        self, commands: Iterable[AnyCommand[R]], *, timeout: float | None = None
-    ) -> BlockingBulkCall[R]:
-        """Apply many commands in order, and yield their outcomes; see `Client.execute_many`.
-
-        Nothing is sent until you iterate. The commands are read in the thread that iterates.
-        """
-        return BlockingBulkCall(commands, *self._client.round_sender(timeout), self._thread.run)
+    def execute_when(
+        self, action: str, parameters: Any = None, *, timeout: float | None = None
+    ) -> Any:
+        """Wait until the condition of a command holds, and apply it; see `Client.execute_when`."""
+        return self._thread.run(self._client.execute_when(action, parameters, timeout=timeout))
 
     def query(
         self,
@@ -90,16 +86,6 @@ class BlockingClient(BlockingLocks):
             self._client.query(name, parameters, consistency=consistency, timeout=timeout)
         )
 
-    def object(self, type_: type) -> Any:
-        """Return a proxy for the replicated object, with its commands and queries.
-
-        type_: see `Client.object`, also for the errors raised.
-
-        The methods of the proxy block and return their results: `client.object(Counter).add(1)`.
-        Type checkers do not know these methods: for them, the proxy is `Any`.
-        """
-        return BlockingObject(cast(RemoteObject, self._client.object(type_)), self._thread)
-
     @overload
     def watch(
         self, prefix: str = '', *, since: KeyChange | int | None = None
@@ -108,12 +94,16 @@ class BlockingClient(BlockingLocks):
     @overload
     def watch(self, query: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Iterator[Any]: ...
 
-    def watch(
-        self, prefix: Any = '', *args: Any, since: Any = None, **kwargs: Any
-    ) -> Iterator[Any]:
+    def watch(self, *args: Any, **kwargs: Any) -> Iterator[Any]:
         """Watch a query of `object`, or the keys with a prefix. See `Client.watch`."""
-        results = self._client.watch(prefix, *args, since=since, **kwargs)
-        yield from iterate(results, self._thread)
+        return BlockingIterator(self._client.watch(*args, **kwargs), self._thread)
+
+    def watch_query(
+        self, name: str, parameters: Any = None, *, timeout: float | None = None
+    ) -> Iterator[Any]:
+        """Yield the results of a query by its name; see `Client.watch_query`."""
+        results = self._client.watch_query(name, parameters, timeout=timeout)
+        return BlockingIterator(results, self._thread)
 
     def status(self, *, timeout: float | None = None) -> NodeStatus:
         """Return the status of the connected node. See `Client.status`."""

@@ -8,26 +8,32 @@ sends it again (thesis §6.3). See `leader_tracker` for how the client finds the
 import ssl
 from asyncio import CancelledError, Future, Task, wait
 from collections import deque
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Coroutine, Iterator
-from contextlib import suppress
+from collections.abc import (
+    AsyncGenerator,
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Collection,
+    Coroutine,
+    Iterator,
+)
 from functools import partial
 from math import inf
 from operator import attrgetter
 from random import Random
-from typing import Any, Literal, ParamSpec, Self, TypeVar, cast, overload
+from typing import Any, Literal, ParamSpec, Self, TypeVar, overload
+from uuid import uuid4
 
 import msgspec
 from msgspec import Struct, field
 from yarl import URL
 
-from consensual._handles.locks.api import Locks
-from consensual._handles.locks.client import ClientLocks
-from consensual._handles.methods import execute_when, watch_method
-from consensual._handles.proxy import RemoteObject
+from consensual._handles.backend import Consistency, protocol_version_of
+from consensual._handles.handle import Handle
 from consensual._host.owning_loop import OwningLoop
 from consensual._host.scheduling import OpenCalls
 from consensual._net.limits import TIMEOUT_LIMIT, check_token
-from consensual.http.client.connection import ClientConnection
+from consensual.http.client.connection import SILENCE_LIMIT, ClientConnection
 from consensual.http.client.leader_tracker import LeaderTracker
 from consensual.http.client.protocol import (
     CALL_LIMIT,
@@ -52,8 +58,8 @@ from consensual.http.client.protocol import (
 from consensual.machines import KeyChange, watch
 from consensual.raft import NodeStatus
 from consensual.raft import parameters as codec
-from consensual.raft.calls.bulk import AnyCommand, BulkCall, Commands, R, Round, SendRound
-from consensual.raft.calls.lease_holder import is_temporary
+from consensual.raft.calls.bulk import Round, SendRound
+from consensual.raft.calls.lease_holder import LeaseHolder, is_temporary
 from consensual.raft.calls.waiting import CONDITIONAL, Conditions, QueryResults, digest
 from consensual.raft.errors import (
     CallerError,
@@ -226,7 +232,11 @@ P = ParamSpec('P')
 RETRY_DELAY = 0.05
 """Average seconds until a call is sent again after an error that may be temporary."""
 
-Consistency = Literal['linearizable', 'local']
+SHORTEST_READ = 0.5
+"""Seconds in which an interrupted watch may reach another node, even if its timeout is used up."""
+
+SHORTEST_ATTEMPT = 1.0
+"""Seconds for a conditional command that is sent just before its timeout; see `Conditions`."""
 
 
 class ClientClosed(CallerError, RuntimeError):
@@ -236,10 +246,17 @@ class ClientClosed(CallerError, RuntimeError):
 
 
 class _Interrupted(ConsensualError):
-    """A watch has lost its connection, or its node has lost the leader."""
+    """A watch has lost its connection, or its node has lost the leader.
+
+    elapsed: the seconds for which its result may have been out of date already.
+    """
+
+    def __init__(self, elapsed: float = 0.0) -> None:
+        super().__init__()
+        self.elapsed = elapsed
 
 
-class Client(Locks):
+class Client(Handle):
     """Sends commands and queries to a cluster. Finds the leader, and reconnects when it changes.
 
     seeds: URLs of some nodes of the cluster. One that is reachable is enough.
@@ -256,6 +273,8 @@ class Client(Locks):
     Raises `InvalidParameters` and `InvalidAddress`.
     """
 
+    _SCHEMES: tuple[str, ...] = 'http', 'https'
+
     def __init__(
         self,
         seeds: Collection[URL | str],
@@ -267,13 +286,12 @@ class Client(Locks):
     ) -> None:
         if isinstance(seeds, (str, URL)) or not seeds:
             raise InvalidParameters('invalid seeds: pass a list with the URL of at least one node')
-        self._seeds = [_parse_seed(seed) for seed in seeds]
+        self._seeds = [_parse_seed(seed, self._SCHEMES) for seed in seeds]
         if token is not None:
             check_token(token, 'client')
         self._headers = {} if token is None else {'Authorization': f'Bearer {token}'}
         self._ssl = ssl
         self._timeout = check_timeout(timeout)
-        self._lock_service = ClientLocks(self, self._timeout)
         self._random = Random() if random is None else random  # noqa: S311 - no secret
         self._leader_tracker = LeaderTracker(
             self._seeds, self._connect, self._handle_connection_change, self._random
@@ -290,7 +308,29 @@ class Client(Locks):
         self._sent = CallsInFlight()
         self._is_flush_due = False
         self._watch_count = 0
-        self._conditions = Conditions(self._next_result, self._timeout, is_temporary)
+        self._conditions = Conditions(
+            self._next_result, self._timeout, is_temporary, self._find_overtime
+        )
+        backend = _ClientBackend(
+            self,
+            self._timeout,
+            self._conditions,
+            self._leader_tracker,
+            self._send_round,
+            self._make_name,
+        )
+        super().__init__(backend)
+
+    def _make_name(self) -> str:
+        """Return a name for leases or a lock's owner. Not from `random`, whose seed may repeat."""
+        return uuid4().hex
+
+    def _find_overtime(self) -> float:
+        """See `Conditions`. An attempt is pointless while no node can be reached."""
+        connection = self._leader_tracker.connection
+        if connection is None:
+            return 0.0 if self._leader_tracker.has_searched_all_nodes(0) else SHORTEST_ATTEMPT
+        return 0.0 if connection.is_silent else SHORTEST_ATTEMPT
 
     def __repr__(self) -> str:
         seeds = hide_credentials(str([str(seed) for seed in self._seeds]))
@@ -344,26 +384,6 @@ class Client(Locks):
             raise InvalidParameters(f'invalid action {action!r}: pass the name of a command')
         return await self._call('command', action, parameters, timeout)
 
-    def execute_many(
-        self, commands: Commands[AnyCommand[R]], *, timeout: float | None = None
-    ) -> BulkCall[R]:
-        """Apply many commands in order, each once; yield a `CommandOutcome` for each.
-
-        `async for outcome in client.execute_many(('add', n) for n in numbers):`
-
-        commands: pairs `(action, parameters)`, or calls from `prepare`, in any iterable or async
-            iterable.
-        timeout: seconds for each round of commands. Default: the timeout of the client.
-
-        The order also holds if a connection is lost. See `Node.execute_many`, also for the errors.
-        The cause of `BulkFailed` is `NotInUse` if the connected node runs an earlier release.
-        """
-        return BulkCall(commands, *self.round_sender(timeout))
-
-    def round_sender(self, timeout: float | None) -> tuple[SendRound, float]:
-        """Return how a bulk call sends its rounds, and their timeout; for the library's own use."""
-        return self._send_round, self._timeout if timeout is None else check_timeout(timeout)
-
     async def query(
         self,
         name: str,
@@ -402,23 +422,20 @@ class Client(Locks):
         self, query: Callable[P, Coroutine[Any, Any, S]], /, *args: P.args, **kwargs: P.kwargs
     ) -> AsyncIterator[S]: ...
 
-    def watch(  # type: ignore[misc]
-        self, prefix: Any = '', *args: Any, since: Any = None, **kwargs: Any
-    ) -> AsyncIterator[Any]:
+    def watch(self, *args: Any, **kwargs: Any) -> AsyncIterator[Any]:  # type: ignore[misc]
         """Watch a query of the replicated object, or keys of a `KeyValueStore`.
 
         `watch(client.object(Flags).get, 'colour')` yields the present result of a query, and then
-        each one that differs; see `Cluster.watch`. Pass an argument named `prefix` by position.
+        each one that differs; see `Cluster.watch`.
 
         `watch(prefix='', *, since=None)` yields the changes of the keys that begin with `prefix`:
         from now on, or after the change or revision `since`; see `machines.watch`. It goes on when
         the leader changes, and waits while no node can be reached. It raises `HistoryCompacted` if
         some of the changes are not available any more, and `ClientClosed`.
         """
-        if not callable(prefix):
-            return watch(self.query, prefix, *args, since=since, **kwargs)
-        keywords = kwargs if since is None else {**kwargs, 'since': since}
-        return watch_method(self.watch_query, prefix, args, keywords)
+        if args and callable(args[0]):
+            return super().watch(*args, **kwargs)
+        return watch(self.query, *args, **kwargs)
 
     def watch_query(
         self, name: str, parameters: Any = None, *, timeout: float | None = None
@@ -438,7 +455,8 @@ class Client(Locks):
     ) -> Any:
         """Wait until the condition of a command holds, apply the command, and return its result.
 
-        See `Node.execute_when`, also for the parameters and the errors.
+        See `Node.execute_when`, also for the parameters and the errors. An attempt ends with
+        `timeout`, but has at least 1 s; it raises `OutcomeUnknown` if it gets no response.
         """
         text = codec.encode(action, parameters)
         send = partial(self.execute, action + CONDITIONAL, msgspec.Raw(text.encode()))
@@ -451,20 +469,6 @@ class Client(Locks):
         """
         result = await self._call('status', 'status', None, timeout)
         return msgspec.convert(result, NodeStatus, dec_hook=_decode_url)
-
-    def object(self, type_: type[S]) -> S:
-        """Return a proxy for the replicated object, with its commands and queries.
-
-        type_: the class of the object, the same as on the nodes.
-
-        Use it like `Cluster.state`: `await client.object(Counter).add(1)`. The proxy has only the
-        methods with `@command` or `@query`, and no data: the client has no replica of the object.
-
-        The methods raise the errors of `execute` and `query`, and `InvalidParameters` and
-        `TypeError` for invalid arguments. Raises `TypeError` if neither the class nor its annotated
-        attributes have such methods.
-        """
-        return cast(S, RemoteObject(type_, _MethodCalls(self, self._conditions)))
 
     async def _call(self, kind: Kind, name: str, parameters: Any, timeout: float | None) -> Any:
         if len(name) > NAME_LIMIT or not name.isascii():
@@ -492,7 +496,7 @@ class Client(Locks):
         """Wait for another result; see `NextResult`.
 
         A watch that waits has no deadline, and is not retried. After a problem, the present result
-        is read instead, as any query is: with retries, until the timeout.
+        is read instead, as any query is: with retries, for the rest of the timeout.
         """
         _check_name(name)
         if self._watch_count >= WATCH_LIMIT:
@@ -503,10 +507,13 @@ class Client(Locks):
         self._watch_count += 1
         try:
             while True:
+                remaining = timeout
                 if seen:
-                    with suppress(_Interrupted):
+                    try:
                         return await self._watch(name, text, seen, timeout, is_condition)
-                result = await self._watch(name, text, '', timeout, is_condition)
+                    except _Interrupted as interruption:
+                        remaining = max(timeout - interruption.elapsed, min(timeout, SHORTEST_READ))
+                result = await self._watch(name, text, '', remaining, is_condition)
                 if digest(result) != seen:
                     return result
         finally:
@@ -519,12 +526,15 @@ class Client(Locks):
         try:
             result: str = await call.future
         except CancelledError:
-            if call in self._sent and (connection := self._leader_tracker.connection) is not None:
-                connection.put(Unwatch(0, call.number), 0)
-                connection.flush()
+            self._unwatch(call)
             self._forget(call)
             raise
         return result
+
+    def _unwatch(self, call: PendingCall) -> None:
+        if call in self._sent and (connection := self._leader_tracker.connection) is not None:
+            connection.put(Unwatch(0, call.number), 0)
+            connection.flush()
 
     def _start_call(
         self,
@@ -622,6 +632,7 @@ class Client(Locks):
             self._sent.add(call)
             connection.put(request_of(call, now), call.size)
         connection.flush()
+        self._interrupt_silent_watches()
         for call in lost:
             error = SessionLost('the client is now connected to another cluster')
             self._handle_lost_session(call, error)
@@ -629,9 +640,21 @@ class Client(Locks):
     # connections
 
     async def _connect(self, url: URL) -> ClientConnection:
-        connection = ClientConnection(url, self._handle_response, self._leader_tracker.wake)
+        connection = ClientConnection(url, self._handle_response, self._handle_connection_update)
         await connection.open(self._ssl, self._headers)
         return connection
+
+    def _handle_connection_update(self) -> None:
+        self._leader_tracker.wake()
+        self._interrupt_silent_watches()
+
+    def _interrupt_silent_watches(self) -> None:
+        """Give watches a deadline again if the node is silent: they may be missing a change."""
+        connection = self._leader_tracker.connection
+        if connection is not None and connection.is_silent:
+            for call in [each for each in self._sent if each.seen]:
+                self._unwatch(call)
+                self._fail(call, _Interrupted(SILENCE_LIMIT))
 
     def _handle_connection_change(self) -> None:
         """Send all calls in flight again: their responses may be lost with the connection."""
@@ -699,7 +722,9 @@ class Client(Locks):
             if isinstance(error, (NodeStopped, NotMember)):
                 self._leader_tracker.switch_node()
             if call.seen:
-                return self._fail(call, _Interrupted())
+                # A node reports `NoLeader` only when the timeout of the watch is over.
+                elapsed = call.timeout if isinstance(error, NoLeader) else 0.0
+                return self._fail(call, _Interrupted(elapsed))
             if isinstance(error, NodeStopped):  # not the caller's error: other nodes may run
                 error = NoLeader(str(error))
             call.error = error
@@ -779,23 +804,47 @@ class Client(Locks):
             call.session.unfinished.discard(call.sequence)
 
 
-class _MethodCalls:
-    """Carries out the calls of a proxy; see `Caller`."""
+class _ClientBackend:
+    """The `Backend` of a client. It calls the public methods, which a subclass may override."""
 
-    def __init__(self, client: Client, conditions: Conditions) -> None:
-        self.handle, self._conditions = client, conditions
+    poll_interval = 0.2
+    is_current = False
 
-    async def call(
-        self, action: str, method: Any, packed: Any, timeout: float | None = None
-    ) -> Any:
-        """Run a method on the cluster."""
-        client = self.handle
-        if method.when is not None:
-            call = execute_when(self._conditions, client.execute, action, method, packed, timeout)
-        else:
-            run = client.execute if method.is_command else client.query
-            call = run(action, packed, timeout=timeout)
-        return method.unpack_result(await call)
+    def __init__(
+        self,
+        client: Client,
+        timeout: float,
+        conditions: Conditions,
+        tracker: LeaderTracker,
+        send_round: SendRound,
+        make_name: Callable[[], str],
+    ) -> None:
+        self._client, self._tracker = client, tracker
+        self.timeout, self.conditions, self.send_round = timeout, conditions, send_round
+        self.leases = LeaseHolder(self.execute, make_name)
+
+    @property
+    def cluster_id(self) -> str:
+        return self._tracker.cluster
+
+    def execute(self, action: str, parameters: Any, *, timeout: float) -> Awaitable[Any]:
+        return self._client.execute(action, parameters, timeout=timeout)
+
+    def query(
+        self,
+        name: str,
+        parameters: Any,
+        *,
+        consistency: Consistency = 'linearizable',
+        timeout: float,
+    ) -> Awaitable[Any]:
+        return self._client.query(name, parameters, consistency=consistency, timeout=timeout)
+
+    def watch_query(self, name: str, parameters: Any) -> AsyncIterator[Any]:
+        return self._client.watch_query(name, parameters)
+
+    async def find_protocol_version(self) -> int:
+        return protocol_version_of((await self._client.status()).in_use)
 
 
 def _too_old(call: PendingCall, connection: ClientConnection) -> NotInUse:
@@ -831,13 +880,13 @@ def _check_name(name: str) -> None:
         raise InvalidParameters(f'the name is too long: {size} bytes, at most {NAME_LIMIT}')
 
 
-def _parse_seed(seed: URL | str) -> URL:
+def _parse_seed(seed: URL | str, schemes: Collection[str]) -> URL:
     """Return the URL of a node, without query and fragment. Raises `InvalidAddress`."""
     try:
         url = URL(seed)
     except (TypeError, ValueError) as error:
         raise InvalidAddress(hide_credentials(f'invalid URL {seed!r}: {error}')) from None
-    if url.scheme not in ('http', 'https') or not url.host:
+    if url.scheme not in schemes or not url.host:
         shown = hide_credentials(repr(str(url)))
         raise InvalidAddress(f'invalid URL {shown}: use one like http://node.example:8000')
     return url.with_query(None).with_fragment(None)

@@ -353,7 +353,8 @@ class _Client:
             )
         elif type(request) is Query:
             self._check_limits(request.timeout, size := len(request.parameters))
-            if request.name not in self._node.queries:
+            # `Node.query` checks the name of a local query, which may be a built-in one.
+            if request.is_linearizable and request.name not in self._node.queries:
                 raise UnknownQuery(
                     f'unknown query {request.name!r} on {self._node.url}; '
                     f'available: {sorted(self._node.queries)}'

@@ -9,7 +9,7 @@ import warnings
 from asyncio import Future, get_running_loop, sleep, wait
 from collections import deque
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Coroutine, Iterable, Iterator
-from math import ceil
+from math import ceil, inf
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
@@ -45,6 +45,10 @@ LARGEST_COMMAND = 4 << 20
 
 TIMEOUT_SHARE = 0.1
 """The length of a round adapts, so that it takes this share of its timeout at most."""
+
+LATENCY_FACTOR, SLOW_SHARE = 4, 0.4
+"""On a slow link, even one command takes longer than that. So a round may take this many times as
+long as the fastest one, up to this share. Rounding up can double it, which is still in time."""
 
 READ_TIME = 0.05
 """Seconds after which a round takes no further command, because the iterable is slow."""
@@ -122,6 +126,7 @@ class _Bulk(Generic[R]):
     def __init__(self, send: SendRound, timeout: float) -> None:
         self._send, self._timeout = send, timeout
         self._length = 1
+        self._fastest = inf  # the seconds of the fastest round
         self._ready: deque[CommandOutcome[R]] = deque()
         self._applied = 0
         self._unknown: list[Any] = []  # the items of the round in flight, or of a failed one
@@ -229,7 +234,10 @@ class _Bulk(Generic[R]):
             if isinstance(error, ConsensualError) and not isinstance(error, OutcomeUnknown):
                 self._unknown, self._unsent = [], self._unknown + self._unsent
         else:
-            factor = min(GROWTH, TIMEOUT_SHARE * self._timeout / seconds) if seconds else GROWTH
+            self._fastest = min(self._fastest, seconds)
+            on_slow_link = min(LATENCY_FACTOR * self._fastest, SLOW_SHARE * self._timeout)
+            target = max(TIMEOUT_SHARE * self._timeout, on_slow_link)
+            factor = min(GROWTH, target / seconds) if seconds else GROWTH
             self._length = min(MAX_LENGTH, ceil(len(outcomes) * factor))
 
     def _fail(self, error: BaseException) -> None:

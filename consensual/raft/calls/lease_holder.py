@@ -2,7 +2,7 @@
 
 Leases with the same `ttl` form a group, which has a random name; see `schedule.state`. One command
 renews all groups. The cluster counts `ttl` from the time of that command's entry, and the holder
-from the moment before it sent the command. So the holder's deadline passes first.
+from the moment before it sent the command. It gives up `holding.MARGIN` earlier still.
 
 Renewing a group also renews leases in it that no block holds: an attempt to open one had an unknown
 outcome, or an attempt to end one has failed. The latter is repeated after each renewal. If a group
@@ -11,23 +11,17 @@ expires after its last block.
 """
 
 import logging
-from asyncio import (
-    AbstractEventLoop,
-    CancelledError,
-    Task,
-    Timeout,
-    get_running_loop,
-    sleep,
-    timeout,
-    wait,
-)
+from asyncio import AbstractEventLoop, CancelledError, Task, get_running_loop, sleep, wait
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from dataclasses import dataclass, field
+from functools import partial
+from math import inf
 from typing import Any, TypeVar
 
 from consensual._host.scheduling import Timer
 from consensual.raft.built_in import END_LEASE, MAX_LEASES, MAX_SECONDS, OPEN_LEASE, RENEW_LEASES
+from consensual.raft.calls.holding import Holding, deadline_of
 from consensual.raft.errors import (
     ClusterError,
     ConsensualError,
@@ -72,15 +66,15 @@ class _Group:
     ttl: float
     renewed_at: float
     next_renewal: float
-    blocks: dict[int, Timeout] = field(default_factory=dict)
+    blocks: dict[int, Holding] = field(default_factory=dict)
     users: int = 0
     unreleased: set[int] = field(default_factory=set)
     is_lost: bool = False
 
     @property
     def deadline(self) -> float:
-        """The time until which the cluster keeps the leases for certain."""
-        return self.renewed_at + self.ttl
+        """The time at which the holders give up, unless the group is renewed."""
+        return -inf if self.is_lost else deadline_of(self.renewed_at, self.ttl)
 
     def extend(self, sent_at: float) -> None:
         """Record that a command which was sent at that time has renewed the group."""
@@ -101,11 +95,20 @@ def is_temporary(error: ConsensualError) -> bool:
     return isinstance(error, ClusterError | OutcomeUnknown) and not isinstance(error, NotInUse)
 
 
+async def wait_for_release(release: Task[None], deadline: float) -> None:
+    """Wait a moment for a release, but not beyond the holder's deadline. The task goes on.
+
+    A holder that could not renew cannot release either, and must get its error within the margin.
+    """
+    if (remaining := deadline - get_running_loop().time()) > 0:
+        await wait([release], timeout=min(remaining, RELEASE_TIMEOUT))
+
+
 class LeaseHolder:
     """Holds leases for the blocks of one node or client. Without a block, it sends nothing.
 
     execute: `Node.execute`, or the same method of a client.
-    make_name: returns a name for a group, which no other process uses.
+    make_name: returns hexadecimal digits that no other process uses, as the name of a group.
     can_retry: returns whether to go on waiting for a lease after that error.
     """
 
@@ -115,38 +118,26 @@ class LeaseHolder:
         make_name: Callable[[], str],
         can_retry: Callable[[ConsensualError], bool] = is_temporary,
     ) -> None:
-        self._execute, self._make_name, self.can_retry = execute, make_name, can_retry
+        self._execute, self.make_name, self.can_retry = execute, make_name, can_retry
         self._names: dict[float, str] = {}  # of the groups that new leases join, by `ttl`
         self._groups: dict[tuple[str, int], _Group] = {}  # those with users, unless they are lost
         self._opening = 0  # the number of attempts to open a lease that are on their way
         self._loop: AbstractEventLoop | None = None  # that of the groups
         self._timer: Timer | None = None  # for the next renewal or deadline; None without groups
-        self._renewals: set[Task[None]] = set()
+        self._renewals: dict[Task[None], None] = {}  # in order, so that simulations repeat
         self._tasks: set[Task[Any]] = set()  # each ends with its command, at the latest by a stop
 
-    def hold(
-        self, ttl: float, on_loss: Callable[[int], ConsensualError] = lease_lost
-    ) -> AbstractAsyncContextManager[Lease]:
-        """Hold a new lease while the body runs; see `Node.lease`.
-
-        on_loss: returns the error to raise if the lease was not renewed in time.
-        """
+    def hold(self, ttl: float) -> AbstractAsyncContextManager[Lease]:
+        """Hold a new lease while the body runs; see `Node.lease`."""
         if type(ttl) is bool or not isinstance(ttl, int | float) or not 0 < ttl <= MAX_SECONDS:
             raise InvalidParameters(
                 f'invalid ttl {ttl!r}: pass a number of seconds above 0, at most {MAX_SECONDS:g}'
             )
-        return self._hold(ttl, on_loss)
-
-    def is_held(self, lease: int) -> bool:
-        """Return whether the block of a lease runs, and its deadline has not passed."""
-        now = get_running_loop().time()
-        return any(
-            lease in group.blocks and now < group.deadline for group in self._groups.values()
-        )
+        return self._hold(ttl)
 
     async def complete(self, work: Coroutine[Any, Any, None]) -> None:
         """Wait for work that must precede the end of a lease, for a moment even if cancelled."""
-        task = self._start(work)
+        task = self.start(work)
         try:
             await wait([task])
         except CancelledError:
@@ -155,31 +146,28 @@ class LeaseHolder:
         task.result()
 
     @asynccontextmanager
-    async def _hold(
-        self, ttl: float, on_loss: Callable[[int], ConsensualError]
-    ) -> AsyncIterator[Lease]:
-        clock = get_running_loop().time
+    async def _hold(self, ttl: float) -> AsyncIterator[Lease]:
+        async with self.hold_for('a lease', ttl, lease_lost) as (lease, _):
+            yield lease
+
+    @asynccontextmanager
+    async def hold_for(
+        self, subject: str, ttl: float, on_loss: Callable[[int], ConsensualError]
+    ) -> AsyncIterator[tuple[Lease, Holding]]:
+        """Hold a new lease for something that is built on it, such as a lock.
+
+        subject: see `Holding`.
+        on_loss: returns the error to raise if the lease was not renewed in time.
+        """
         lease, group = await self._open(ttl)
+        holding = Holding(subject, lambda: group.deadline, partial(on_loss, lease))
+        group.blocks[lease] = holding
         try:
-            if group.is_lost or group.deadline <= clock():  # the response came too late
-                raise on_loss(lease)
-            try:
-                async with timeout(None) as limit:  # `_lose` cancels the body with it
-                    group.blocks[lease] = limit
-                    try:
-                        yield Lease(lease)
-                    finally:
-                        del group.blocks[lease]
-            except TimeoutError as error:
-                if limit.expired():
-                    raise on_loss(lease) from error
-                raise
-            # The body can also end normally after the deadline: it blocked the event loop, or it
-            # caught the cancellation.
-            if group.is_lost or group.deadline <= clock():
-                raise on_loss(lease)
+            with holding:
+                yield Lease(lease), holding
         finally:
-            await wait([self._release(lease, group)], timeout=RELEASE_TIMEOUT)
+            del group.blocks[lease]
+            await wait_for_release(self._release(lease, group), group.deadline)
 
     # Opening.
 
@@ -189,12 +177,12 @@ class LeaseHolder:
         slow_attempts, has_warned = 0, False
         while True:
             sent_at = clock()
-            attempt = self._start(self._try_to_open(ttl))
+            attempt = self.start(self._try_to_open(ttl))
             try:
                 await wait([attempt])  # unlike `await attempt`, a cancellation does not reach it
                 opened = attempt.result()
             except CancelledError:
-                await wait([self._start(self._undo(attempt))], timeout=RELEASE_TIMEOUT)
+                await wait([self.start(self._undo(attempt))], timeout=RELEASE_TIMEOUT)
                 raise
             except ConsensualError as error:
                 if not self.can_retry(error):
@@ -219,7 +207,7 @@ class LeaseHolder:
     async def _try_to_open(self, ttl: float) -> tuple[int, _Group] | None:
         """Send one command. The caller must pass the result to `_release`, unless it is None."""
         if (name := self._names.get(ttl)) is None:
-            name = self._names[ttl] = self._make_name()
+            name = self._names[ttl] = self.make_name()
         sent_at = get_running_loop().time()
         self._opening += 1
         try:
@@ -264,7 +252,7 @@ class LeaseHolder:
             group.is_lost = True
             self._retire(group.name, group.ttl)
         self._groups.clear()
-        self._renewals.clear()
+        self._renewals = {}
         self._tasks = {task for task in self._tasks if task.get_loop() is self._loop}
 
     def _retire(self, name: str, ttl: float) -> None:
@@ -295,9 +283,9 @@ class LeaseHolder:
         if any(group.next_renewal <= now for group in groups):
             for group in groups:
                 group.next_renewal = now + group.ttl / 3
-            renewal = self._start(self._renew(groups))
-            self._renewals.add(renewal)
-            renewal.add_done_callback(self._renewals.discard)
+            renewal = self.start(self._renew(groups))
+            self._renewals[renewal] = None
+            renewal.add_done_callback(self._renewals.pop)
         self._plan()
 
     async def _renew(self, groups: list[_Group]) -> None:
@@ -328,8 +316,8 @@ class LeaseHolder:
         group.is_lost = True
         self._retire(group.name, group.ttl)
         del self._groups[group.name, group.id]
-        for limit in group.blocks.values():
-            limit.reschedule(get_running_loop().time())
+        for holding in group.blocks.values():
+            holding.lose()
 
     # Ending.
 
@@ -355,11 +343,12 @@ class LeaseHolder:
                     del self._groups[group.name, group.id]
                 self._plan()
 
-        task = self._start(send())
+        task = self.start(send())
         task.add_done_callback(end)
         return task
 
-    def _start(self, work: Coroutine[Any, Any, Result]) -> Task[Result]:
+    def start(self, work: Coroutine[Any, Any, Result]) -> Task[Result]:
+        """Run work that may outlast its caller. It must end when the node or client stops."""
         task = get_running_loop().create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)

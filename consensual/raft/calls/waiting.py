@@ -15,12 +15,7 @@ from math import inf
 from typing import Any, Protocol, Self
 
 from consensual.raft import parameters as codec
-from consensual.raft.errors import (
-    ClusterError,
-    ConsensualError,
-    InvalidParameters,
-    TooManyWaiting,
-)
+from consensual.raft.errors import ClusterError, ConsensualError, InvalidParameters, TooManyWaiting
 
 CONDITIONAL = '?'
 """Follows the name of a command in the name of its conditional form."""
@@ -48,6 +43,13 @@ class NextResult(Protocol):
         self, name: str, text: str, seen: str, timeout: float, *, is_condition: bool
     ) -> Awaitable[str]:
         """Wait for the result."""
+
+
+class Send(Protocol):
+    """Executes a conditional command once, within `timeout` seconds."""
+
+    def __call__(self, *, timeout: float) -> Awaitable[Any]:
+        """Return `[result]`, or None if the condition did not hold."""
 
 
 def digest(result: str) -> str:
@@ -123,12 +125,19 @@ class Conditions:
     next_result: see `NextResult`.
     timeout: seconds for one attempt.
     can_retry: returns whether an error is temporary, so that a call goes on waiting.
+    find_overtime: returns the seconds that an attempt gets even if its call has less time left.
+        With 0, none begins after the timeout. By default, an attempt is never shortened.
     """
 
     def __init__(
-        self, next_result: NextResult, timeout: float, can_retry: Callable[[ConsensualError], bool]
+        self,
+        next_result: NextResult,
+        timeout: float,
+        can_retry: Callable[[ConsensualError], bool],
+        find_overtime: Callable[[], float] = lambda: inf,
     ) -> None:
         self._next_result, self._timeout, self._can_retry = next_result, timeout, can_retry
+        self._find_overtime = find_overtime
         self._lines: dict[Hashable, _Line] = {}
         self._count = 0
 
@@ -139,29 +148,31 @@ class Conditions:
         self,
         action: str,
         text: str,
-        send: Callable[[], Awaitable[Any]],
+        send: Send,
         timeout: float | None,
         group: Hashable = None,
+        attempt_time: float | None = None,
     ) -> Any:
         """Wait until a command was applied, and return its result; see `Node.execute_when`.
 
         text: its parameters, as JSON text.
-        send: executes the conditional command once.
         group: equal for calls of this command whose conditions are always equal. Default: `text`.
+        attempt_time: seconds for one attempt, instead of the default.
         """
         _check_patience(timeout)
         if self._count >= LIMIT:
             raise TooManyWaiting(
                 f'{action!r} was not applied: {LIMIT} calls wait here, which is the limit'
             )
+        attempt_time = attempt_time or self._timeout
         key = action, text if group is None else group
         line = self._lines.get(key) or self._lines.setdefault(key, _Line())
         self._count, line.callers = self._count + 1, line.callers + 1
         try:
             if timeout == 0:
-                outcome = await send()
+                outcome = await send(timeout=attempt_time)
             else:
-                outcome = await self._repeat(line, action, text, send, timeout)
+                outcome = await self._repeat(line, action, text, send, timeout, attempt_time)
         finally:
             self._count, line.callers = self._count - 1, line.callers - 1
             if not line.callers:
@@ -177,11 +188,13 @@ class Conditions:
         line: _Line,
         action: str,
         text: str,
-        send: Callable[[], Awaitable[Any]],
+        send: Send,
         timeout: float | None,
+        attempt_time: float,
     ) -> Any:
         """Return the outcome of the first attempt that was applied; None after the timeout."""
-        deadline = None if timeout is None else get_running_loop().time() + timeout
+        clock = get_running_loop().time
+        deadline = None if timeout is None else clock() + timeout
         has_tried = False
         while True:
             try:
@@ -190,15 +203,18 @@ class Conditions:
             except TimeoutError:
                 if not limit.expired():
                     raise
-                if has_tried or line.is_blocked:
+                if has_tried or line.is_blocked or not self._find_overtime():
                     return None
                 # The condition may have held all the time. A short timeout must not do less than 0.
+            remaining = inf if deadline is None else deadline - clock()
+            seconds = min(attempt_time, max(remaining, self._find_overtime()))
+            if seconds <= 0:
+                return None
             line.in_flight += 1
             line.is_idle.clear()
-            # The timeout does not interrupt an attempt: its outcome would be unknown.
             outcome, has_tried = None, True
             try:
-                outcome = await send()
+                outcome = await send(timeout=seconds)
             except ClusterError as error:  # nothing was applied
                 await self._pause_after(error)
             finally:

@@ -10,16 +10,12 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
-from uuid import UUID
 
 from msgspec.structs import replace
 from yarl import URL
 
-from consensual._handles.locks.api import Locks
-from consensual._handles.locks.leases import NodeLease
-from consensual._handles.locks.service import NodeLocks
-from consensual._handles.methods import watch_method
-from consensual.raft import BulkCall, Node, NodeStatus
+from consensual._handles.handle import Handle
+from consensual.raft import Node, NodeStatus
 from consensual.raft import parameters as codec
 from consensual.raft.calls.waiting import CONDITIONAL
 from consensual.raft.sansio import Recorder, Settings, State
@@ -31,7 +27,11 @@ from consensual.testing.simulation.environment import Environment
 from consensual.testing.simulation.instrumented_machine import InstrumentedMachine, instrument
 from consensual.testing.simulation.network import Endpoint, NetworkSender, url_of
 from consensual.testing.simulation.process import Process
-from consensual.testing.simulation.simulated_object import SimulatedObject, is_replicated_object
+from consensual.testing.simulation.simulated_object import (
+    SimulatedObject,
+    UnpreparedBackend,
+    is_replicated_object,
+)
 from consensual.testing.traces.recorder import RecorderPair
 
 
@@ -77,7 +77,7 @@ def description_of(context: dict[str, Any]) -> str:
     return f'unhandled exception {context.get("exception")!r}: {context.get("message")}'
 
 
-class SimulatedCluster(Locks):
+class SimulatedCluster(Handle):
     """Stand-in for a `Cluster` on one simulated node, with its `state`, its `node` and its locks.
 
     state: the replicated object. Its `@command` and `@query` methods go through the node.
@@ -93,27 +93,10 @@ class SimulatedCluster(Locks):
         self._world = world
         # The application may submit commands directly to `node`, where the checker misses them.
         world.checker.knows_all_submissions = False
-        random = world.random(f'locks of {node.url} at {world.timeline.now}')
-
-        def open_lease(name: str, ttl: float) -> NodeLease:
-            lease = NodeLease(node, machine.locks, world.timeout, name, ttl)
-            lease.owner = UUID(int=random.getrandbits(128))  # the same in each run
-            return lease
-
-        self._lock_service = NodeLocks(node, world.timeout, open_lease)
+        super().__init__(UnpreparedBackend(node, world.timeout))
 
     def __repr__(self) -> str:
         return f'SimulatedCluster({self.node!r})'
-
-    def watch(self, query: Any, /, *args: Any, **kwargs: Any) -> AsyncIterator[Any]:
-        """See `Cluster.watch`."""
-        watch_query = partial(self.node.watch_query, timeout=self._world.timeout)
-        return watch_method(watch_query, query, args, kwargs)
-
-    def execute_many(self, commands: Any, *, timeout: float | None = None) -> BulkCall[Any]:
-        """See `Cluster.execute_many`."""
-        seconds = self._world.timeout if timeout is None else timeout
-        return self.node.execute_many(commands, timeout=seconds)
 
     def lock(
         self, name: str, *, ttl: float = 10.0, timeout: float | None = None
@@ -292,11 +275,13 @@ class SimulatedNode(Generic[Made]):
         The history has each attempt, as the command `action + '?'`.
         """
 
-        async def send() -> Any:
-            return await self.execute(action + CONDITIONAL, parameters)
+        async def send(*, timeout: float) -> Any:
+            return await self.execute(action + CONDITIONAL, parameters, timeout=timeout)
 
         text = codec.encode(action, parameters)
-        return self.call(self.node.conditions.execute(action, text, send, timeout))
+        return self.call(
+            self.node.conditions.execute(action, text, send, timeout, None, self._world.timeout)
+        )
 
     def query(
         self,

@@ -12,13 +12,16 @@ from weakref import WeakKeyDictionary
 
 import msgspec
 
-from consensual._handles.locks.leases import PREFIX
-from consensual._handles.methods import ClusterHandle, execute_when
+from consensual._handles.locks.strategy import PREFIX
+from consensual._handles.methods import ClusterHandle
 from consensual._parts import has_methods
 from consensual.machines import Lock
+from consensual.objects.backend import NodeBackend
 from consensual.objects.decimal_context import describe_context
 from consensual.objects.machine import MethodMachine
 from consensual.objects.methods import Method
+from consensual.raft import Node
+from consensual.raft.calls.waiting import CONDITIONAL
 from consensual.raft.chunks import Divided
 from consensual.raft.handlers import handler_of
 from consensual.raft.records import Program
@@ -56,6 +59,17 @@ def object_machine(instance: object, initial_state: Any = None) -> MethodMachine
         machine.begin_with(initial_state)
     machine.use(Program(shape=machine.shape, environment=describe_context()))
     return machine
+
+
+class UnpreparedBackend(NodeBackend):
+    """The backend of a node whose object has its initial state from the start."""
+
+    def __init__(self, node: Node, timeout: float) -> None:
+        self.node, self.timeout = node, timeout
+        self.conditions, self.leases = node.conditions, node.lease_holder
+
+    async def prepare(self, name: str) -> None:
+        """Do nothing."""
 
 
 class SimulatedObject(MethodMachine):
@@ -137,8 +151,10 @@ class SimulatedObject(MethodMachine):
     async def _call(self, action: str, method: Method, packed: Any, timeout: float | None) -> Any:
         node = self._node
         if method.when is not None:
-            execute = partial(self._submit, node.execute, None)
-            call = execute_when(node.node.conditions, execute, action, method, packed, timeout)
+            text = bytes(packed).decode()
+            send = partial(self._submit, node.execute, action=action + CONDITIONAL, packed=packed)
+            group = method.condition_key(text)
+            call = node.node.conditions.execute(action, text, send, timeout, group, self._timeout)
         else:
             submit = node.execute if method.is_command else node.query
             call = self._submit(submit, timeout, action, packed)

@@ -14,7 +14,6 @@ import pytest
 from yarl import URL
 
 from consensual import Cluster
-from consensual._handles.locks.client import POLL_INTERVAL, KeyValueLease
 from consensual.http import BlockingClient, Client
 from consensual.http.client.client import ClientClosed
 from consensual.machines import KeyValueStore, Lock
@@ -142,7 +141,7 @@ async def test_waiting_client_does_not_poll(make_machine: Callable[[], Any]) -> 
         async with client.lock('x', ttl=60):
             waiting = asyncio.create_task(client.run_exclusively('x', get_token, ttl=60))
             await until(lambda: cluster.leader.node.client_sessions.watch_count)
-            await asyncio.wait([waiting], timeout=4 * POLL_INTERVAL)
+            await asyncio.wait([waiting], timeout=0.8)  # time for four polls
             # In a key-value store, the client reads the queue once after the watch has begun.
             assert (client.polls <= (make_machine is KeyValueStore), waiting.done()) == (
                 True,
@@ -374,12 +373,13 @@ async def test_blocking_client_has_the_same_methods() -> None:
 async def test_lease_of_a_key_starts_anew_with_each_attempt() -> None:
     """The holder counts its time from the last attempt."""
     async with connected(KeyValueStore()) as (_, client):
-        holder, waiting = (KeyValueLease(client, 5, 'x', ttl=60) for _ in range(2))
-        assert await holder.acquire()
-        assert not await waiting.acquire()
-        await asyncio.sleep(2)
-        await holder.release()
-        await waiting.wait_until_free()
-        assert await waiting.acquire()
-        (lease,) = (await client.query('leases'))['leases']
-        assert (await client.query('lease', {'id': lease}))['remaining'] > 58
+
+        async def find_remaining(_: int) -> Any:
+            (lease,) = (await client.query('leases'))['leases']
+            return (await client.query('lease', {'id': lease}))['remaining']
+
+        async with client.lock('x', ttl=60):
+            waiting = asyncio.create_task(client.run_exclusively('x', find_remaining, ttl=60))
+            await until(partial(is_watching, client))
+            await asyncio.sleep(2)
+        assert await waiting > 58

@@ -128,9 +128,9 @@ SCHEDULED = (
     Mutant(
         'holder_outlasts_its_lease',
         Edit(
-            'calls/lease_holder.py',
-            'return self.renewed_at + self.ttl\n',
-            'return self.renewed_at + 2 * self.ttl\n',
+            'calls/holding.py',
+            'return renewed_at + ttl * (1 - MARGIN)',
+            'return renewed_at + 2 * ttl',
         ),
         "the holder's deadline passes before the cluster's",
         0,

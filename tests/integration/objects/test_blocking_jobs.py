@@ -10,14 +10,14 @@ from typing import Any, NoReturn
 
 import pytest
 
-from consensual._handles.locks import api
+from consensual._handles import jobs
 from consensual.raft.errors import InvalidParameters, NodeStopped
 from tests.unit.objects.clusters import LIMIT, blocking_node, start_thread, use_protocol
 
 
 @pytest.fixture(autouse=True)
 def _short_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(api, 'FIRST_PAUSE', 0.05)
+    monkeypatch.setattr(jobs, 'FIRST_PAUSE', 0.05)
 
 
 def test_one_thread_at_a_time_runs_the_job_and_gets_its_result() -> None:

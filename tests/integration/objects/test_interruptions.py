@@ -89,7 +89,7 @@ def test_lock_is_released_wherever_the_caller_was_interrupted(
         with cluster.lock('printer', ttl=TTL) as token:
             return token
 
-    monkeypatch.setattr('consensual._handles.locks.api.timeout', shorten)
+    monkeypatch.setattr('consensual._handles.blocking.timeout', shorten)
     monkeypatch.setattr('consensual.raft.calls.lease_holder.RELEASE_TIMEOUT', LIMIT)
     with blocking_node() as cluster:
         for number in count():

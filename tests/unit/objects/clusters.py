@@ -16,6 +16,8 @@ from typing import Any, Optional
 from msgspec.structs import replace
 
 from consensual import BlockingCluster, Cluster
+from consensual._handles.locks.legacy import LegacyLocks
+from consensual._handles.locks.strategy import PREFIX
 from consensual.raft.handlers import describe
 from tests.unit.objects.stock import Stock
 
@@ -30,6 +32,13 @@ def use_protocol(monkeypatch: Any, number: int) -> None:
     monkeypatch.setattr(
         'consensual.raft.node.describe', lambda *args: replace(describe(*args), release=number)
     )
+
+
+@asynccontextmanager
+async def lock_without_lease(backend: Any, ttl: float) -> AsyncIterator[int]:
+    """Hold the lock 'x' as a caller of protocol version 2 does."""
+    async with LegacyLocks(backend, PREFIX).hold('x', ttl, lambda: None) as (token, _):
+        yield token
 
 
 def one_node(state: Any = None, data: Optional[Path] = None) -> Cluster[Any]:

@@ -9,7 +9,7 @@ from typing import Any, NoReturn, Optional
 import pytest
 from yarl import URL
 
-from consensual._handles.locks.api import FIRST_PAUSE, LONGEST_PAUSE
+from consensual._handles.jobs import FIRST_PAUSE, LONGEST_PAUSE
 from consensual.objects import Cluster
 from consensual.raft import communication
 from consensual.raft.errors import InvalidParameters, NodeStopped, NotMember

@@ -2,19 +2,19 @@
 
 import asyncio
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
-from functools import partial
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
-from consensual._handles.locks.leases import NodeLease, hold
 from consensual.machines import lock
 from consensual.objects import Cluster
+from consensual.objects.backend import NodeBackend
 from consensual.raft.built_in import RENEW_LEASES
 from consensual.raft.errors import InvalidParameters, Overloaded, ProcessorFailed
 from tests.support.cluster import Network
 from tests.support.marks import in_virtual_time
-from tests.unit.objects.clusters import one_node, three_nodes
+from tests.unit.objects.clusters import lock_without_lease, one_node, three_nodes
 from tests.unit.objects.test_exclusive_jobs import network  # noqa: F401 - a fixture
 from tests.unit.objects.test_locks import record_commands, seconds_to_acquire
 
@@ -83,8 +83,7 @@ async def test_callers_of_an_earlier_release_and_of_this_one_take_turns() -> Non
     order: list[str] = []
 
     def old_lock(cluster: Cluster[Any]) -> AbstractAsyncContextManager[int]:
-        replica = cluster.node.queries['@locks.lease'].__self__  # type: ignore[attr-defined]
-        return hold(partial(NodeLease, cluster.node, replica, 5, 'x', 10))
+        return lock_without_lease(NodeBackend(cluster.node, Mock(), timeout=5), 10)
 
     async def work(name: str, held: AbstractAsyncContextManager[int]) -> None:
         async with held:

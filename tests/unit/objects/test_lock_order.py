@@ -2,19 +2,20 @@
 
 import asyncio
 from collections import Counter
-from functools import partial
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
-from consensual._handles.locks.leases import PREFIX, NodeLease, hold
+from consensual._handles.locks.strategy import PREFIX
 from consensual.machines import Lock
 from consensual.objects import Cluster
 from consensual.raft.built_in import END_LEASE, OPEN_LEASE
+from consensual.raft.calls.lease_holder import LeaseHolder
 from tests.support.marks import in_virtual_time
 from tests.unit.machines.driven import DrivenMachine
-from tests.unit.objects.clusters import three_nodes
+from tests.unit.objects.clusters import lock_without_lease, three_nodes
 from tests.unit.objects.test_locks import record_commands
 
 pytestmark = in_virtual_time
@@ -79,16 +80,27 @@ async def test_caller_that_is_cancelled_leaves_the_queue(turns: int) -> None:
 async def test_queues_come_into_use_while_callers_wait() -> None:
     """They asked by the command of `consensual 1`. Those that ask later join the queue."""
     locks = DrivenMachine(Lock())
-    status = SimpleNamespace(in_use='consensual 1', role='leader')
+    version, owners = AsyncMock(return_value=1), iter(range(5))
     order: list[str] = []
 
     async def execute(action: str, parameters: Any, **_: Any) -> Any:
         locks.time = asyncio.get_running_loop().time()
         return locks.apply(action.removeprefix(PREFIX), parameters)
 
+    async def query(name: str, parameters: Any, **_: Any) -> Any:
+        return locks.machine.queries[name.removeprefix(PREFIX)](parameters)
+
+    backend = SimpleNamespace(
+        execute=execute,
+        query=query,
+        find_protocol_version=version,
+        leases=LeaseHolder(execute, lambda: str(next(owners))),
+        timeout=5,
+        poll_interval=0.05,
+    )
+
     async def work(name: str) -> None:
-        node: Any = SimpleNamespace(execute=execute, status=status)
-        async with hold(partial(NodeLease, node, locks.machine, 5, 'x', 60)):
+        async with lock_without_lease(backend, 60):
             order.append(name)
             await asyncio.sleep(3)
 
@@ -97,7 +109,7 @@ async def test_queues_come_into_use_while_callers_wait() -> None:
         working.append(asyncio.create_task(work(name)))
         await asyncio.sleep(0.5)
         if name == 'b':
-            status.in_use, locks.in_use = 'consensual 2', frozenset(['consensual 2'])
+            version.return_value, locks.in_use = 2, frozenset(['consensual 2'])
     async with asyncio.timeout(20):
         await asyncio.gather(*working)
     assert order[0] == 'a'

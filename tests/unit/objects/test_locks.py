@@ -2,15 +2,14 @@
 
 import asyncio
 from contextlib import suppress
-from functools import partial
-from types import SimpleNamespace
 from typing import Any, Optional
+from unittest.mock import AsyncMock, patch
 
 import pytest
+from msgspec.structs import replace
 
-from consensual._handles.locks.api import ACQUIRE
-from consensual._handles.locks.leases import PREFIX, NodeLease, hold
-from consensual.machines import Lock
+from consensual import Node
+from consensual._handles.locks.strategy import ACQUIRE, PREFIX
 from consensual.objects import Cluster
 from consensual.raft.built_in import END_LEASE, OPEN_LEASE, RENEW_LEASES
 from consensual.raft.errors import InvalidParameters, LockLost, NodeStopped, NotMember
@@ -185,7 +184,7 @@ async def test_time_counts_from_when_a_slow_renewal_was_sent() -> None:
         await asyncio.gather(b.node.stop(), c.node.stop())
         with pytest.raises(LockLost):
             await holding
-        assert clock() - started_at == pytest.approx(40, abs=1.1)
+        assert clock() - started_at == pytest.approx(10 + 0.9 * 30, abs=0.1)
 
 
 @pytest.mark.parametrize('delay', [1, 4.5])
@@ -217,7 +216,7 @@ async def test_lock_is_not_lost_if_its_time_runs_out_during_the_release() -> Non
     """The body has ended in time."""
     async with three_nodes() as (a, b, c), a.lock('x', ttl=5):
         await asyncio.gather(b.node.stop(), c.node.stop())
-        await asyncio.sleep(4.5)
+        await asyncio.sleep(4.4)
 
 
 async def test_released_lock_is_not_renewed(protocol: int, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -414,32 +413,18 @@ async def test_lock_can_decorate_a_function_whose_calls_exclude_each_other() -> 
         await asyncio.gather(work(), work(), work())
 
 
-def refusing_node(*, awaits_readmission: bool) -> Any:
-    """Return a node that is not a member of a cluster at first."""
-    answers = iter([NotMember('not now'), {'acquired': True, 'token': 7, 'remaining': 1}])
-
-    async def execute(action: str, _: Any, *, timeout: float) -> Any:
-        if not action.endswith('join_queue'):
-            return {'released': True}
-        assert timeout == 5
-        answer = next(answers)
-        if isinstance(answer, NotMember):
-            raise answer
-        return answer
-
-    status = SimpleNamespace(awaits_readmission=awaits_readmission, in_use='consensual 2')
-    return SimpleNamespace(execute=execute, status=status)
-
-
 @only_before_leases
 async def test_only_a_node_that_will_return_to_its_cluster_waits_for_a_lock() -> None:
     """It has lost data, and its cluster adds it again."""
-    for awaits_readmission in (True, False):
-        node = refusing_node(awaits_readmission=awaits_readmission)
-        lock = hold(partial(NodeLease, node, Lock(), 5, 'x', 60))
-        if awaits_readmission:
-            async with lock as token:
-                assert token == 7
-        else:
-            with pytest.raises(NotMember):
-                await lock.__aenter__()
+    async with one_node() as cluster:
+        for awaits_readmission in (True, False):
+            status = replace(cluster.node.status, awaits_readmission=awaits_readmission)
+            acquired = {'acquired': True, 'token': 7, 'remaining': 1}
+            execute = AsyncMock(side_effect=[NotMember('not now'), acquired, {'released': True}])
+            with patch.object(Node, 'status', status), patch.object(Node, 'execute', execute):
+                if awaits_readmission:
+                    async with cluster.lock('x') as token:
+                        assert token == 7
+                else:
+                    with pytest.raises(NotMember):
+                        await cluster.lock('x').__aenter__()

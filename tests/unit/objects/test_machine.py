@@ -10,7 +10,7 @@ import msgspec
 import pytest
 from msgspec import Struct
 
-from consensual._handles.locks.api import ACQUIRE
+from consensual._handles.locks.strategy import ACQUIRE
 from consensual.objects import command, context
 from consensual.objects.machine import SET_INITIAL_STATE, ObjectMachine
 from consensual.raft.core.sessions import Sessions

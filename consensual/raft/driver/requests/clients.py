@@ -20,6 +20,7 @@ from consensual.raft.driver.requests.admission import refusal_of
 from consensual.raft.driver.requests.commands import PendingCommand
 from consensual.raft.driver.requests.rounds import PendingRound
 from consensual.raft.errors import (
+    ClusterError,
     ConsensualError,
     InvalidParameters,
     NodeStopped,
@@ -205,7 +206,7 @@ class ClientSessions:
         """Wait for another result of a query or condition; see `waiting.NextResult`.
 
         The result of a query is at least as new as one that any node has returned before the call.
-        That of a condition may be out of date: the command checks it again.
+        That of a condition may be out of date: the command checks it again. Its error never is.
 
         Raises `UnknownQuery`, `UnknownAction`, `InvalidParameters`, `NotInUse`, `TooManyWaiting`,
         the errors of `Node.ensure_linearizable`, and the exception of the function.
@@ -220,7 +221,15 @@ class ClientSessions:
                     f'waiting for {name!r} needs {PROTOCOL_3}, which is not active yet: start the '
                     'newest version on all members, then run `consensual upgrade`'
                 )
-        return await run.watches.wait((is_condition, name, text), read, seen, timeout)
+        key = is_condition, name, text
+        try:
+            return await run.watches.wait(key, read, seen, timeout)
+        except Exception as error:
+            if not is_condition or isinstance(error, ClusterError | NodeStopped):
+                raise
+        # The condition may have read old state: one without an account that was just opened.
+        await self.begin_read(timeout)
+        return await run.watches.wait(key, read, seen, timeout)
 
     @property
     def watch_count(self) -> int:

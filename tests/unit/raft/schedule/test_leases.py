@@ -120,6 +120,8 @@ async def test_holder_that_is_cut_off_is_cancelled_before_the_cluster_ends_its_l
                 finally:
                     was_alive = cluster['a'].schedule.has_lease(lease)
         assert was_alive
+        assert cluster['a'].schedule.has_lease(lease), 'the error comes within the margin, too'
+        await asyncio.sleep(1)
         assert cluster.machines['a'].ended == [['a', lease], ['b', lease]]
 
 
@@ -147,6 +149,7 @@ async def test_leases_of_a_node_that_has_failed_expire_in_bounded_bursts() -> No
         cluster.crash('c')
         errors = await asyncio.gather(*holders, return_exceptions=True)
         assert {type(error) for error in errors} == {LeaseLost}
+        await asyncio.sleep(2)
         assert cluster.machines['b'].ended == [[name, each] for each in leases for name in 'ab']
         bursts = [len(each) for each in cluster.entries_after('a', start) if RUN_DUE in each]
         assert bursts == [MAX_BURST, 300 - MAX_BURST]

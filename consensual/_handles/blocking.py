@@ -1,0 +1,338 @@
+"""`BlockingHandle`: the methods of `Handle` for threads. An event loop does their work.
+
+A thread can be interrupted at any moment: by Ctrl-C, or by the time limit of a task queue. So the
+loop sends it messages through a `SimpleQueue`, which is written in C. The locks within Python's
+`Future` and `Condition` can stay locked for ever after an interruption, and block the event loop.
+"""
+
+import time
+from asyncio import CancelledError, Event, Task, current_task, timeout
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator
+from contextlib import (
+    AbstractAsyncContextManager,
+    AbstractContextManager,
+    ContextDecorator,
+    suppress,
+)
+from functools import partial, wraps
+from inspect import iscoroutine, iscoroutinefunction
+from queue import Empty, SimpleQueue
+from threading import get_ident
+from typing import Any, ParamSpec, Self, TypeVar
+from weakref import ref
+
+from consensual._handles.handle import Handle
+from consensual._handles.jobs import JobFailed, JobPlan, check_job
+from consensual._handles.methods import Target
+from consensual._handles.proxy import RemoteObject
+from consensual._host.portal import LoopThread
+from consensual._host.signals import is_from_signal_handler
+from consensual.raft.calls.bulk import AnyCommand, BlockingBulkCall, R
+from consensual.raft.errors import ConsensualError, InvalidParameters
+from consensual.raft.interfaces import Lease
+
+P = ParamSpec('P')
+Result = TypeVar('Result')
+
+OpenLock = Callable[[], AbstractAsyncContextManager[Result]]
+
+CHECK_INTERVAL = 10.0
+"""The `ttl` of a `BlockingBlock` whose own is unknown."""
+
+
+class BlockingHandle:
+    """Uses a cluster without an event loop: through `handle`, which runs on that of `thread`."""
+
+    def __init__(self, handle: Handle, thread: LoopThread) -> None:
+        self.__handle, self.__thread = handle, thread
+        self.__caller, self.__locks = handle._method_caller, handle._lock_service  # noqa: SLF001 - its twin
+
+    def object(self, type_: type) -> Any:
+        """Return a proxy for the replicated object, with its commands and queries.
+
+        type_: see `Client.object`, also for the errors raised.
+
+        The methods of the proxy block and return their results: `client.object(Counter).add(1)`.
+        Type checkers do not know these methods: for them, the proxy is `Any`.
+        """
+        return BlockingObject(RemoteObject(type_, self.__caller), self.__thread)
+
+    def watch(
+        self, query: Callable[P, Coroutine[Any, Any, Result]], /, *args: P.args, **kwargs: P.kwargs
+    ) -> Iterator[Result]:
+        """Yield the results of a query of `state` or of `object()`; see `Cluster.watch`."""
+        return BlockingIterator(self.__handle.watch(query, *args, **kwargs), self.__thread)
+
+    def execute_many(
+        self, commands: Iterable[AnyCommand[R]], *, timeout: float | None = None
+    ) -> BlockingBulkCall[R]:
+        """Apply many commands in order, and yield their outcomes; see `Cluster.execute_many`.
+
+        Nothing is sent until you iterate. The commands are read in the thread that iterates.
+        """
+        return BlockingBulkCall(commands, *self.__handle.round_sender(timeout), self.__thread.run)
+
+    def lease(self, *, ttl: float = 10.0) -> AbstractContextManager[Lease]:
+        """Hold a lease while the body runs: `with cluster.lease() as lease:`.
+
+        The body is not interrupted if the lease is lost. `LeaseLost` is raised at its end, and by
+        commands that check the lease.
+
+        ttl: see `Cluster.lease`, also for the errors.
+        """
+        return BlockingBlock(self.__thread, partial(self.__handle.lease, ttl=ttl), ttl)
+
+    def lock(
+        self, name: str, *, ttl: float = 10.0, timeout: float | None = None
+    ) -> AbstractContextManager[int]:
+        """Hold a lock of the cluster: `with cluster.lock('printer') as token:`.
+
+        Threads may keep and share the result, like a `threading.Lock`. It is not reentrant.
+
+        The body is not interrupted if the lock is lost. `LockLost` is raised at its end, so the
+        protected resource must check the token.
+
+        name, ttl, timeout: see `Cluster.lock`, also for the token and the errors.
+        """
+        open_lock = partial(self.__handle.lock, name, ttl=ttl, timeout=timeout)
+        return BlockingBlock(self.__thread, open_lock, ttl)
+
+    def run_exclusively(
+        self,
+        name: str,
+        job: Callable[[int], Result],
+        *,
+        every: float | None = None,
+        ttl: float = 10.0,
+    ) -> Result:
+        """Run a job in one process at a time: `cluster.run_exclusively('mails', send_mails)`.
+
+        job: an ordinary function, which is called in this thread. It is not interrupted if the lock
+            is lost, so the protected resource must check the token.
+        name, every, ttl: see `Cluster.run_exclusively`, also for the result and the errors.
+
+        If a signal handler raises an exception, this call raises it and does not retry the job.
+        Examples are `KeyboardInterrupt`, and the time limit of a task queue such as Celery.
+        """
+        check_job(name, job, every, ttl)
+        if iscoroutinefunction(job):
+            raise InvalidParameters(f'invalid job {job!r}: pass an ordinary function')
+        plan = JobPlan[Result](self.__locks, name, every, ttl, time.monotonic)
+        lock = BlockingBlock(self.__thread, partial(self.__handle.lock, name, ttl=ttl), ttl)
+        while True:
+            with plan.turn(), lock as token:
+                while not plan.results:
+                    lock.pause(self.__thread.run(plan.find_delay()))
+                    self.__thread.run(plan.begin_run(token))
+                    lock.pause(0)  # the event loop may have left its block just before that check
+                    plan.end_run(_call_job(name, job, token))
+            if plan.results:
+                return plan.results[0]
+            time.sleep(plan.pause)
+
+
+def _call_job(name: str, job: Callable[[int], Result], token: int) -> Result:
+    try:
+        return job(token)
+    except Exception as error:
+        if is_from_signal_handler(error):
+            raise
+        raise JobFailed(name, error) from error
+
+
+class BlockingObject:
+    """A `RemoteObject` whose calls block. They run on the event loop of `thread`.
+
+    Where a method with `at_caller` is used with `async with` or `async for`, leave out `async`.
+    """
+
+    def __init__(self, proxy: RemoteObject, thread: LoopThread) -> None:
+        vars(self)['_consensual_inner'] = proxy, thread
+
+    def __repr__(self) -> str:
+        return repr(self._consensual_inner[0])
+
+    def __getattr__(self, name: str) -> Any:
+        proxy, thread = self._consensual_inner
+        found = getattr(proxy, name)
+        if isinstance(found, RemoteObject):
+            return BlockingObject(found, thread)
+        if isinstance(found, Target):
+            return found._replace(finish=thread.run)
+
+        @wraps(found)
+        def call(*arguments: Any, **keywords: Any) -> Any:
+            result = found(*arguments, **keywords)
+            if iscoroutine(result):
+                return thread.run(result)
+            if isinstance(result, AbstractAsyncContextManager):
+                unused = [result]  # each further `with` statement needs a call of its own
+
+                def open_block() -> AbstractAsyncContextManager[Any]:
+                    return unused.pop() if unused else found(*arguments, **keywords)
+
+                return BlockingBlock(thread, open_block, CHECK_INTERVAL)
+            return BlockingIterator(result, thread) if isinstance(result, AsyncIterator) else result
+
+        return call
+
+    def __setattr__(self, name: str, value: Any) -> None:
+        setattr(self._consensual_inner[0], name, value)
+
+
+class BlockingIterator(Iterator[Result]):
+    """The items of an iterator on the event loop of `thread`.
+
+    Not a generator, which would be finished after its first error.
+    """
+
+    def __init__(self, items: AsyncIterator[Result], thread: LoopThread) -> None:
+        self._items: AsyncIterator[Result] | None = items  # None after the end
+        self._thread = thread
+
+    def __next__(self) -> Result:
+        if self._items is not None:
+            with suppress(StopAsyncIteration):
+                return self._thread.run(_take_next(self._items))
+        self.close()
+        raise StopIteration
+
+    def close(self) -> None:
+        """End the iteration; for `contextlib.closing`."""
+        self._items = None
+
+
+async def _take_next(items: AsyncIterator[Result]) -> Result:
+    return await anext(items)
+
+
+class BlockingBlock(ContextDecorator, AbstractContextManager[Result]):
+    """A lock, a lease or what a lease holds, for `with` statements. Threads may share it.
+
+    For each of them, the event loop runs an `async with` statement of its own. That ends with an
+    exception unless the thread has left its body without one.
+
+    thread: the event loop that acquires, renews and releases the lock.
+    open_lock: returns a new lock for the event loop.
+    ttl: seconds. Every `ttl / 3`, the event loop checks whether the thread still needs the lock.
+    """
+
+    def __init__(self, thread: LoopThread, open_lock: OpenLock[Result], ttl: float) -> None:
+        self._thread, self._open_lock, self._ttl = thread, open_lock, ttl
+        # The statements whose bodies run, oldest first, with the ids of their threads.
+        self._inside: dict[_Statement, int] = {}
+
+    def _recreate_cm(self) -> Self:
+        """Return the lock for one call of a decorated function."""
+        return type(self)(self._thread, self._open_lock, self._ttl)
+
+    def __enter__(self) -> Result:
+        statement = _Statement(self, self._open_lock, self._ttl)
+        try:
+            self._thread.submit(statement.run())
+            value: Result = self._receive(statement)
+            self._inside[statement] = get_ident()
+        except BaseException:
+            statement.is_left = True
+            self._inside.pop(statement, None)
+            with suppress(ConsensualError, RuntimeError):
+                self._thread.submit(statement.end())
+            raise
+        return value
+
+    def __exit__(self, error_type: type[BaseException] | None, *_: object) -> None:
+        # The event loop releases the lock even if this method is interrupted: because of `is_left`,
+        # or before the first line, when this object is garbage.
+        try:
+            statement = self._find_statement()
+        except BaseException as interruption:
+            self.__exit__(type(interruption))
+            raise
+        if statement is None:
+            return
+        statement.has_succeeded = error_type is None
+        statement.is_left = True
+        self._inside.pop(statement, None)
+        try:
+            self._thread.submit(statement.end())
+            if error_type is not GeneratorExit:  # else the process may be ending: do not wait
+                self._receive(statement)
+        except ConsensualError:
+            if error_type is None:
+                raise
+
+    def _find_statement(self) -> '_Statement | None':
+        """Return the innermost statement of this thread, or else the oldest one.
+
+        As with `threading.Lock`, another thread may leave it: a pool runs a generator in any.
+        """
+        inside = self._inside.copy()
+        own = [statement for statement, thread in inside.items() if thread == get_ident()]
+        return own[-1] if own else next(iter(inside), None)
+
+    def pause(self, seconds: float) -> None:
+        """Sleep for that many seconds. Raise `LockLost` as soon as the lock is lost."""
+        if (statement := self._find_statement()) is not None:
+            with suppress(Empty):
+                self._receive(statement, max(0, seconds))
+
+    def _receive(self, statement: '_Statement', seconds: float | None = None) -> Any:
+        """Return the next message of the event loop, or raise it if it is an error."""
+        message = statement.messages.get(timeout=seconds)
+        if isinstance(message, CancelledError):  # the event loop was closed, and may be open again
+            message = self._thread.closed_during_call()
+        if isinstance(message, BaseException):
+            statement.messages.put(message)  # for `__exit__`, if `pause` has received it
+            raise message
+        return message
+
+
+class _BodyFailed(Exception):
+    """The body of a `with` statement in another thread has raised an exception."""
+
+
+class _Statement:
+    """Acquires, holds and releases the lock on the event loop, for one `with` statement.
+
+    messages: for the thread: first the token, then 0 when the lock is released. An error can take
+        the place of either.
+    is_left: the thread has left the statement.
+    has_succeeded: the thread has left its body without an exception.
+    """
+
+    def __init__(self, lock: object, open_lock: OpenLock[object], ttl: float) -> None:
+        self.messages: SimpleQueue[Any] = SimpleQueue()
+        self.is_left = self.has_succeeded = False
+        self._lock = ref(lock)
+        self._open_lock, self._ttl = open_lock, ttl
+        self._is_over = Event()
+        self._acquiring: Task[Any] | None = None  # the task of `run`, until it has the lock
+
+    async def run(self) -> None:
+        """Hold the lock while it is needed."""
+        self._acquiring = current_task()
+        try:
+            async with self._open_lock() as token:
+                self._acquiring = None
+                self.messages.put(token)
+                while self._is_needed() and not self._is_over.is_set():
+                    with suppress(TimeoutError):
+                        async with timeout(self._ttl / 3):
+                            await self._is_over.wait()
+                if not self.has_succeeded:
+                    raise _BodyFailed  # noqa: TRY301 - for `async with`
+        except _BodyFailed:
+            self.messages.put(0)
+        except BaseException as error:  # noqa: BLE001 - the thread raises it
+            self.messages.put(error)
+        else:
+            self.messages.put(0)
+
+    async def end(self) -> None:
+        """Make `run` release the lock now, or stop waiting for it."""
+        self._is_over.set()
+        if self._acquiring is not None:
+            self._acquiring.cancel()
+
+    def _is_needed(self) -> bool:
+        return not self.is_left and self._lock() is not None

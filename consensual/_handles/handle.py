@@ -1,0 +1,158 @@
+"""`Handle`: the methods that `Cluster`, `Client` and their simulated forms have in common."""
+
+from asyncio import get_running_loop, sleep
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from contextlib import AbstractAsyncContextManager
+from typing import Any, ParamSpec, TypeVar, cast
+
+from consensual._handles.backend import Backend
+from consensual._handles.jobs import JobPlan, JobTask, LockArguments, check_job
+from consensual._handles.locks.service import LockService
+from consensual._handles.methods import MethodCaller
+from consensual._handles.proxy import RemoteObject
+from consensual.machines.parameters import decode
+from consensual.raft.calls.bulk import AnyCommand, BulkCall, Commands, R, SendRound
+from consensual.raft.interfaces import Lease
+from consensual.raft.validation import check_timeout
+
+P = ParamSpec('P')
+Result = TypeVar('Result')
+S = TypeVar('S')
+
+
+class Handle:
+    """Uses a cluster from asyncio. Each method has a twin in `BlockingHandle`."""
+
+    def __init__(self, backend: Backend) -> None:
+        self._method_caller = MethodCaller(self, backend)
+        self._lock_service = LockService(backend)
+
+    def object(self, type_: type[S]) -> S:
+        """Return a proxy for the replicated object, with its commands and queries.
+
+        type_: the class of the object, the same as on the nodes.
+
+        Use it like `Cluster.state`: `await client.object(Counter).add(1)`. The proxy has only the
+        methods with `@command` or `@query`, and no data.
+
+        The methods raise the errors of commands and queries, and `InvalidParameters` and
+        `TypeError` for invalid arguments. Raises `TypeError` if neither the class nor its annotated
+        attributes have such methods.
+        """
+        return cast(S, RemoteObject(type_, self._method_caller))
+
+    def watch(
+        self, query: Callable[P, Coroutine[Any, Any, Result]], /, *args: P.args, **kwargs: P.kwargs
+    ) -> AsyncIterator[Result]:
+        """Yield the present result of a query, and then each one that differs from the last.
+
+        `async for colour in cluster.watch(cluster.state.flags.get, 'colour'):`
+
+        States may be skipped, but the newest one never is. The query runs again whenever this node
+        has applied commands, so it should be quick. Watching writes nothing to the log.
+
+        query: a method of `state` or of a part, with `@query`. Its arguments follow.
+
+        The iteration raises `NoLeader` if this node has been without a leader for the `timeout` of
+        the cluster, because the last result may be out of date. It also raises the errors of the
+        query and of `Node.watch_query`. After an error, the same iterator can go on.
+        """
+        return self._method_caller.watch(query, args, kwargs)
+
+    def execute_many(
+        self, commands: Commands[AnyCommand[R]], *, timeout: float | None = None
+    ) -> BulkCall[R]:
+        """Apply many commands in order, each once; yield a `CommandOutcome` for each.
+
+        With `add = prepare(cluster.state.add)`:
+        `async for outcome in cluster.execute_many(add(n) for n in numbers):`
+
+        commands: calls from `prepare`, or pairs `(action, parameters)`, in any iterable or async
+            iterable.
+        timeout: seconds for each round of commands. Default: that of the cluster or client.
+
+        The order also holds if a connection is lost. See `Node.execute_many`, also for the errors.
+        The cause of `BulkFailed` is `NotInUse` if a client's node runs an earlier release.
+        """
+        return BulkCall(commands, *self.round_sender(timeout))
+
+    def round_sender(self, timeout: float | None) -> tuple[SendRound, float]:
+        """Return how a bulk call sends its rounds, and their timeout; for the library's own use."""
+        backend = self._method_caller.backend
+        return backend.send_round, backend.timeout if timeout is None else check_timeout(timeout)
+
+    def lease(self, *, ttl: float = 10.0) -> AbstractAsyncContextManager[Lease]:
+        """Hold a lease while the body runs: `async with cluster.lease() as lease:`.
+
+        ttl: seconds after which the lease ends if this process fails.
+
+        See `Node.lease`, also for the errors. A client raises `ClientClosed` for `NodeStopped`.
+        """
+        return self._method_caller.backend.leases.hold(ttl)
+
+    def lock(
+        self, name: str, *, ttl: float = 10.0, timeout: float | None = None
+    ) -> AbstractAsyncContextManager[int]:
+        """Hold a lock of the cluster: `async with cluster.lock('printer') as token:`.
+
+        This waits until no other caller holds the lock, in any process. While the body runs, the
+        lock is renewed. If that fails for 90 % of `ttl`, the body is cancelled, and again every
+        10 s until it ends. Callers get the lock in the order in which they requested it. Call this
+        method once for each `async with`.
+
+        The token is greater than that of each earlier holder. Send it with every request to the
+        resource that the lock protects. The resource must reject a token that is lower than one
+        that it has seen: a holder that was paused may not know yet that it has lost the lock.
+
+        name: 1 to 1,024 bytes of UTF-8.
+        ttl: seconds after which another caller can get the lock if this process fails.
+        timeout: seconds to wait for the lock; None for no limit, and 0 for one attempt. The first
+            attempt may take as long as a command may. Leaving the queue takes up to 1 s more.
+
+        Raises `LockLost` if the lock was not renewed in time, and `InvalidParameters`. Before the
+        body runs, also `TimeoutError`, `Overloaded` if 10,000 callers wait for the lock, the errors
+        of `lease`, and `TooManyWaiting` beyond the limit for watches: one for each awaited lock.
+        """
+        decode('lock', {'name': name, 'ttl': ttl, 'timeout': timeout}, LockArguments)  # may raise
+        return self._lock_service.lock(name, ttl, timeout)
+
+    async def run_exclusively(
+        self,
+        name: str,
+        job: Callable[[int], Awaitable[Result]],
+        *,
+        every: float | None = None,
+        ttl: float = 10.0,
+    ) -> Result:
+        """Run a job in one process at a time: `await cluster.run_exclusively('mails', send_mails)`.
+
+        Every process makes this call. One of them runs the job, and the others wait. If that
+        process fails, is cut off from the cluster or loses the lock, another one runs the job.
+
+        name: the name of the lock that the processes compete for; see `lock`.
+        job: an async function. Its argument is the token of the lock; see `lock`. It can return, or
+            run for ever.
+        every: seconds from the start of one run to that of the next. Then this call never
+            returns, and the lock is held between the runs. By default, this call returns when the
+            job does. Processes that still wait run the job after that. From protocol version 3 on,
+            the cluster knows when the last completed run started, and the next holder goes by that.
+        ttl: seconds after which another process can run the job if this one fails.
+
+        If the job raises an exception, this is logged, and the lock is released. This process tries
+        to get the lock again after 1 s at first, and after up to 60 s if the job fails repeatedly.
+
+        The job runs in a task of its own. If the lock is lost or this call is cancelled, the job is
+        cancelled, and again every 10 s until it ends. No further run starts without the lock.
+
+        Returns the result of the job. Raises `InvalidParameters`, and the errors of `lock` except
+        for `LockLost`.
+        """
+        check_job(name, job, every, ttl)
+        plan = JobPlan[Result](self._lock_service, name, every, ttl, get_running_loop().time)
+        while True:
+            with plan.turn():
+                async with self.lock(name, ttl=ttl) as token:
+                    await JobTask(plan, job, token).wait()
+            if plan.results:
+                return plan.results[0]
+            await sleep(plan.pause)

@@ -1,0 +1,194 @@
+"""The rules of `run_exclusively`: when a job runs, when it is stopped, and when it is repeated."""
+
+import logging
+from asyncio import CancelledError, Future, Task, create_task, get_running_loop, sleep
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
+from inspect import isawaitable, signature
+from typing import Annotated, Any, Generic, TypeVar
+
+from msgspec import Meta, Struct
+
+from consensual._handles.locks.service import LockService
+from consensual._handles.locks.strategy import lock_lost, reason_of
+from consensual.machines.parameters import TTL_LIMIT, Seconds, check_key, decode
+from consensual.raft.calls.holding import Canceller
+from consensual.raft.errors import InvalidParameters, LockLost
+
+FIRST_PAUSE, LONGEST_PAUSE = 1.0, 60.0
+"""Seconds until a job that failed is run again. The pause doubles with each further failure, unless
+the last attempt took longer than the longest pause."""
+
+Result = TypeVar('Result')
+
+logger = logging.getLogger('consensual')
+
+
+class LockArguments(Struct):
+    """The arguments of `lock` and `run_exclusively`, to validate them."""
+
+    name: str
+    ttl: Seconds
+    every: Seconds | None = None
+    timeout: Annotated[float, Meta(ge=0, le=TTL_LIMIT)] | None = None
+
+    def __post_init__(self) -> None:
+        check_key(self.name, 'name')
+
+
+class JobFailed(Exception):
+    """A job has raised an exception, which is the `__cause__` of this one."""
+
+    def __init__(self, name: str, error: BaseException) -> None:
+        super().__init__(
+            f'the job {name!r} failed, and will be run again, here or in another process: '
+            f'{reason_of(error)}'
+        )
+
+
+def check_job(name: str, job: Any, every: float | None, ttl: float) -> None:
+    """Raise `InvalidParameters` if one of the arguments is invalid."""
+    decode('run_exclusively', {'name': name, 'ttl': ttl, 'every': every}, LockArguments)
+    try:
+        signature(job).bind(0)
+    except TypeError as error:
+        raise InvalidParameters(
+            f'invalid job {job!r}: pass a function that takes the token of the lock ({error})'
+        ) from error
+    except ValueError:  # a builtin without a signature
+        pass
+
+
+class JobPlan(Generic[Result]):
+    """One call of `run_exclusively`, whether its job runs in a task or in a thread.
+
+    A *turn* lasts from the request for the lock to its release, and has any number of runs.
+
+    clock: returns seconds, in the thread of the caller and on the event loop.
+    results: has the result of a job without `every`, once that has returned.
+    pause: seconds from the end of the last turn to the next one.
+    """
+
+    def __init__(
+        self,
+        locks: LockService,
+        name: str,
+        every: float | None,
+        ttl: float,
+        clock: Callable[[], float],
+    ) -> None:
+        self.name = name
+        self.results: list[Result] = []
+        self.pause = FIRST_PAUSE / 2
+        self._locks, self._every, self._ttl, self._clock = locks, every, ttl, clock
+        self._started_at: float | None = None  # of the latest run of this turn
+
+    @contextmanager
+    def turn(self) -> Iterator[None]:
+        """Enclose a turn. A failed job and a lost lock end it, and are logged."""
+        self._started_at, began_at = None, self._clock()
+        try:
+            yield
+        except (LockLost, JobFailed) as error:
+            if not self.results:  # otherwise the job is done, although the lock was lost meanwhile
+                logger.warning('%s', error)
+        was_long = self._clock() - began_at > LONGEST_PAUSE
+        self.pause = FIRST_PAUSE if was_long else min(2 * self.pause, LONGEST_PAUSE)
+
+    async def find_delay(self) -> float:
+        """Record the latest run of this turn, if any. Return the seconds until the next one."""
+        if self._every is None:
+            return 0.0
+        if self._started_at is None:
+            return await self._locks.find_delay(self.name, self._every)
+        started_at = get_running_loop().time() - (self._clock() - self._started_at)
+        await self._locks.record_run(self.name, self._every, started_at, self._ttl)
+        return max(0.0, self._started_at + self._every - self._clock())
+
+    async def begin_run(self, token: int) -> None:
+        """Raise `LockLost` unless a run may start now. Only the event loop knows that."""
+        if self._locks.is_lost(token):
+            raise lock_lost(self.name)
+        self._started_at = self._clock()
+
+    def end_run(self, result: Result) -> None:
+        """Take the result of a run."""
+        if self._every is None:
+            self.results.append(result)
+
+
+class JobTask(Generic[Result]):
+    """Runs an async job for one turn, in a task of its own.
+
+    In the caller's task, the job could hide a cancellation from the loop that repeats it: by
+    catching it, or by raising something else in its cleanup.
+    """
+
+    def __init__(
+        self, plan: JobPlan[Result], job: Callable[[int], Awaitable[Result]], token: int
+    ) -> None:
+        self._plan, self._job, self._token = plan, job, token
+        self._error: BaseException | None = None
+        self._end = _TaskEnd(create_task(self._run()), f'the job {plan.name!r}')
+
+    async def wait(self) -> None:
+        """Wait until the job has ended. If this is cancelled, first cancel the job until it has."""
+        await self._end
+        if self._plan.results:
+            return
+        if self._end.is_stopping and isinstance(self._error, Exception):
+            raise CancelledError from self._error
+        raise self._error or CancelledError
+
+    async def _run(self) -> None:
+        plan = self._plan
+        try:
+            while not plan.results and not self._end.is_stopping:
+                await sleep(await plan.find_delay())
+                await plan.begin_run(self._token)
+                plan.end_run(await self._call())
+        except BaseException as error:  # noqa: BLE001 - `wait` raises it, also `SystemExit`
+            self._error = error
+
+    async def _call(self) -> Result:
+        try:
+            call = self._job(self._token)
+            if isawaitable(call):
+                return await call
+        except (Exception, CancelledError) as error:
+            if not self._end.is_stopping:
+                raise JobFailed(self._plan.name, error) from error
+            if isinstance(error, Exception):
+                text = 'the job %r failed after it was cancelled: %s'
+                logger.warning(text, self._plan.name, reason_of(error))
+            raise
+        raise InvalidParameters(f'invalid job {self._job!r}: pass an async function')
+
+
+class _TaskEnd(Future[None]):
+    """Done when a task is. It passes a cancellation on and stays pending, as that of `gather` does.
+
+    The task gets it at once. So if `asyncio.run` cancels both tasks, the job sees one cancellation,
+    and no second one interrupts its cleanup.
+    """
+
+    def __init__(self, task: Task[None], subject: str) -> None:
+        super().__init__()
+        self._job_task, self._canceller = task, Canceller(task, subject)
+        task.add_done_callback(self._finish)
+
+    @property
+    def is_stopping(self) -> bool:
+        """Whether a cancellation was passed on."""
+        return self._canceller.count > 0
+
+    def cancel(self, msg: object = None) -> bool:
+        """Cancel the task until it ends. Return False if it has ended already."""
+        if self._job_task.done():
+            return False
+        self._canceller.cancel(msg)
+        return True
+
+    def _finish(self, _: Task[None]) -> None:
+        self._canceller.close()
+        self.set_result(None)

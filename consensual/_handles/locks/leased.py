@@ -1,0 +1,116 @@
+"""Locks that belong to leases: the state machine `Lock`, from protocol version 3 on.
+
+A caller opens a lease and requests the lock with it. If it has to wait, the cluster grants it the
+lock in the command that frees it, and the caller learns that by watching a query. The end of the
+lease releases the lock, or leaves the queue.
+"""
+
+from asyncio import Future, Task, get_running_loop
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
+from functools import partial
+
+from consensual._handles.backend import Backend
+from consensual._handles.locks.strategy import lock_lost, persist, track_job_in_lock
+from consensual.machines.lock import WAITING_LIMIT
+from consensual.raft.calls.holding import Holding
+from consensual.raft.errors import ConsensualError, LeaseLost, LockLost, Overloaded
+
+
+@dataclass(slots=True, eq=False)
+class _Waiters:
+    """The callers of this process that have requested one lock. They share one watch.
+
+    tokens: for the lease of each caller, the future of its token.
+    watching: the task that completes these futures; None until a caller has to wait.
+    """
+
+    tokens: dict[int, Future[int]] = field(default_factory=dict)
+    watching: Task[None] | None = None
+
+
+class LeasedLocks:
+    """A `LockStrategy`.
+
+    prefix: precedes the names of the commands and queries of `Lock`.
+    """
+
+    def __init__(self, backend: Backend, prefix: str) -> None:
+        self._backend, self._prefix = backend, prefix
+        self._waiters: dict[str, _Waiters] = {}  # by the name of the lock
+
+    @asynccontextmanager
+    async def hold(
+        self, name: str, ttl: float, on_wait: Callable[[], None]
+    ) -> AsyncIterator[tuple[int, Holding]]:
+        """See `LockStrategy`."""
+        has_begun = False
+        while not has_begun:
+            lease = None
+            held = self._backend.leases.hold_for(
+                f'the lock {name!r}', ttl, lambda _: lock_lost(name)
+            )
+            try:
+                async with held as (lease, holding):
+                    token = await self._acquire(name, lease, on_wait)
+                    if not holding.is_lost:  # otherwise this process was paused meanwhile
+                        has_begun = True
+                        yield token, holding
+            except (LockLost, LeaseLost):
+                if has_begun or lease is None:
+                    raise
+                # The lease was lost before the body began: queue again, with another one.
+
+    async def track_job(self, name: str, every: float, started_at: float | None) -> float:
+        """See `LockStrategy`."""
+        return await track_job_in_lock(self._backend, self._prefix, name, every, started_at)
+
+    async def _acquire(self, name: str, lease: int, on_wait: Callable[[], None]) -> int:
+        """Return the token as soon as a lease has the lock."""
+        loop, waiters = get_running_loop(), self._waiters.setdefault(name, _Waiters())
+        # Before the request, because the watch can see the grant before the response arrives.
+        granted: Future[int] = loop.create_future()
+        waiters.tokens[lease] = granted
+        try:
+            request = {'name': name, 'lease': lease}
+            send = partial(
+                self._backend.execute,
+                f'{self._prefix}request',
+                request,
+                timeout=self._backend.timeout,
+            )
+            response = await persist(self._backend, name, send)
+            if response is None:
+                raise Overloaded(
+                    f'the lock {name!r} was not acquired: {WAITING_LIMIT} callers wait for it, '
+                    'which is the limit. Retry later'
+                )
+            if token := response['token']:
+                return int(token)
+            on_wait()
+            if waiters.watching is None or waiters.watching.done():
+                waiters.watching = loop.create_task(self._watch(name, waiters))
+            return await granted
+        finally:
+            del waiters.tokens[lease]
+            if not granted.cancel() and not granted.cancelled():
+                granted.exception()  # or asyncio would log an error that came during the request
+            if not waiters.tokens:
+                del self._waiters[name]
+                if waiters.watching is not None:
+                    waiters.watching.cancel()
+
+    async def _watch(self, name: str, waiters: _Waiters) -> None:
+        """Complete the future of each caller whose lease gets the lock, until this is cancelled."""
+        try:
+            grants = self._backend.watch_query(f'{self._prefix}grant', {'name': name})
+            while True:
+                grant = await persist(self._backend, name, partial(anext, grants))
+                granted = None if grant is None else waiters.tokens.get(grant['lease'])
+                if granted is not None and not granted.done():
+                    granted.set_result(grant['token'])
+        except ConsensualError as error:
+            for granted in waiters.tokens.values():
+                if not granted.done():
+                    granted.set_exception(error)

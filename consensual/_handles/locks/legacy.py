@@ -1,0 +1,115 @@
+"""Locks of the state machine `Lock` without leases: by the commands of protocol versions 1 and 2.
+
+They also serve a state machine that wraps or replaces handlers of `Lock`; see `service`.
+"""
+
+from asyncio import get_running_loop, sleep
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager
+
+from consensual._handles.backend import Backend
+from consensual._handles.locks.strategy import track_job_in_lock
+from consensual._handles.locks.timed import TimedLock, hold_timed
+from consensual.raft.calls.holding import Holding
+from consensual.raft.calls.lease_holder import RELEASE_TIMEOUT
+from consensual.raft.errors import ClusterError, OutcomeUnknown, UnknownQuery
+
+
+class LegacyLocks:
+    """A `LockStrategy`.
+
+    prefix: precedes the names of the commands and queries of `Lock`.
+    has_schedules: the command `job` can be used. Otherwise a job is due for each new holder.
+    """
+
+    def __init__(self, backend: Backend, prefix: str, *, has_schedules: bool = False) -> None:
+        self._backend, self._prefix, self._has_schedules = backend, prefix, has_schedules
+
+    def hold(
+        self, name: str, ttl: float, on_wait: Callable[[], None]
+    ) -> AbstractAsyncContextManager[tuple[int, Holding]]:
+        """See `LockStrategy`."""
+        return hold_timed(PolledLock(self._backend, name, ttl, self._prefix), on_wait)
+
+    async def track_job(self, name: str, every: float, started_at: float | None) -> float:
+        """See `LockStrategy`."""
+        if not self._has_schedules:
+            return 0.0
+        return await track_job_in_lock(self._backend, self._prefix, name, every, started_at)
+
+
+class PolledLock(TimedLock):
+    """One caller's request for a lock. While it waits, it polls one replica."""
+
+    def __init__(self, backend: Backend, name: str, ttl: float, prefix: str) -> None:
+        super().__init__(backend, name, ttl)
+        self.prefix = prefix
+        self.remaining = 0.0  # seconds until the lock may be free, as the last `acquire` reported
+        self.queue_name = ''  # this caller's name in the queue; '' while it does not use the queue
+
+    async def acquire(self) -> bool:
+        """See `TimedLock`."""
+        # Queues exist from protocol version 2 on.
+        if not self.queue_name and await self.backend.find_protocol_version() >= 2:
+            self.queue_name = self.owner.hex
+        command = 'join_queue' if self.queue_name else 'acquire'
+        request = {'name': self.name, 'owner': self.owner.hex, 'ttl': self.ttl}
+        response = await self.backend.execute(
+            f'{self.prefix}{command}', request, timeout=self.backend.timeout
+        )
+        self.token, self.remaining = response['token'], response['remaining']
+        return bool(response['acquired'])
+
+    async def wait_until_free(self) -> None:
+        """See `TimedLock`. `read` may be out of date, so only `acquire` decides."""
+        clock = get_running_loop().time
+        last_end, free_at = 0.0, 0.0
+        while True:
+            await sleep(self.backend.poll_interval)
+            lease = await self.read()
+            if lease is None:
+                return
+            end, time = lease
+            if end != last_end:  # the lease is new, or was renewed
+                last_end, free_at = end, clock() + end - time
+            if free_at <= clock():
+                return
+
+    async def leave(self) -> None:
+        """See `TimedLock`."""
+        if self.queue_name:
+            request = {'name': self.name, 'owner': self.queue_name}
+            await self.backend.execute(
+                f'{self.prefix}leave_queue', request, timeout=RELEASE_TIMEOUT
+            )
+
+    async def renew(self) -> bool:
+        """See `TimedLock`."""
+        request = {'name': self.name, 'token': self.token, 'ttl': self.ttl}
+        response = await self.backend.execute(f'{self.prefix}renew', request, timeout=self.ttl / 3)
+        return bool(response['renewed'])
+
+    async def release(self) -> None:
+        """See `TimedLock`."""
+        request = {'name': self.name, 'token': self.token}
+        await self.backend.execute(f'{self.prefix}release', request, timeout=RELEASE_TIMEOUT)
+
+    async def read(self) -> tuple[float, float] | None:
+        """Return when this caller can get the lock, and the present time, by the cluster's clock.
+
+        Reads one node's replica of the lock. None tells the caller to try to acquire the
+        lock now: it is free, or it could not be read.
+        """
+        # `queue_name` is this caller's name in the queue, or '' if it does not use the queue.
+        # The query has that name in its parameter 'owner'.
+        request = {'name': self.name} | ({'owner': self.queue_name} if self.queue_name else {})
+        try:
+            lease = await self.backend.query(
+                f'{self.prefix}lease', request, consistency='local', timeout=self.backend.timeout
+            )
+        except UnknownQuery:  # the node is of an earlier release: wait until the lease may end
+            await sleep(self.remaining)
+            return None
+        except (ClusterError, OutcomeUnknown):  # the attempt to acquire waits for the cluster
+            return None
+        return None if lease is None else (lease['end'], lease['time'])

@@ -1,0 +1,83 @@
+"""What the three kinds of lock have in common."""
+
+import logging
+from asyncio import get_running_loop, sleep
+from collections.abc import Awaitable, Callable
+from contextlib import AbstractAsyncContextManager
+from typing import Protocol, TypeVar
+
+from consensual._handles.backend import Backend
+from consensual._host.logs import describe_error
+from consensual.raft.calls.holding import Holding
+from consensual.raft.calls.lease_holder import RETRY_DELAY
+from consensual.raft.errors import ConsensualError, LockLost, TooManyWaiting
+
+REASON_LIMIT = 200
+"""Longest text of an error in the log, in characters."""
+
+PREFIX = '@locks.'
+"""Precedes the names of the commands of `Lock` in the log of a `Cluster`."""
+
+ACQUIRE = f'{PREFIX}acquire'
+"""The command that acquires a lock of a `Cluster` without a lease."""
+
+Result = TypeVar('Result')
+
+logger = logging.getLogger('consensual')
+
+
+class LockStrategy(Protocol):
+    """How one handle holds locks in one kind of cluster, and keeps the schedules of its jobs.
+
+    Both methods raise `UnknownAction` if the cluster turns out to be of another kind.
+    """
+
+    def hold(
+        self, name: str, ttl: float, on_wait: Callable[[], None]
+    ) -> AbstractAsyncContextManager[tuple[int, Holding]]:
+        """Wait for a lock without a timeout; yield its token. Call `on_wait` if it is not free."""
+
+    async def track_job(self, name: str, every: float, started_at: float | None) -> float:
+        """Return the seconds until a periodic job is due. Call this with the lock of the job.
+
+        started_at: first record a run that began then, in the time of the event loop.
+        """
+
+
+async def track_job_in_lock(
+    backend: Backend, prefix: str, name: str, every: float, started_at: float | None
+) -> float:
+    """Do `LockStrategy.track_job` with the command `job` of the state machine `Lock`."""
+    request = {'name': name, 'every': every}
+    if started_at is not None:
+        request['elapsed'] = max(0, get_running_loop().time() - started_at)
+    response = await backend.execute(f'{prefix}job', request, timeout=backend.timeout)
+    return float(response['remaining'])
+
+
+async def persist(backend: Backend, name: str, call: Callable[[], Awaitable[Result]]) -> Result:
+    """Return the result of a call for a lock. Repeat it after temporary errors."""
+    has_warned = False
+    while True:
+        try:
+            return await call()
+        except ConsensualError as error:
+            if isinstance(error, TooManyWaiting) or not backend.leases.can_retry(error):
+                raise
+            if not has_warned:
+                has_warned = True
+                logger.warning('still waiting for the lock %r: %s', name, reason_of(error))
+        await sleep(RETRY_DELAY)
+
+
+def reason_of(error: BaseException) -> str:
+    """Return an error as a short text for the log, without line breaks and control characters."""
+    return repr(f'{type(error).__name__}: {describe_error(error, str)}'[:REASON_LIMIT])
+
+
+def lock_lost(name: str) -> LockLost:
+    """Return the error for a lock that was not renewed in time."""
+    return LockLost(
+        f'the lock {name!r} was not renewed in time, so another caller may have it now: stop '
+        'the work. Acquire the lock again, and check what was done before you repeat anything'
+    )

@@ -1,0 +1,67 @@
+"""`NodeBackend`: sends the calls of a `Cluster` through its own node."""
+
+from collections.abc import AsyncIterator
+from typing import Any
+
+from consensual._handles.backend import Consistency, protocol_version_of
+from consensual._handles.locks.strategy import PREFIX
+from consensual.objects.preparation import Preparation
+from consensual.raft import Node
+from consensual.raft.calls.bulk import Round
+
+
+class NodeBackend:
+    """A `Backend`, which documents the methods."""
+
+    poll_interval = 0.05
+
+    def __init__(self, node: Node, preparation: Preparation, *, timeout: float) -> None:
+        self.node, self.preparation, self.timeout = node, preparation, timeout
+        self.conditions, self.leases = Node.conditions.of(node), Node.lease_holder.of(node)
+
+    @property
+    def cluster_id(self) -> str:
+        """The cluster of the node."""
+        return self.node.client_sessions.cluster_id
+
+    @property
+    def is_current(self) -> bool:
+        """Whether the node has caught up since its start."""
+        status = self.node.status
+        return status.leader is not None and status.commit_index == status.last_index
+
+    async def prepare(self, name: str) -> None:
+        """Wait until the node accepts a command or query. Locks do not depend on the object."""
+        if not self.preparation.allows(name) and not name.startswith(PREFIX):
+            await self.preparation.attempt()  # other nodes may have been upgraded meanwhile
+
+    async def execute(self, action: str, parameters: Any, *, timeout: float) -> Any:
+        """Apply a command."""
+        await self.prepare(action)
+        return await self.node.execute(action, parameters, timeout=timeout)
+
+    async def query(
+        self,
+        name: str,
+        parameters: Any,
+        *,
+        consistency: Consistency = 'linearizable',
+        timeout: float,
+    ) -> Any:
+        """Run a query."""
+        await self.prepare(name)
+        return await self.node.query(name, parameters, consistency=consistency, timeout=timeout)
+
+    def watch_query(self, name: str, parameters: Any) -> AsyncIterator[Any]:
+        """Yield the results of a query."""
+        return self.node.watch_query(name, parameters, timeout=self.timeout)
+
+    async def send_round(self, round_: Round, timeout: float) -> None:
+        """Apply a round of a bulk call."""
+        for action in dict.fromkeys(round_.actions):
+            await self.prepare(action)
+        await self.node.client_sessions.send_round(round_, timeout)
+
+    async def find_protocol_version(self) -> int:
+        """Return the active protocol version."""
+        return protocol_version_of(self.node.status.in_use)
