@@ -12,6 +12,7 @@ import pytest
 
 from consensual.etcd import EtcdApi
 from consensual.etcd.grpc import GrpcServer, messages
+from consensual.raft.driver.background.divergence import INTERVAL
 from tests.support.marks import in_virtual_time
 from tests.support.tasks import running_tasks
 from tests.unit.etcd import frames as f
@@ -325,7 +326,7 @@ async def test_any_frames_raise_nothing_and_leave_nothing(
         tasks = running_tasks()
         for seed in range(first, first + 25):
             statuses |= await fuzz(server, seed)
-            await asyncio.sleep(0.01)
+            await asyncio.sleep(INTERVAL + 0.1)  # until the node has written its checksums
             errors = [each for each in caplog.records if each.levelno >= logging.ERROR]
             assert (seed, errors, running_tasks() - tasks) == (seed, [], set())
         monkeypatch.setattr('consensual.etcd.grpc.server.CALL_LIMIT', 1)  # so none is still open

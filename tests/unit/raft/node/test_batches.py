@@ -122,7 +122,7 @@ async def test_snapshot_every_counts_the_commands_in_batches() -> None:
             await asyncio.gather(*submit(cluster['a'], *['add'] * 60))
             await asyncio.sleep(1)
             assert cluster.ledgers['a'].snapshots == snapshots
-        assert cluster['a'].metrics().log_entries == 120
+        assert cluster['a'].metrics().log_entries == 120 + 2  # with one round of checksums
 
 
 async def test_callers_get_their_results_while_a_later_command_of_the_batch_waits() -> None:

@@ -72,7 +72,7 @@ async def test_reports_count_commands_only_while_they_are_asked_for() -> None:
         await asyncio.sleep(2 * IDLE_TIME)
         await node.execute('look')
         latest = (await node.operations.report_members())[node.url].activity
-        assert latest == after
+        assert latest == after | {'commits': after['commits'] + 2}  # the checksums of the three
 
 
 @pytest.mark.looptime(False)  # SQLite writes in a thread
