@@ -203,10 +203,14 @@ class Divergence(Component):
                 if is_urgent := urgent.done():
                     urgent = self._urgent = self._runtime.loop.create_future()
                 state, now = self._runtime.state, self._runtime.loop.time()
+                # An entry behind a long replay would only time out, again and again.
+                has_replayed = applier.applied_index >= min(
+                    self._runtime.recovered_index, state.commit_index
+                )
                 try:
                     if self._suspects or (applier.is_suspect and now >= self._recheck_at):
                         await self._find_wrong_states()
-                    elif is_urgent or (state.leader == state.id and has_outcomes):
+                    elif is_urgent or (state.leader == state.id and has_outcomes and has_replayed):
                         await self._write_checksums()
                 except ConsensualError as error:  # try again after a pause
                     self._logger.info('outcomes were not compared yet: %s', error)

@@ -173,9 +173,9 @@ async def test_node_reports_how_many_entries_it_has_applied(
         await cluster.recover('a', state_machine=SlowMachine(), processors=None).start()
         await sleep(30)
         assert reports(caplog) == [
-            'a has applied 7 of 22 entries, about 11 s left',
-            'a has applied 12 of 22 entries, about 10 s left',
-            'a has applied 17 of 22 entries, about 5 s left',
+            'a has applied 7 of 21 entries, about 10 s left',
+            'a has applied 12 of 21 entries, about 9 s left',
+            'a has applied 17 of 21 entries, about 4 s left',
             'a has caught up',
         ]
 
