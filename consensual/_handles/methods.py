@@ -1,6 +1,6 @@
 """Carries out the call of a decorated method: a command, a conditional one, a query or a watch."""
 
-from collections.abc import AsyncIterator, Callable, Coroutine, Hashable, Mapping
+from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Hashable, Mapping
 from contextlib import AbstractAsyncContextManager
 from functools import partial
 from typing import Any, NamedTuple, ParamSpec, Protocol, TypeVar
@@ -15,6 +15,9 @@ from consensual.raft.interfaces import Lease
 
 P = ParamSpec('P')
 R = TypeVar('R')
+
+FieldKey = tuple[int, str]
+"""A field in the arguments of a method: the number of its record, and its name."""
 
 
 class DecoratedMethod(Protocol):
@@ -32,6 +35,12 @@ class DecoratedMethod(Protocol):
 
     def condition_key(self, text: str) -> Hashable:
         """Return a value that is equal for packed arguments that give `when` equal arguments."""
+
+    def find_unknown(self, text: str, refusal: str) -> FieldKey | None:
+        """Return the field for which an older node has refused packed arguments, if any."""
+
+    def leave_out(self, text: str, fields: Collection[FieldKey]) -> str:
+        """Return packed arguments without these fields. Raises `NotInUse` if one is in use."""
 
     def locate(self, instance: object) -> 'Target':
         """Return where the calls of this method of an object go. Raises if nowhere."""
@@ -70,6 +79,8 @@ class MethodCaller:
 
     def __init__(self, handle: ClusterHandle, backend: Backend) -> None:
         self.handle, self.backend = handle, backend
+        # Those that were looked up on proxies, by the name of their command or query.
+        self.methods: dict[str, DecoratedMethod] = {}
 
     async def call(
         self, action: str, method: DecoratedMethod, packed: Any, timeout: float | None = None

@@ -42,6 +42,7 @@ class RemoteObject:
             original = method.function.__name__
             action = original if find_method(type_, original) is method else name
             found: Any = Target(caller, prefix + action, method)
+            caller.methods[prefix + action] = method
         elif function is not None and hasattr(function, AT_CALLER):
             found = MethodType(function, self)
         elif (part := find_parts(type_).get(name)) is not None:

@@ -1,7 +1,7 @@
 """`Method`: copies the arguments and the result of a decorated method, by their annotations."""
 
 import inspect
-from collections.abc import Callable, Hashable, Iterable, Mapping
+from collections.abc import Callable, Collection, Hashable, Iterable, Mapping
 from copy import copy, deepcopy
 from functools import cached_property, partial
 from operator import attrgetter
@@ -10,11 +10,12 @@ from typing import Any
 import msgspec
 from msgspec.structs import astuple
 
-from consensual._handles.methods import Target
+from consensual._handles.methods import FieldKey, Target
 from consensual._parts import MARK, TypeArguments, is_generic, substitute, type_hints
 from consensual.objects.codec.canonical import SCALARS
 from consensual.objects.codec.codec import Copier
 from consensual.objects.codec.inspection import seal
+from consensual.objects.older_nodes import ArgumentFields
 from consensual.objects.parts import ReplicatedPart
 from consensual.raft import Lease
 from consensual.raft.errors import InvalidParameters, NodeStopped
@@ -253,6 +254,18 @@ class Method:
         except ValueError as error:
             raise InvalidParameters(f'invalid {error}') from error
         return CheckedText(text) if self._packs_all_fields else msgspec.Raw(text)
+
+    @cached_property
+    def _fields(self) -> ArgumentFields:
+        return ArgumentFields(self.packer)
+
+    def find_unknown(self, text: str, refusal: str) -> FieldKey | None:
+        """See `ArgumentFields.find_unknown`."""
+        return self._fields.find_unknown(text, refusal)
+
+    def leave_out(self, text: str, fields: Collection[FieldKey]) -> str:
+        """See `ArgumentFields.leave_out`."""
+        return self._fields.leave_out(text, fields)
 
     def validate(self, text: str) -> None:
         """Raise `ValueError` if new arguments do not fit, or if a hook of a class rejects them."""

@@ -12,7 +12,7 @@ swapped; see `codec.unions`.
 import enum
 from collections.abc import Iterable, Iterator, Mapping
 from operator import attrgetter, itemgetter
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 from msgspec import inspect
@@ -24,7 +24,6 @@ from consensual.objects.codec.defaults import Default, default_of
 from consensual.objects.codec.inspection import LIMITS, annotation_of, class_of
 from consensual.objects.codec.records import Record as RecordForm
 from consensual.objects.codec.unions import TAG, Tagged, Union
-from consensual.objects.methods import Method
 from consensual.objects.ready_parts import (
     protocol_of_command,
     protocol_of_field,
@@ -44,6 +43,9 @@ from consensual.raft.schema.types import (
     Record,
     Schema,
 )
+
+if TYPE_CHECKING:
+    from consensual.objects.methods import Method
 
 Attribute = tuple[str, Any, Default | None]
 """The name of an attribute, its annotation, and its default."""
@@ -87,7 +89,7 @@ _ITEMS: dict[type, Any] = {
 
 
 def describe(
-    commands: Mapping[str, Method],
+    commands: Mapping[str, 'Method'],
     state: Mapping[str, Iterable[Attribute] | None],
     classes: Mapping[str, type] | None = None,
 ) -> str:
@@ -118,7 +120,7 @@ def describe(
 
 
 def _find_additions(
-    methods: Mapping[str, Method], commands: Mapping[str, Command], description: 'Description'
+    methods: Mapping[str, 'Method'], commands: Mapping[str, Command], description: 'Description'
 ) -> Iterator[Addition]:
     """Yield each command and field with its protocol version, or 0; see `ready_parts`."""
     for name, command in commands.items():

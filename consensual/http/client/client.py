@@ -55,6 +55,7 @@ from consensual.http.client.protocol import (
     Watch,
     error_of,
 )
+from consensual.http.client.unknown_fields import UnknownFields
 from consensual.machines import KeyChange, watch
 from consensual.raft import NodeStatus
 from consensual.raft import parameters as codec
@@ -320,6 +321,7 @@ class Client(Handle):
             self._make_name,
         )
         super().__init__(backend)
+        self._unknown_fields = UnknownFields(self._method_caller.methods)
 
     def _make_name(self) -> str:
         """Return a name for leases or a lock's owner. Not from `random`, whose seed may repeat."""
@@ -630,7 +632,7 @@ class Client(Handle):
             call.cluster = connection.cluster
             self._last_number = call.number = self._last_number + 1
             self._sent.add(call)
-            connection.put(request_of(call, now), call.size)
+            connection.put(self._unknown_fields.fit(request_of(call, now)), call.size)
         connection.flush()
         self._interrupt_silent_watches()
         for call in lost:
@@ -658,6 +660,7 @@ class Client(Handle):
 
     def _handle_connection_change(self) -> None:
         """Send all calls in flight again: their responses may be lost with the connection."""
+        self._unknown_fields.clear()
         lost, self._sent = [*self._sent], CallsInFlight()
         for call in lost:
             if call.seen:
@@ -716,6 +719,8 @@ class Client(Handle):
         """Retry a call if its error is temporary and there is time left; fail it otherwise."""
         if isinstance(error, SessionLost) and call.session is not None:
             return self._handle_lost_session(call, error)
+        if isinstance(error, InvalidParameters):
+            return self._handle_refusal(call, error)
         # A node itself waits for an activation that is imminent, before it reports `NotInUse`.
         is_final = isinstance(error, NotInUse | TooManyWaiting)
         if isinstance(error, (ClusterError, NodeStopped, OutcomeUnknown)) and not is_final:
@@ -736,6 +741,12 @@ class Client(Handle):
                 call.future.get_loop().call_later(delay, self._submit, call)
                 return
         self._fail(call, error)
+
+    def _handle_refusal(self, call: PendingCall, refusal: InvalidParameters) -> None:
+        """Send a call again if the node only lacks a field that it does not use; else fail it."""
+        text = call.text if call.round is None else call.round.texts[len(call.round.outcomes)]
+        error = self._unknown_fields.learn(call.number, call.name, text, refusal)
+        return self._submit(call) if error is None else self._fail(call, error)
 
     def _handle_lost_session(self, call: PendingCall, error: ConsensualError) -> None:
         """Submit a command again in a new session, or fail it if it may have been applied.

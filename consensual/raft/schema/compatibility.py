@@ -71,12 +71,7 @@ def limit_to_protocol(schema: str, protocol: int) -> str:
     if not later:
         return schema
     commands = {name: each for name, each in whole.commands.items() if (None, name) not in later}
-    types = [*whole.types]
-    for position, type_ in enumerate(whole.types):
-        if isinstance(type_, Record):
-            fields = tuple(each for each in type_.fields if (position, each.name) not in later)
-            types[position] = replace(type_, fields=fields)
-    return Schema(commands, whole.state, tuple(types)).encode()
+    return Schema(commands, whole.state, whole.types_without(later)).encode()
 
 
 @lru_cache(maxsize=64)

@@ -14,6 +14,7 @@ classes can be renamed, moved and split. A type is written as one of these JSON 
 `decode` turns the arrays into tuples. So in the code, a type is a str, an int or a tuple.
 """
 
+from collections.abc import Collection
 from functools import lru_cache
 from typing import Any
 
@@ -119,6 +120,17 @@ class Schema(Struct, frozen=True, omit_defaults=True):
     def encode(self) -> str:
         """Return the JSON text. The caller has sorted the commands and the state's components."""
         return msgspec.json.encode(self).decode()
+
+    def types_without(
+        self, fields: Collection[tuple[int | None, str]]
+    ) -> tuple[Record | Enum, ...]:
+        """Return `types` without some fields, each given by its record's position and its name."""
+        types = [*self.types]
+        for position, type_ in enumerate(self.types):
+            if isinstance(type_, Record):
+                kept = tuple(each for each in type_.fields if (position, each.name) not in fields)
+                types[position] = Record(kept, type_.is_array, type_.tag)
+        return tuple(types)
 
     def key_of(self, type_: Any) -> str:
         """Return the key of a type: unique among a union's members, and equal in all versions."""

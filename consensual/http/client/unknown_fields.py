@@ -1,0 +1,68 @@
+"""Keeps the fields that the connected node lacks out of requests; see `objects.older_nodes`."""
+
+from collections.abc import Mapping
+from contextlib import suppress
+
+from msgspec.structs import replace
+
+from consensual._handles.methods import DecoratedMethod, FieldKey
+from consensual.http.client.protocol import Execute, ExecuteRound, Query, Request, Watch
+from consensual.raft.calls.waiting import CONDITIONAL
+from consensual.raft.errors import ConsensualError, InvalidParameters, NotInUse
+
+
+class UnknownFields:
+    """What a client has learned from the refusals on its present connection.
+
+    methods: those of the client's proxies, by the name of their command or query.
+    """
+
+    def __init__(self, methods: Mapping[str, DecoratedMethod]) -> None:
+        self._methods = methods
+        # For each field of a method, the number of the last request that may have had it.
+        self._fields: dict[DecoratedMethod, dict[FieldKey, int]] = {}
+        self._last_number = 0
+
+    def clear(self) -> None:
+        """Forget all fields, because the next node may have another version."""
+        self._fields.clear()
+
+    def fit(self, request: Request) -> Request:
+        """Return the request without the unknown fields, where they have their defaults."""
+        self._last_number = request.number
+        if not self._fields:
+            return request
+        match request:
+            case Execute(action=name) | Query(name=name) | Watch(name=name):
+                return replace(request, parameters=self._fit(name, request.parameters))
+            case ExecuteRound():
+                texts = map(self._fit, request.actions, request.parameters)
+                return replace(request, parameters=[*texts])
+        return request
+
+    def _fit(self, name: str, text: str) -> str:
+        method = self._methods.get(name.removesuffix(CONDITIONAL))
+        if method is not None and method in self._fields:
+            with suppress(NotInUse, ValueError):  # the node refuses it, and `learn` says why
+                return method.leave_out(text, self._fields[method])
+        return text
+
+    def learn(
+        self, number: int, name: str, text: str, refusal: InvalidParameters
+    ) -> ConsensualError | None:
+        """Return the error for the caller of a refused request; None to send the call again."""
+        method = self._methods.get(name.removesuffix(CONDITIONAL))
+        try:
+            if method is None or (field := method.find_unknown(text, str(refusal))) is None:
+                return refusal
+            fields = self._fields.setdefault(method, {})
+            last_number = fields.setdefault(field, self._last_number)
+            method.leave_out(text, fields)
+        except NotInUse as missing:
+            return NotInUse(
+                f'{name.removesuffix(CONDITIONAL)!r} was not done, because the node does not have '
+                f'{missing} yet: start the newest version on all members, or use its default'
+            )
+        except ValueError:  # a call by name, whose JSON does not fit to the method either
+            return refusal
+        return None if number <= last_number else refusal
