@@ -11,6 +11,7 @@ from consensual._handles.backend import Backend
 from consensual._parts import MARK
 from consensual.raft.calls.bulk import PreparedCommand
 from consensual.raft.calls.waiting import CONDITIONAL
+from consensual.raft.errors import ProcessorFailed
 from consensual.raft.interfaces import Lease
 
 P = ParamSpec('P')
@@ -32,6 +33,9 @@ class DecoratedMethod(Protocol):
 
     def unpack_result(self, result: Any) -> Any:
         """Return the result as the type of its annotation."""
+
+    def unpack_failure(self, failure: ProcessorFailed) -> Exception:
+        """Return the declared exception that a failure stands for; otherwise the failure."""
 
     def condition_key(self, text: str) -> Hashable:
         """Return a value that is equal for packed arguments that give `when` equal arguments."""
@@ -93,17 +97,20 @@ class MethodCaller:
         """
         backend = self.backend
         seconds = backend.timeout if timeout is None else timeout
-        if method.when is not None:
-            text = bytes(packed).decode()
-            send = partial(backend.execute, action + CONDITIONAL, packed)
-            group = method.condition_key(text)
-            result = await backend.conditions.execute(
-                action, text, send, timeout, group, backend.timeout
-            )
-        elif method.is_command:
-            result = await backend.execute(action, packed, timeout=seconds)
-        else:
-            result = await backend.query(action, msgspec.Raw(bytes(packed)), timeout=seconds)
+        try:
+            if method.when is not None:
+                text = bytes(packed).decode()
+                send = partial(backend.execute, action + CONDITIONAL, packed)
+                group = method.condition_key(text)
+                result = await backend.conditions.execute(
+                    action, text, send, timeout, group, backend.timeout
+                )
+            elif method.is_command:
+                result = await backend.execute(action, packed, timeout=seconds)
+            else:
+                result = await backend.query(action, msgspec.Raw(bytes(packed)), timeout=seconds)
+        except ProcessorFailed as failure:
+            raise method.unpack_failure(failure) from failure.__cause__
         return method.unpack_result(result)
 
     def watch(
@@ -114,7 +121,7 @@ class MethodCaller:
         if method.is_command:
             raise TypeError(f'{action} is a command, so it cannot be watched: pass a @query')
         packed = msgspec.Raw(bytes(method.pack(arguments, keywords)))
-        return _Results(self.backend.watch_query(action, packed), method.unpack_result)
+        return _Results(self.backend.watch_query(action, packed), method)
 
 
 class Target(NamedTuple):
@@ -170,7 +177,9 @@ def prepare_method(command: object) -> Callable[..., PreparedCommand[Any]]:
     convert = method.unpack_result if method.when is None else convert_conditional
 
     def prepared(*arguments: Any, **keywords: Any) -> PreparedCommand[Any]:
-        return PreparedCommand(name, method.pack(arguments, keywords), convert)
+        return PreparedCommand(
+            name, method.pack(arguments, keywords), convert, method.unpack_failure
+        )
 
     return prepared
 
@@ -178,11 +187,15 @@ def prepare_method(command: object) -> Callable[..., PreparedCommand[Any]]:
 class _Results:
     """The converted results of a watch. Between two of them, nothing has to be closed."""
 
-    def __init__(self, results: AsyncIterator[Any], convert: Callable[[Any], Any]) -> None:
-        self._results, self._convert = results, convert
+    def __init__(self, results: AsyncIterator[Any], method: DecoratedMethod) -> None:
+        self._results, self._method = results, method
 
     def __aiter__(self) -> '_Results':
         return self
 
     async def __anext__(self) -> Any:
-        return self._convert(await anext(self._results))
+        try:
+            result = await anext(self._results)
+        except ProcessorFailed as failure:
+            raise self._method.unpack_failure(failure) from failure.__cause__
+        return self._method.unpack_result(result)

@@ -12,6 +12,7 @@ from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, cast, overloa
 from consensual._handles.methods import ClusterHandle, prepare_method, target_of
 from consensual._handles.proxy import RemoteObject, caller_of
 from consensual._parts import AT_CALLER, MARK, find_method
+from consensual.objects.exceptions import Raises
 from consensual.objects.methods import Method, in_scope
 from consensual.objects.parts import ReplicatedPart
 from consensual.objects.timer_log import TimerLog
@@ -39,10 +40,12 @@ def command(
 
 
 @overload
-def command(*, when: Callable[..., object]) -> _Decorator: ...
+def command(*, when: Callable[..., object] | None = None, raises: Raises = ()) -> _Decorator: ...
 
 
-def command(method: Any = None, *, when: Callable[..., object] | None = None) -> Any:
+def command(
+    method: Any = None, *, when: Callable[..., object] | None = None, raises: Raises = ()
+) -> Any:
     """Decorate a method that changes a replicated object.
 
     When the method is awaited, every node of the cluster runs it. All nodes run the same commands
@@ -58,26 +61,40 @@ def command(method: Any = None, *, when: Callable[..., object] | None = None) ->
         object, and any parameters of the command by name, and must not change anything. A call
         waits until the condition holds, and is applied only if it still holds then. It waits
         without a limit, unless it is made by `with_timeout`; see `Node.execute_when`.
+    raises: a class of exceptions, or several. The caller gets a copy of such an exception, with its
+        `args` and annotated attributes, instead of `ProcessorFailed`. It is not logged.
 
     Raises `InvalidParameters` for arguments that do not fit, and the errors of `Node.execute`.
     """
-    if method is None and when is not None:
-        return partial(command, when=when)
-    return _decorate(Method(method, is_command=True, when=when))
+    if method is None:
+        return partial(command, when=when, raises=raises)
+    return _decorate(Method(method, is_command=True, when=when, raises=raises))
 
 
+@overload
 def query(
     method: Callable[Concatenate[S, P], R],
-) -> Callable[Concatenate[S, P], Coroutine[Any, Any, R]]:
+) -> Callable[Concatenate[S, P], Coroutine[Any, Any, R]]: ...
+
+
+@overload
+def query(*, raises: Raises) -> _Decorator: ...
+
+
+def query(method: Any = None, *, raises: Raises = ()) -> Any:
     """Decorate a method that reads a replicated object.
 
     When the method is awaited, its result reflects every command that was completed before the
     call, on any node. The method must not change anything. In contrast, a method without a
     decorator reads the state of this node, which may be out of date.
 
+    raises: see `command`.
+
     Raises `InvalidParameters` for arguments that do not fit, and the errors of `Node.query`.
     """
-    return _decorate(Method(method, is_command=False))
+    if method is None:
+        return partial(query, raises=raises)
+    return _decorate(Method(method, is_command=False, raises=raises))
 
 
 def on_lease_end(

@@ -15,10 +15,11 @@ from consensual._parts import MARK, TypeArguments, is_generic, substitute, type_
 from consensual.objects.codec.canonical import SCALARS
 from consensual.objects.codec.codec import Copier
 from consensual.objects.codec.inspection import seal
+from consensual.objects.exceptions import DeclaredExceptions, Raises
 from consensual.objects.older_nodes import ArgumentFields
 from consensual.objects.parts import ReplicatedPart
 from consensual.raft import Lease
-from consensual.raft.errors import InvalidParameters, NodeStopped
+from consensual.raft.errors import InvalidParameters, NodeStopped, ProcessorFailed
 from consensual.raft.handlers import current_handler
 from consensual.raft.parameters import CheckedText
 
@@ -40,6 +41,7 @@ class Method:
     parameters: those of the function, without `self`.
     when: the condition of a command, if it has one; see `command`.
     at_lease_end: the method has the decorator `on_lease_end`.
+    raises: the exceptions that callers get as they are; see `command`.
     """
 
     def __init__(
@@ -49,6 +51,7 @@ class Method:
         is_command: bool,
         when: Callable[..., object] | None = None,
         at_lease_end: bool = False,
+        raises: Raises = (),
     ) -> None:
         if not inspect.isfunction(function):
             raise TypeError(
@@ -75,6 +78,7 @@ class Method:
         self._when_names = () if when is None else _names_for(when, names, self.name)
         if at_lease_end and names != ['lease']:
             raise TypeError(f'{self.name} must have one parameter beside self: `lease: Lease`')
+        self._exceptions = DeclaredExceptions(raises, self.name)
         self._types: TypeArguments = {}
         self._variants: list[Method] = []
 
@@ -188,6 +192,10 @@ class Method:
             f'{self.name}() is overridden by {type(instance).__name__}, so it cannot be called'
         )
 
+    def unpack_failure(self, failure: ProcessorFailed) -> Exception:
+        """See `DeclaredExceptions.unpack`."""
+        return self._exceptions.unpack(failure)
+
     def condition_key(self, text: str) -> Hashable:
         """Return a value that is equal for packed arguments that give `when` equal arguments."""
         if not self._when_names:
@@ -197,7 +205,7 @@ class Method:
 
     def bind_condition(self, root: object, path: str) -> Callable[[Any], object]:
         """Like `bind`, for `when`."""
-        when: Any = self.when
+        when: Any = self.when and self._exceptions.catching(self.when)
         names, find = self._when_names, attrgetter(path) if path else lambda _: root
         return lambda packed: when(find(root), **{name: getattr(packed, name) for name in names})
 
@@ -293,6 +301,7 @@ class Method:
         plain = returned if returned in SCALARS else None  # the result type if it needs no copy
 
         find, leases = attrgetter(path) if path else None, self.leases
+        function = self._exceptions.catching(function)
 
         def run(packed: Any) -> Any:
             instance = root if find is None else find(root)

@@ -127,7 +127,12 @@ class ProcessorFailed(ConsensualError):
 
     The command counts as applied. If the exception was raised on this node, it is the `__cause__`
     of this error.
+
+    declared: the name and data of an exception that a method declares with `raises=`, as JSON text;
+        otherwise ''. Whoever calls the method itself gets that exception instead of this error.
     """
+
+    declared: str = ''
 
 
 class SnapshotFailed(ConsensualError):

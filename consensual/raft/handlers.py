@@ -411,13 +411,27 @@ def failure_of(action: str, error: BaseException) -> Outcome:
     """
     if isinstance(error, SystemExit) and is_from_signal_handler(error):
         raise error
-    failure: ConsensualError = (
-        LeaseLost(describe_error(error, str))
-        if type(error) is LeaseLost
-        else ProcessorFailed(f'processor {action!r} raised {describe_error(error)}')
-    )
+    if declared := declared_in(error):
+        error = error.__cause__ or error
+    failure: ConsensualError
+    if type(error) is LeaseLost:
+        failure = LeaseLost(describe_error(error, str))
+    else:
+        failure = processor_failed(f'processor {action!r} raised {describe_error(error)}', declared)
     failure.__cause__ = error
     return Outcome(None, failure)
+
+
+def declared_in(error: BaseException) -> str:
+    """Return `ProcessorFailed.declared`; '' for any other error."""
+    return error.declared if type(error) is ProcessorFailed else ''
+
+
+def processor_failed(text: str, declared: str) -> ProcessorFailed:
+    """Return the error with that message, and that `ProcessorFailed.declared`."""
+    failure = ProcessorFailed(text)
+    failure.declared = declared
+    return failure
 
 
 def summarise_failure(failure: ConsensualError) -> str:

@@ -20,6 +20,7 @@ from consensual._net.framing import InvalidFrame
 from consensual.raft import errors
 from consensual.raft.calls.bulk import MAX_LENGTH as ROUND_LENGTH
 from consensual.raft.errors import ConsensualError
+from consensual.raft.handlers import declared_in, processor_failed
 from consensual.raft.parameters import SIZE_LIMIT as COMMAND_SIZE_LIMIT
 
 Message = TypeVar('Message')
@@ -168,11 +169,18 @@ class Failure(Struct, array_like=True, frozen=True, gc=False, tag=1):
 
     kind: the name of the error class in `consensual.raft.errors`.
     text: the error message.
+    declared: see `ProcessorFailed`.
     """
 
     number: int
     kind: str
     text: str
+    declared: str = ''
+
+    @property
+    def size(self) -> int:
+        """The number of characters, approximately."""
+        return len(self.text) + len(self.declared)
 
 
 class Outcomes(Struct, array_like=True, frozen=True, gc=False, tag=2):
@@ -241,7 +249,7 @@ def failure_of(number: int, error: Exception) -> Failure:
         kind = ConsensualError.__name__
     # `str` of an application's error can fail, and its text may not be encodable.
     text = describe_error(error, lambda error: str(error) or repr(error))
-    return Failure(number, kind, text[:TEXT_LIMIT])
+    return Failure(number, kind, text[:TEXT_LIMIT], declared_in(error))
 
 
 def error_of(failure: Failure) -> ConsensualError:
@@ -249,6 +257,8 @@ def error_of(failure: Failure) -> ConsensualError:
 
     An error class that does not exist in this version becomes a `ConsensualError`.
     """
+    if failure.declared:
+        return processor_failed(failure.text, failure.declared)
     kind: Any = getattr(errors, failure.kind, None)
     if isinstance(kind, type) and issubclass(kind, ConsensualError):
         error: ConsensualError = kind(failure.text)

@@ -489,7 +489,7 @@ class _Client:
                 start, size, part = start + len(part), 0, []
             encoded = _encode_outcome(outcome)
             part.append(encoded)
-            size += len(encoded if isinstance(encoded, str) else encoded.text)
+            size += len(encoded) if isinstance(encoded, str) else encoded.size
         self._queue(Outcomes(number, total, start, part, failure), size)
 
     def _respond(self, number: int, value: Any) -> None:
@@ -506,7 +506,7 @@ class _Client:
 
     def _fail(self, number: int, error: Exception) -> None:
         failure = self._failure(number, error)
-        self._queue(failure, len(failure.text))
+        self._queue(failure, failure.size)
 
     def _failure(self, number: int, error: Exception) -> Failure:
         if isinstance(error, ConsensualError):

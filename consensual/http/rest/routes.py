@@ -9,6 +9,7 @@ from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Any
 
 from aiohttp import web
+from msgspec import Raw
 from msgspec.json import encode
 from msgspec.structs import asdict
 
@@ -46,6 +47,7 @@ from consensual.raft.errors import (
     OutcomeUnknown,
     UnknownAction,
 )
+from consensual.raft.handlers import declared_in
 from consensual.raft.validation import VERIFICATION_TIMEOUT
 
 if TYPE_CHECKING:
@@ -189,7 +191,9 @@ class Rest:
                 raise
             except ConsensualError as error:
                 error = hide_node_failure(self._node, error)
-                return error_response(status_of(error), str(error) or type(error).__name__)
+                text, declared = str(error) or type(error).__name__, declared_in(error)
+                result = Raw(declared.encode()) if declared else None
+                return error_response(status_of(error), text, result=result)
             except Exception as error:
                 self._node.logger.exception('%s %s failed', request.method, request.path)
                 return error_response(500, f'internal error, please report this bug: {error!r}')

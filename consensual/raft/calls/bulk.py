@@ -22,6 +22,7 @@ from consensual.raft.errors import (
     ConsensualError,
     InvalidParameters,
     OutcomeUnknown,
+    ProcessorFailed,
     TooLarge,
 )
 from consensual.raft.handlers import Outcome
@@ -59,11 +60,13 @@ class PreparedCommand(Struct, Generic[R_co], frozen=True):
 
     action, parameters: as for `Node.execute`.
     convert: converts the result to the type of its annotation.
+    convert_failure: returns the exception for the caller if the handler has raised.
     """
 
     action: str
     parameters: Any
     convert: Callable[[Any], R_co]
+    convert_failure: Callable[[ProcessorFailed], Exception] = lambda failure: failure
 
     def __repr__(self) -> str:  # without the parameters, which may be secret
         return f'PreparedCommand({self.action!r})'
@@ -226,6 +229,8 @@ class _Bulk(Generic[R]):
                     value = command.convert(value)
                 except Exception as raised:  # noqa: BLE001 - the outcome of this command only
                     value, failure = None, raised
+            elif isinstance(failure, ProcessorFailed) and type(command) is PreparedCommand:
+                failure = command.convert_failure(failure)
             self._ready.append(CommandOutcome(index, command, failure, value))
         self._applied += len(outcomes)
         del self._unknown[: len(outcomes)]

@@ -32,7 +32,7 @@ from msgspec import Struct, json
 
 from consensual.raft.core.versions import PROTOCOL_2, PROTOCOL_3, PROTOCOL_4
 from consensual.raft.driver.apply.failures import FailureRecord, Failures
-from consensual.raft.handlers import Outcome
+from consensual.raft.handlers import Outcome, declared_in
 
 CONSTANTS = frozenset({type(None), bool, int, float})
 """Types of results that cannot change later, and that need little memory."""
@@ -112,7 +112,7 @@ class OutcomeChecksums:
                 self.failures.add(number, action, cause)
             if _is_of_process(cause):
                 self.on_process_error()
-            return len(str(outcome.error))
+            return len(str(outcome.error)) + len(declared_in(outcome.error))
         if type(outcome.value) in CONSTANTS:
             self.results[action].append(outcome.value)
             return 0

@@ -38,7 +38,7 @@ from consensual.raft.chunks import STEP, Batches, Deferred, Divided
 from consensual.raft.core.messages import SNAPSHOT_LIMIT
 from consensual.raft.core.sessions import Sessions
 from consensual.raft.errors import LeaseLost, OutcomeUnknown, ProcessorFailed, SnapshotFailed
-from consensual.raft.handlers import Outcome
+from consensual.raft.handlers import Outcome, processor_failed
 from consensual.raft.schedule.state import Schedule
 
 Part = TypeVar('Part')
@@ -78,6 +78,7 @@ class StoredOutcome(Struct, frozen=True, omit_defaults=True):
     sequence: the number of the command in its session.
     is_unavailable: the command was applied, but JSON cannot represent its result.
     is_lease_lost: the error is a `LeaseLost`, and not a `ProcessorFailed`.
+    declared: see `ProcessorFailed`. Earlier releases ignore it.
     """
 
     sequence: int
@@ -85,6 +86,7 @@ class StoredOutcome(Struct, frozen=True, omit_defaults=True):
     error: str | None = None
     is_unavailable: bool = msgspec.field(default=False, name='is_lost')  # its name in snapshots
     is_lease_lost: bool = False
+    declared: str = ''
 
 
 class StoredSession(Struct, frozen=True):
@@ -190,7 +192,7 @@ def _expect(expected: bytes, line: bytes) -> None:
 
 def _to_stored(sequence: int, outcome: Outcome) -> StoredOutcome:
     if isinstance(outcome.error, ProcessorFailed):
-        return StoredOutcome(sequence, error=str(outcome.error))
+        return StoredOutcome(sequence, error=str(outcome.error), declared=outcome.error.declared)
     if isinstance(outcome.error, LeaseLost):
         return StoredOutcome(sequence, error=str(outcome.error), is_lease_lost=True)
     if outcome.error is not None:  # the result was unavailable in an earlier snapshot already
@@ -203,7 +205,9 @@ def _to_stored(sequence: int, outcome: Outcome) -> StoredOutcome:
 
 def _to_outcome(stored: StoredOutcome) -> Outcome:
     if stored.error is not None:
-        return Outcome(None, (LeaseLost if stored.is_lease_lost else ProcessorFailed)(stored.error))
+        if stored.is_lease_lost:
+            return Outcome(None, LeaseLost(stored.error))
+        return Outcome(None, processor_failed(stored.error, stored.declared))
     if stored.is_unavailable:
         return Outcome(
             None,

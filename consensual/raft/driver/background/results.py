@@ -29,7 +29,7 @@ from consensual.raft.driver.apply.checksums import CONSTANTS
 from consensual.raft.driver.apply.component import Component
 from consensual.raft.driver.apply.entries import AppliedCommands
 from consensual.raft.driver.runtime import RaftRuntime
-from consensual.raft.handlers import Outcome
+from consensual.raft.handlers import Outcome, declared_in
 
 OVERHEAD = 64
 """Characters that a result needs in addition to its text."""
@@ -240,7 +240,7 @@ def _measure(outcome: Outcome) -> int:
     Returns 0 for numbers and None, and for a result that JSON cannot represent: snapshots omit it.
     """
     if outcome.error is not None:
-        return len(str(outcome.error))
+        return len(str(outcome.error)) + len(declared_in(outcome.error))
     if type(outcome.value) in CONSTANTS:
         return 0
     try:

@@ -31,7 +31,7 @@ from consensual.raft.errors import (
     Overloaded,
     SessionLost,
 )
-from consensual.raft.handlers import Outcome, summarise_failure
+from consensual.raft.handlers import Outcome, declared_in, summarise_failure
 
 if TYPE_CHECKING:
     from consensual.raft.driver.requests.rounds import PendingRound
@@ -338,7 +338,7 @@ class CommandRequests(CommandSender[PendingCommand]):
                     continue
                 self._resolve(call, outcome := outcomes[sequence])
                 # Log a failure only where a caller waits: not on other nodes, nor after a restart.
-                if outcome.error is not None:
+                if outcome.error is not None and not declared_in(outcome.error):
                     summary = summarise_failure(outcome.error)
                     self._runtime.logger.info('entry %d: %s', index, summary)
 

@@ -36,7 +36,7 @@ from consensual.raft.driver.requests.commands import (
 )
 from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.errors import ConsensualError, OutcomeUnknown, Overloaded, SessionLost
-from consensual.raft.handlers import Outcome, summarise_failure
+from consensual.raft.handlers import Outcome, declared_in, summarise_failure
 
 
 class PendingRound(LeaderCall):
@@ -229,7 +229,7 @@ class RoundRequests(CommandSender[PendingRound]):
         """Collect the outcomes of the rounds in that session."""
         for call in [each for each in self._calls if each.session == applied.session]:
             for outcome in self._collect(call, applied.outcomes):
-                if outcome.error is not None:
+                if outcome.error is not None and not declared_in(outcome.error):
                     summary = summarise_failure(outcome.error)
                     self._runtime.logger.info('entry %d: %s', index, summary)
 
