@@ -1,6 +1,6 @@
 """The records in the log and in a storage, for code that stores, reads or shows them.
 
-`Entry`, `Snapshot`, `HardState`, `Stored` and `Write` are in `consensual.raft` itself.
+`Entry`, `Snapshot`, `HardState`, `Stored` and `Write` are also in `consensual.raft` itself.
 """
 
 from consensual.raft.core.command_batches import split, unpack
@@ -11,10 +11,12 @@ from consensual.raft.core.configuration import (
     Member,
     VoterGroups,
 )
+from consensual.raft.core.effects import HardState, Snapshot, Stored, Write
 from consensual.raft.core.epochs import TERMS, first_number
 from consensual.raft.core.log import (
     DOWNTIME,
     Command,
+    Entry,
     Founding,
     NoOp,
     OpenSession,
@@ -24,17 +26,20 @@ from consensual.raft.core.log import (
     payload_size,
 )
 from consensual.raft.core.routing import assign_to_node
-from consensual.raft.core.versions import PROTOCOL_2, PROTOCOL_3, PROTOCOL_4, Program
+from consensual.raft.core.versions import PROTOCOL_2, PROTOCOL_3, PROTOCOL_4, RELEASE, Program
 
 __all__ = [
     'DOWNTIME',
     'PROTOCOL_2',
     'PROTOCOL_3',
     'PROTOCOL_4',
+    'RELEASE',
     'Address',
     'Command',
     'Configuration',
+    'Entry',
     'Founding',
+    'HardState',
     'Incarnation',
     'Member',
     'NoOp',
@@ -42,8 +47,11 @@ __all__ = [
     'Payload',
     'Program',
     'Reconfiguration',
+    'Snapshot',
+    'Stored',
     'TERMS',
     'VoterGroups',
+    'Write',
     'assign_to_node',
     'first_number',
     'payload_count',

@@ -8,8 +8,8 @@ from pathlib import Path
 from secrets import token_hex
 from zlib import crc32
 
-from consensual.raft import Stored, Write
 from consensual.raft.errors import StorageCorrupted, StorageError, StorageFailed, StorageFull
+from consensual.raft.records import Stored, Write
 from consensual.storage.sqlite.errors import to_storage_error
 from consensual.storage.sqlite.files import shared_memory_of, sync_directory, wal_of
 from consensual.storage.sqlite.reader import Reader, check_wal, open_read_only

@@ -6,8 +6,8 @@ the fields of a write.
 
 from typing import NamedTuple
 
-from consensual.raft import Write
 from consensual.raft.errors import InvariantViolated
+from consensual.raft.records import Write
 
 
 class LogRange(NamedTuple):

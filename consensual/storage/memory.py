@@ -11,9 +11,9 @@ from copy import copy
 from typing import Self
 
 from consensual._compat import with_old_names
-from consensual.raft import Entry, HardState, Snapshot
 from consensual.raft.errors import StorageLocked
 from consensual.raft.interfaces import Stored, Write
+from consensual.raft.records import Entry, HardState, Snapshot
 from consensual.storage.log_range import LogRange, erases_snapshot
 
 

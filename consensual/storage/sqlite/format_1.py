@@ -8,8 +8,7 @@ import sqlite3
 
 import msgspec
 
-from consensual.raft import Entry, Stored
-from consensual.raft.records import Command, NoOp, OpenSession, Payload
+from consensual.raft.records import Command, Entry, NoOp, OpenSession, Payload, Stored
 from consensual.storage.sqlite import schema as records
 from consensual.storage.sqlite.schema import FORMAT, Row
 

@@ -14,8 +14,8 @@ from secrets import token_hex
 from typing import Any
 
 from consensual import __version__
-from consensual.raft import Entry, HardState, Snapshot, Stored
 from consensual.raft.errors import StorageError, StorageFailed
+from consensual.raft.records import Entry, HardState, Snapshot, Stored
 from consensual.storage.sqlite import format_1
 from consensual.storage.sqlite import schema as records
 from consensual.storage.sqlite.errors import corrupted, is_damage, missing_wal, to_storage_error

@@ -11,16 +11,19 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import astuple
 
-from consensual.raft import RELEASE, Entry, HardState, Snapshot
 from consensual.raft.records import (
+    RELEASE,
     Address,
     Command,
     Configuration,
+    Entry,
     Founding,
+    HardState,
     Member,
     OpenSession,
     Program,
     Reconfiguration,
+    Snapshot,
     payload_size,
 )
 

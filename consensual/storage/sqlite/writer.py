@@ -16,8 +16,8 @@ from weakref import WeakSet
 from msgspec import Struct
 
 from consensual._host.fork import at_fork, never_free
-from consensual.raft import Entry, HardState, Snapshot, Stored, Write
 from consensual.raft.errors import InvariantViolated, StorageError, StorageFailed, StorageFull
+from consensual.raft.records import Entry, HardState, Snapshot, Stored, Write
 from consensual.storage.log_range import LogRange, erases_snapshot
 from consensual.storage.sqlite import format_1
 from consensual.storage.sqlite import schema as records
