@@ -183,12 +183,13 @@ class _TaskEnd(Future[None]):
         return self._canceller.count > 0
 
     def cancel(self, msg: object = None) -> bool:
-        """Cancel the task until it ends. Return False if it has ended already."""
+        """Cancel the task until it ends. If it has ended already, cancel this future."""
         if self._job_task.done():
-            return False
+            return super().cancel(msg)
         self._canceller.cancel(msg)
         return True
 
     def _finish(self, _: Task[None]) -> None:
         self._canceller.close()
-        self.set_result(None)
+        if not self.done():
+            self.set_result(None)
