@@ -72,6 +72,10 @@ class BlockingHandle:
         """
         return BlockingBulkCall(commands, *self.__handle.round_sender(timeout), self.__thread.run)
 
+    def find_protocol_version(self) -> int:
+        """Return the active protocol version; see `Cluster.find_protocol_version`."""
+        return self.__thread.run(self.__handle.find_protocol_version())
+
     def lease(self, *, ttl: float = 10.0) -> AbstractContextManager[Lease]:
         """Hold a lease while the body runs: `with cluster.lease() as lease:`.
 

@@ -81,6 +81,14 @@ class Handle:
         backend = self._method_caller.backend
         return backend.send_round, backend.timeout if timeout is None else check_timeout(timeout)
 
+    async def find_protocol_version(self) -> int:
+        """Return the active protocol version, as far as this node, or that of a client, knows.
+
+        A method with `at_caller` can choose its commands by it. To try a command that is not active
+        takes up to a second. A client raises the errors of `status`.
+        """
+        return await self._method_caller.backend.find_protocol_version()
+
     def lease(self, *, ttl: float = 10.0) -> AbstractAsyncContextManager[Lease]:
         """Hold a lease while the body runs: `async with cluster.lease() as lease:`.
 

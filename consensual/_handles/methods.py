@@ -53,6 +53,9 @@ class DecoratedMethod(Protocol):
 class ClusterHandle(Protocol):
     """What a method that runs at the caller can use of its `Cluster` or `Client`."""
 
+    async def find_protocol_version(self) -> int:
+        """Return the active protocol version; see `Cluster.find_protocol_version`."""
+
     def lease(self, *, ttl: float = 10.0) -> AbstractAsyncContextManager[Lease]:
         """Hold a lease; see `Cluster.lease`."""
 

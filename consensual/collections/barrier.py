@@ -2,8 +2,18 @@
 
 import asyncio
 from dataclasses import dataclass, field
+from functools import partial
 
-from consensual import Lease, at_caller, cluster_of, command, on_lease_end, query
+from consensual import (
+    Lease,
+    OutcomeUnknown,
+    at_caller,
+    cluster_of,
+    command,
+    direct,
+    on_lease_end,
+    query,
+)
 from consensual.collections.holding import insist
 
 
@@ -11,7 +21,9 @@ from consensual.collections.holding import insist
 class Barrier:
     """Callers wait until enough of them have arrived. Then the next round begins.
 
-    A caller that is cancelled, or whose process has failed, does not count any more.
+    A caller that is cancelled, or whose process has failed, does not count. The lease of such a
+    caller lasts for a while, so a full round has a *roll call*: it opens when each party has
+    confirmed after the last arrival. That needs protocol version 4.
 
     parties: the number of callers in each round.
     """
@@ -20,31 +32,81 @@ class Barrier:
     round: int = 0
     rounds: dict[Lease, int] = field(default_factory=dict)  # in which each caller has arrived
     count: int = 0  # of those in the present round
+    # The callers of the present round that answer roll calls, and those that still have to.
+    confirming: dict[Lease, None] = field(default_factory=dict, kw_only=True)
+    unconfirmed: dict[Lease, None] = field(default_factory=dict, kw_only=True)
+    roll_call: int = field(default=0, kw_only=True)  # the number of the latest one
 
     @at_caller
     async def wait(self, *, timeout: float | None = None, ttl: float = 10.0) -> int:
         """Wait until `parties` callers are here; return the number of their round, from 0 on.
 
         timeout: seconds to wait; None for no limit.
-        ttl: seconds after which this caller does not count any more if its process fails.
+        ttl: seconds after which another caller can take its place if this process fails.
 
         Raises `TimeoutError`, and `LeaseLost` if the lease could not be renewed. The others may
         have gone on in that very moment.
         """
-        async with asyncio.timeout(timeout), cluster_of(self).lease(ttl=ttl) as lease:
-            number = await insist(lambda: self.arrive(lease))
-            await insist(lambda: self.await_round(number))
-        return number
+        cluster = cluster_of(self)
+        async with asyncio.timeout(timeout):
+            while True:
+                async with cluster.lease(ttl=ttl) as lease:
+                    if await insist(cluster.find_protocol_version) < 4:
+                        return await _wait_without_roll_call(self, lease)
+                    try:
+                        roll_call = await self.enter_round(lease)
+                    except OutcomeUnknown:  # the end of the lease undoes it
+                        continue
+                    return await _answer_roll_calls(self, lease, roll_call)
+
+    # Further callers wait outside, or a stream of them would start one roll call after another.
+    @command(when=lambda self: self.count < max(self.parties, 1))
+    def enter_round(self, lease: Lease) -> int:
+        """Wait for a place, and arrive as a caller that confirms; return the roll call before."""
+        before = self.roll_call
+        if lease not in self.rounds:
+            self.confirming[lease] = None
+            direct(self.arrive)(lease)
+        return before
 
     @command
     def arrive(self, lease: Lease) -> int:
-        """Count a caller, once for each lease; return its round."""
+        """Count a caller, once for each lease; return its round. It counts as confirmed."""
         if lease not in self.rounds:
             self.rounds[lease] = self.round
             self.count += 1
             if self.count >= self.parties:
-                self.round, self.count = self.round + 1, 0
+                self._begin_roll_call()
+                self._open_if_confirmed()
         return self.rounds[lease]
+
+    @command(when=lambda self, after: self.roll_call > after)
+    def await_roll_call(self, after: int) -> int:  # noqa: ARG002 - for the condition
+        """Wait for a later roll call, and return its number. One also follows each opening."""
+        return self.roll_call
+
+    @command
+    def answer_roll_call(self, lease: Lease, number: int) -> int | None:
+        """Confirm that a caller is still there. Return its round if that has opened."""
+        if number == self.roll_call:  # a late answer may be from a caller that has died since
+            self.unconfirmed.pop(lease, None)
+            self._open_if_confirmed()
+        return self.rounds[lease] if self.rounds[lease] < self.round else None
+
+    def _begin_roll_call(self) -> None:
+        if self.confirming:
+            self.roll_call += 1
+            self.unconfirmed = dict(self.confirming)
+
+    def _open_if_confirmed(self) -> None:
+        if self.count - len(self.unconfirmed) < max(self.parties, 1):
+            return
+        if self.confirming:
+            self.roll_call += 1  # wakes them
+        # `arrive` can overfill a round. Those that have not confirmed stay for the next one.
+        self.round, self.count = self.round + 1, len(self.unconfirmed)
+        self.rounds |= dict.fromkeys(self.unconfirmed, self.round)
+        self.confirming = dict(self.unconfirmed)
 
     @command(when=lambda self, number: self.round > number)
     def await_round(self, number: int) -> None:
@@ -55,8 +117,24 @@ class Barrier:
         """Forget a caller."""
         if self.rounds.pop(lease, None) == self.round:
             self.count -= 1
+        self.confirming.pop(lease, None)
+        self.unconfirmed.pop(lease, None)
 
     @query
     def waiting(self) -> int:
         """Return the number of callers in the present round."""
         return self.count
+
+
+async def _answer_roll_calls(barrier: Barrier, lease: Lease, roll_call: int) -> int:
+    while True:
+        roll_call = await insist(partial(barrier.await_roll_call, roll_call))
+        number = await insist(partial(barrier.answer_roll_call, lease, roll_call))
+        if number is not None:
+            return number
+
+
+async def _wait_without_roll_call(barrier: Barrier, lease: Lease) -> int:
+    number = await insist(partial(barrier.arrive, lease))
+    await insist(partial(barrier.await_round, number))
+    return number

@@ -65,7 +65,15 @@ NAMES: dict[int, dict[str, str]] = {
         'Semaphore.take_back': 'lease',
         'Semaphore.resize': 'limit',
     },
-    4: {},
+    4: {
+        'Barrier': (
+            'confirming unconfirmed roll_call enter_round enter_round? await_roll_call '
+            'await_roll_call? answer_roll_call'
+        ),
+        'Barrier.enter_round': 'lease',
+        'Barrier.await_roll_call': 'after',
+        'Barrier.answer_roll_call': 'lease number',
+    },
 }
 """By protocol version: the fields and commands of each class, and the parameters of each command.
 
