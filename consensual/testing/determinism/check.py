@@ -140,6 +140,7 @@ class _Caller:
         self.calls: list[Call] = []
         self.has_cached = False  # a `cached_property` had a value after a call
         self.handle: Any = self
+        self.methods: dict[str, Any] = {}
         self._machine = machine
         self._log = TimerLog(machine.consensual_hooks.encode_call)
         self._timers: dict[Any, tuple[float, str, str]] = {}

@@ -20,6 +20,7 @@ from tests.integration.mutants.lost import LOST, NOTICED
 from tests.integration.mutants.members import MEMBERS
 from tests.integration.mutants.outcomes import OUTCOMES
 from tests.integration.mutants.programs import IN_USE
+from tests.integration.mutants.replays import REPLAYS
 from tests.integration.mutants.retention import RETAINED
 from tests.integration.mutants.services import SERVICES
 from tests.integration.mutants.slow_links import SLOW_LINKS
@@ -34,6 +35,7 @@ TESTED = (
     *RESTORING,
     *LOST,
     *OUTCOMES,
+    *REPLAYS,
     *ACCESS,
     *LIMITS,
     *FILES,

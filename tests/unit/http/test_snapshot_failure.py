@@ -10,9 +10,11 @@ from consensual.raft.errors import SnapshotFailed, SnapshotUnsupported
 from tests.support.cluster import Cluster
 from tests.support.ledger import LedgerWithoutSnapshots
 from tests.support.marks import in_virtual_time
+from tests.support.waiting import until
 from tests.unit.http.serving import ask, served
 from tests.unit.http.test_metrics import samples_of
 from tests.unit.raft.node.snapshotting_cluster import SnapshottingCluster
+from tests.unit.raft.node.test_lost_commands import Guests, reports
 
 
 def refuse() -> NoReturn:
@@ -44,6 +46,23 @@ async def test_failed_snapshot_is_shown_until_one_succeeds() -> None:
         cluster.ledgers['a'].on_snapshot = lambda: None
         await node.take_snapshot()
         assert await shown() == [False, False, 0, False]
+
+
+@pytest.mark.asyncio
+@pytest.mark.more
+async def test_only_an_explicit_request_gives_up_a_lost_command(monkeypatch) -> None:
+    monkeypatch.setattr('consensual.raft.driver.background.divergence.INTERVAL', 0.5)
+    async with Cluster('a', state_machine=Guests()) as cluster:
+        before = cluster['a'].status.applied_index
+        await cluster['a'].execute('add', 'x')
+        # A session, the command, and the record of failures.
+        await until(lambda: cluster['a'].status.applied_index >= before + 3)
+        node = cluster.recover('a', state_machine=Guests('x'))
+        await node.ensure_linearizable()
+        async with served(node) as client:
+            assert '--accept' in (await ask(client, 'POST', '/snapshot')).error
+            assert (await ask(client, 'POST', '/snapshot?accept=true')).result['snapshot_index']
+        assert reports(node) == []
 
 
 class TestInVirtualTime:

@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from consensual.raft.driver.apply.failures import LIMIT, Failures
+from consensual.raft.driver.background.divergence import INTERVAL
 from consensual.raft.errors import ProcessorFailed, SnapshotFailed
 from tests.support.cluster import Cluster, join
 from tests.support.marks import in_virtual_time
@@ -119,6 +120,16 @@ async def test_only_a_new_failure_counts_and_not_another_result(bad, is_reported
         await restart(cluster, {'a': Guests(bad, result='hello')}, snapshot_every=1)
         assert bool(reports(cluster['a'])) == is_reported
         assert is_reported or await cluster['a'].take_snapshot() is None
+
+
+async def test_command_that_runs_while_a_record_is_written_gets_the_next_one():
+    async with Cluster('', heartbeat=0.4) as cluster:
+        await form(cluster, 'a')
+        await cluster['a'].execute('add', 'x')
+        await asyncio.sleep(INTERVAL - 0.005)
+        await cluster['a'].execute('slowly', 'y')
+        await restart(cluster, {'a': Guests('y')})
+        assert reports(cluster['a'])
 
 
 async def test_operator_accepts_the_state_for_good():

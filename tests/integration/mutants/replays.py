@@ -1,0 +1,53 @@
+"""Mutants of the rules that keep acknowledged commands in a restart or a restore."""
+
+from tests.integration.mutants.mutant import Edit, Mutant
+
+DIVERGENCE = 'driver/background/divergence.py'
+LOST_TEST = 'tests/unit/raft/node/test_lost_commands.py'
+
+REPLAYS = (
+    Mutant(
+        'snapshot_overtakes_the_record_of_failures',
+        Edit('driver/apply/failures.py', 'self._ahead = deque(records)', 'pass'),
+        'a node on which a command fails that had succeeded keeps its log (docs/design.md §4)',
+        0,
+        killed_by=(
+            LOST_TEST,
+            'test_single_node_keeps_the_log_of_a_command_that_fails_after_a_restart',
+        ),
+    ),
+    Mutant(
+        'nodes_with_a_lost_command_are_a_majority',
+        Edit(DIVERGENCE, 'if not _has_lost(reports[url])', 'if True'),
+        'a node that has lost a command counts for no majority of states (docs/design.md §4)',
+        0,
+        killed_by=(LOST_TEST, 'test_three_nodes_keep_their_logs_and_stop_no_right_one'),
+    ),
+    Mutant(
+        'commands_that_overtake_a_record_get_none',
+        Edit(DIVERGENCE, 'record.end == self._applier.applied_count', 'True'),
+        'the log records which commands have failed (docs/design.md §4)',
+        0,
+        killed_by=(LOST_TEST, 'test_command_that_runs_while_a_record_is_written_gets_the_next_one'),
+    ),
+    Mutant(
+        'snapshot_is_not_frozen',
+        Edit('driver/apply/machine.py', 'if is_unshared(machine.snapshot):', 'if True:'),
+        'a snapshot has no later commands (docs/design.md §4)',
+        0,
+        killed_by=(
+            'tests/unit/raft/node/test_frozen_snapshots.py',
+            'test_command_during_a_shallow_snapshot_is_applied_once',
+        ),
+    ),
+    Mutant(
+        'restored_cluster_is_open_at_once',
+        Edit('core/raft.py', 'bootstrap.handle_backup(', 'solo.restore('),
+        'a cluster accepts commands only when all its peers are voters (docs/design.md §4)',
+        0,
+        killed_by=(
+            'tests/unit/raft/node/test_changing_hosts.py',
+            'test_restored_cluster_accepts_no_command_until_all_peers_are_voters',
+        ),
+    ),
+)
