@@ -11,18 +11,34 @@ import asyncio
 import json
 import sys
 from collections import Counter, OrderedDict, defaultdict, deque
+from collections.abc import Sequence
 from contextlib import AsyncExitStack
-from dataclasses import dataclass, make_dataclass
-from datetime import UTC, date, datetime
+from dataclasses import dataclass, field, make_dataclass
+from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
 from fractions import Fraction
 from ipaddress import IPv4Address, IPv6Address, IPv6Network
+from math import inf
 from pathlib import Path
-from typing import Annotated, Any, Generic, NamedTuple, Optional, TypedDict, TypeVar, Union
+from typing import (
+    Annotated,
+    Any,
+    Generic,
+    Literal,
+    NamedTuple,
+    Optional,
+    Self,
+    TypedDict,
+    TypeVar,
+    Union,
+)
 from uuid import UUID
+from zoneinfo import ZoneInfo
 
-from msgspec import Struct
+import attrs
+import pydantic
+from msgspec import UNSET, Meta, Struct, UnsetType
 from pydantic import BaseModel, GetPydanticSchema
 
 from consensual import Cluster, Conversion, register_type
@@ -79,6 +95,101 @@ class Entry(TypedDict, Generic[T]):
 class Model(BaseModel, Generic[T]):
     item: Annotated[T, GetPydanticSchema(lambda _, find: find(Any))]  # Pydantic refuses some types
     count: int = 0
+
+
+BERLIN = ZoneInfo('Europe/Berlin')
+
+
+class Channel(str, Enum):  # noqa: UP042 - as most applications have it
+    MAIL = 'mail'
+    SMS = 'sms'
+
+
+class SparseSet(Struct, omit_defaults=True, rename='upper'):
+    tags: set[int] = set()
+    price: float = 0
+    note: str = None  # type: ignore[assignment]
+    size: int | UnsetType = UNSET
+
+
+@attrs.define
+class Private:
+    size: int
+    name: str = ''
+    _uses: int = 0
+
+
+@dataclass
+class Loose:
+    note: str = None  # type: ignore[assignment]
+    tags: Sequence[str] = ()
+    limit: float = inf
+    channel: Channel = Channel.MAIL
+
+
+@dataclass
+class Priced(Generic[T]):
+    price: Decimal = 0  # type: ignore[assignment]
+    weight: T = 0  # type: ignore[assignment]
+
+
+@dataclass(eq=False)
+class Unequal:
+    name: str
+
+
+@dataclass
+class Converting:
+    numbers: list[int]
+
+    def __post_init__(self) -> None:
+        self.numbers = tuple(self.numbers)  # type: ignore[assignment]
+
+
+@dataclass
+class Counting:
+    count: int
+
+    def __post_init__(self) -> None:
+        self.count += 1
+
+
+@pydantic.dataclasses.dataclass
+class Validated:
+    count: int = pydantic.Field(gt=0)
+    notes: list[str] = pydantic.Field(default_factory=list)
+
+
+class Values(BaseModel, use_enum_values=True):
+    channel: Channel = Channel.MAIL
+    colours: dict[Colour, list[Colour]] | None = None
+
+
+class LooseModel(BaseModel):
+    note: str = None  # type: ignore[assignment]
+    tags: Sequence[str] = ()
+
+
+class Thread(BaseModel):
+    channel: Literal[Channel.MAIL] = Channel.MAIL
+    replies: list[Self] = []
+
+
+@dataclass
+class Chain:
+    next: Optional[Self] = None
+
+
+@dataclass(order=True)
+class Ranked:
+    rank: int
+    item: Any = field(compare=False)
+    box: Optional[Box[int]] = field(default=None, compare=False)
+
+
+@dataclass(frozen=True)
+class LargerBox(Box[int]):
+    more: int = 0
 
 
 def evaluate(expression: str) -> Any:

@@ -68,6 +68,35 @@ LEAVES = [
     Kind('list', st.lists(JSON, max_size=2).map(repr), is_hashable=False),
 ]
 
+AWKWARD = {
+    'datetime': [
+        'datetime(2026, 3, 28, 9, tzinfo=BERLIN)',
+        'datetime(2026, 10, 25, 2, 30, fold=1, tzinfo=BERLIN)',
+        'datetime(1850, 1, 1, tzinfo=BERLIN)',
+        'datetime(2026, 1, 1, fold=1)',
+        'datetime(2026, 1, 1, 0, 0, 0, 500, timezone(timedelta(hours=-2)))',
+    ],
+    'time': ['time(9, tzinfo=BERLIN)', 'time(9, 30)'],
+    'dict[datetime, int]': ['{datetime(2026, 3, 28, 9, tzinfo=BERLIN): 1}'],
+    'SparseSet': ['SparseSet(price=0.5)', 'SparseSet({8, 10}, 1.0, "a", 1)', 'SparseSet()'],
+    'Private': ['Private(1)', 'Private(1, "a", 2)'],
+    'Loose': ['Loose()', 'Loose("a", ["b"], 1.0)'],
+    'Priced[float]': ['Priced()', 'Priced(Decimal(0), 0.0)'],
+    'Unequal': ['Unequal("a")'],
+    'Converting': ['Converting([1])'],
+    'Counting': ['Counting(1)'],
+    'Validated': ['Validated(1)'],
+    'Values': ['Values()', 'Values(channel="sms")', 'Values(colours={"red": ["red"]})'],
+    'LooseModel': ['LooseModel()', 'LooseModel(note="a", tags=["b"])'],
+    'Pair[float]': ['(1.5, 2)', 'Pair(1)'],
+    'Annotated[int, Meta(ge=0)]': ['1', '-1', 'True'],
+    'Literal[1, "a", None]': ['1', '"a"', 'None'],
+    'Decimal': ['0', 'Decimal("NaN")', 'Decimal("-Infinity")'],
+    'timedelta': ['timedelta(microseconds=-1)'],
+    'object': ['[1.0]', '(1,)'],
+}
+"""Values that JSON has no exact text for, or that nearly fit, by annotation."""
+
 WRAPPERS = [  # the annotation, a value with one item, the place of that item, and if it is hashable
     ('Box[{0}]', 'Box({1})', '.item', True),
     ('Box[{0}]', 'Box[{0}]({1})', '.item', True),
@@ -156,14 +185,19 @@ def union(members: list[Kind]) -> Kind:
     return Kind(annotation, values, all(each.is_hashable for each in members))
 
 
-def kinds(depth: int, *, is_hashable: bool = False) -> st.SearchStrategy[Kind]:
+def kinds(
+    depth: int, ends: list[Kind] = LEAVES, *, is_hashable: bool = False
+) -> st.SearchStrategy[Kind]:
     def rows(table: list[Any]) -> st.SearchStrategy[Any]:
         return st.sampled_from([row for row in table if row[3] or not is_hashable])
 
-    leaves = st.sampled_from([each for each in LEAVES if each.is_hashable or not is_hashable])
+    leaves = st.sampled_from([each for each in ends if each.is_hashable or not is_hashable])
     if not depth:
         return leaves
-    inner, keys = kinds(depth - 1, is_hashable=is_hashable), kinds(depth - 1, is_hashable=True)
+    inner, keys = (
+        kinds(depth - 1, ends, is_hashable=is_hashable),
+        kinds(depth - 1, ends, is_hashable=True),
+    )
     choices = [
         leaves,
         st.builds(wrap, rows(WRAPPERS), inner),
@@ -178,9 +212,16 @@ def kinds(depth: int, *, is_hashable: bool = False) -> st.SearchStrategy[Kind]:
     return st.one_of(choices)
 
 
-CASES = kinds(3).flatmap(
-    lambda kind: st.tuples(st.just(kind), st.lists(kind.values, min_size=2, max_size=3))
-)
+def cases_of(
+    depth: int, ends: list[Kind], more: dict[str, list[str]]
+) -> st.SearchStrategy[tuple[Kind, list[str]]]:
+    others = [Kind(name, st.sampled_from(each), is_hashable=False) for name, each in more.items()]
+    return kinds(depth, ends + others).flatmap(
+        lambda kind: st.tuples(st.just(kind), st.lists(kind.values, min_size=2, max_size=3))
+    )
+
+
+CASES = cases_of(3, LEAVES, {})
 
 
 @seed(1)

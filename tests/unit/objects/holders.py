@@ -99,6 +99,8 @@ def exactly(value: Any) -> str:
             parts = [*map(exactly, msgspec.structs.astuple(value))]
         case _ if is_dataclass(value):
             parts = [exactly(getattr(value, each.name)) for each in fields(value)]
+        case _ if hasattr(value, '__attrs_attrs__'):
+            parts = [exactly(getattr(value, each.name)) for each in value.__attrs_attrs__]
         case _ if hasattr(value, 'model_fields_set'):
             hidden = value.model_fields_set, value.model_extra, value.__pydantic_private__
             parts = [exactly(vars(value)), exactly(hidden)]

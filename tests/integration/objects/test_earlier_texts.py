@@ -1,0 +1,71 @@
+"""While protocol version 3 or an earlier one is active, all texts are those of release 3."""
+
+import json
+import os
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+from hypothesis import Phase, given, seed, settings
+
+from tests.integration.objects import transcripts
+from tests.integration.objects.test_drawn_types import AWKWARD, LEAVES, ROOT, cases_of, drawing
+from tests.integration.releases.history import extract
+
+
+def transcribe(cases: list[Any], code: Path, folder: Path) -> Any:
+    (file := folder / 'cases.json').write_text(json.dumps(cases))
+    done = subprocess.run(
+        [sys.executable, '-m', transcripts.__name__, file],
+        cwd=code,  # so it comes first in `sys.path`
+        env=os.environ | {'PYTHONPATH': str(ROOT), 'PYTHONHASHSEED': '1'},
+        capture_output=True,
+        text=True,
+        timeout=900,
+        check=False,
+    )
+    assert done.returncode == 0, done.stderr
+    return json.loads(done.stdout)
+
+
+def test_texts_and_schemas_are_those_of_release_3(tmp_path: Path) -> None:
+    try:
+        extract('4b12062a', tmp_path)
+    except (OSError, subprocess.CalledProcessError):
+        pytest.skip('needs the history of the repository')
+    cases: list[Any] = [
+        [annotation.format(name), [value.format(each)], [], protocol]
+        for name, values in AWKWARD.items()
+        for each in values
+        for annotation, value, protocol in [
+            *(('{}', '{}', protocol) for protocol in (1, 2, 3)),
+            ('tuple[{}, Path]', '({}, Path())', 3),
+        ]
+    ]
+
+    @seed(4)
+    @settings(drawing, phases=[Phase.generate], max_examples=200)
+    @given(cases_of(2, LEAVES, AWKWARD))
+    def draw(case: Any) -> None:
+        cases.append([case[0].annotation, case[1], [], min(len(cases) % 4 + 1, 3)])
+
+    draw()
+    own = transcribe(cases, ROOT, tmp_path)
+    for case, transcript in zip(cases, own, strict=True):
+        case[2] = transcript['entries']
+    differences = []
+    for case, new, old in zip(cases, own, transcribe(cases, tmp_path, tmp_path), strict=True):
+        for position, entry in enumerate(old['entries']):
+            if entry == transcripts.REFUSED:  # more is accepted now, if release 3 can read it
+                new['entries'][position] = entry
+        for each in new, old:  # the order of a set in an entry was that of the process
+            if 'set' in case[0].lower():
+                each['entries'] = [*map(sorted, each['entries'])]
+        differences += [
+            f'{case}: {key} {new[key]!s:.300} != {old[key]!s:.300}'
+            for key in new
+            if new[key] != old[key]
+        ]
+    assert not differences, '\n'.join(differences)
