@@ -29,14 +29,16 @@ from consensual._parts import (
 )
 from consensual.objects.active_schema import Downgrade
 from consensual.objects.codec.canonical import SCALARS
-from consensual.objects.codec.codec import Comparison, Copier, attributes_of
+from consensual.objects.codec.capture import StateCopier
+from consensual.objects.codec.comparison import Comparison
 from consensual.objects.codec.defaults import (
     Default,
     default_of,
     default_of_attribute,
     factory_of_model_field,
 )
-from consensual.objects.codec.inspection import is_cached, seal, set_field
+from consensual.objects.codec.inspection import attributes_of, is_cached, seal, set_field
+from consensual.objects.codec.rules import CURRENT, Rules
 from consensual.objects.decimal_context import FindContext, run_in
 from consensual.objects.parts import ReplicatedPart
 from consensual.objects.schema import STANDS_FOR, Attribute
@@ -173,7 +175,7 @@ class Attributes:
         self._type: Any = type(instance)
         self._class = self._type.__name__
         self._is_own = isinstance(instance, SupportsSnapshot) if is_own is None else is_own
-        self._stored: dict[str, Copier[Any] | Attributes] = {}
+        self._stored: dict[str, StateCopier[Any] | Attributes] = {}
         if self._is_own:
             return
         hints = annotations_of(part.type)
@@ -193,18 +195,18 @@ class Attributes:
         for name, value in self._values().items():
             self._check_settable(name, value)
 
-    def _copier(self, name: str, hint: Any) -> Copier[Any]:
+    def _copier(self, name: str, hint: Any) -> StateCopier[Any]:
         if handler := find_lease_handler(hint):
             raise TypeError(
                 f'{self._class}.{name} is plain data, so {handler} would never run when a lease '
                 'ends. Make that object a part: an attribute of exactly its annotated class, and '
                 'not in a dict, list or union'
             )
-        return Copier(hint, f'{self._class}.{name}', context=self._context, is_state=True)
+        return StateCopier(hint, f'{self._class}.{name}', self._context)
 
     def _nest(
         self, part: ReplicatedPart, name: str, hint: Any, known: list[object]
-    ) -> 'Copier[Any] | Attributes':
+    ) -> 'StateCopier[Any] | Attributes':
         """Return how to store a part of this part.
 
         In data of earlier releases, it is stored by its fields, as any other record. So a record
@@ -334,10 +336,10 @@ class Attributes:
     def _values(self) -> dict[str, Any]:
         return {name: getattr(self._instance, name) for name in self._stored}
 
-    def view(self, comparison: Comparison, protocol: int = 1) -> Any:
+    def view(self, comparison: Comparison, rules: Rules) -> Any:
         """Return the state as JSON types. Large values are read lazily; see `raft.chunks`.
 
-        protocol: the active protocol version.
+        rules: those of the active protocol version.
 
         Raises `TypeError` or `ValueError` if a copy could behave differently from the state. For a
         large value, the error may come only when that value is read.
@@ -355,17 +357,17 @@ class Attributes:
         self._check_names()
         comparison.note_caches([self._instance], self._stored)
         return Divided(
-            (name, stored.view(comparison, protocol))
+            (name, stored.view(comparison, rules))
             if isinstance(stored, Attributes)
-            else (name, stored.view(getattr(self._instance, name), comparison, protocol))
+            else (name, stored.view(getattr(self._instance, name), comparison, rules))
             for name, stored in self._stored.items()
         )
 
-    def decode(self, state: Any, protocol: int) -> Generator[None, None, Any]:
+    def decode(self, state: Any, rules: Rules) -> Generator[None, None, Any]:
         """Return the values for `write`, yielding between short steps. Changes nothing.
 
         state: a stored result of `view`; `UNSET` if an upgrade has added the object since then.
-        protocol: the protocol version under which it was stored.
+        rules: those of the protocol version under which it was stored.
         """
         if self._is_own:
             if state is msgspec.UNSET:
@@ -387,25 +389,36 @@ class Attributes:
         for name, stored in self._stored.items():
             value = state.get(name, msgspec.UNSET)
             if value is msgspec.UNSET:
-                text = run_in(self._context(), self._encode_default, name)
-                if isinstance(stored, Copier):
-                    values[name] = stored.restore(text, protocol)
-                    continue
-                value = msgspec.json.decode(text)
+                text, reading = self._find_default(name, rules)
+                if isinstance(stored, StateCopier):
+                    values[name] = stored.restore(text, reading)
+                else:
+                    values[name] = yield from stored.decode(msgspec.json.decode(text), reading)
+                continue
             steps = stored.decode if isinstance(stored, Attributes) else stored.restore_in_steps
-            values[name] = yield from steps(value, protocol)
+            values[name] = yield from steps(value, rules)
         return values
 
-    def _encode_default(self, name: str) -> bytes:
+    def _find_default(self, name: str, rules: Rules) -> tuple[bytes, Rules]:
+        """Return the text of an attribute that an upgrade has added, and the rules that read it."""
+        encode = partial(run_in, self._context(), partial(self._encode_default, name))
+        if rules.is_legacy:
+            with suppress(ValueError):  # a default that needs marks must not keep old data closed
+                return encode(rules), rules
+            rules = CURRENT
+        return encode(rules), rules
+
+    def _encode_default(self, name: str, rules: Rules) -> bytes:
         """Return the default of an attribute as JSON text.
 
         Raises `ValueError` if there is none, or if it can differ between nodes. The value in the
         object itself is not used, because each process can pass another one to `__init__`.
         """
         default, stored = self._default(name), self._stored[name]
-        copier = stored if isinstance(stored, Copier) else self._copier(name, stored.type)
+        copier = stored if isinstance(stored, StateCopier) else self._copier(name, stored.type)
         # Make the default twice: one such as `uuid4` gives two different texts.
-        texts = set() if default is None else {copier.encode(default.make()) for _ in range(2)}
+        values = [] if default is None else [default.make(), default.make()]
+        texts = {copier.encode(each, rules) for each in values}
         if len(texts) != 1:
             raise ValueError(
                 f'{copier.name} is new, so it needs a default in the body of the class. That must '
@@ -413,39 +426,41 @@ class Attributes:
             )
         return texts.pop()
 
-    def complete(self, state: Any) -> Any:
+    def complete(self, state: Any, rules: Rules) -> Any:
         """Return a state of JSON types with all defaults filled in; see `Copier.complete`."""
         if self._is_own:
             return state
         return {
-            name: stored.complete(state[name])
+            name: stored.complete(state[name], rules)
             if isinstance(stored, Attributes)
-            else msgspec.json.decode(stored.complete(msgspec.json.encode(state[name]).decode()))
+            else msgspec.json.decode(
+                stored.complete(msgspec.json.encode(state[name]).decode(), rules)
+            )
             for name, stored in self._stored.items()
         }
 
-    async def convert(self, name: str, downgrade: Downgrade | None, protocol: int) -> Any:
+    async def convert(self, name: str, downgrade: Downgrade | None, rules: Rules) -> Any:
         """Return the value that an attribute must have after an upgrade: new fields get defaults.
 
         downgrade: removes the new fields; None if the attribute is new. See
             `ActiveSchema.find_changes`.
-        protocol: the active protocol version.
+        rules: those of the active protocol version.
 
         A large value is converted in slices, so that heartbeats go on. A value that JSON cannot
         represent is returned unchanged; it is in no snapshot either.
         """
         copier, value = self._stored[name], getattr(self._instance, name)
         if downgrade is None:
-            text = run_in(self._context(), self._encode_default, name)
+            text, rules = self._find_default(name, rules)
             if isinstance(copier, Attributes):
-                return finish(copier.decode(msgspec.json.decode(text), protocol))
-            return run_in(self._context(), copier.decode, text)
+                return finish(copier.decode(msgspec.json.decode(text), rules))
+            return copier.restore(text, rules.new if rules.is_legacy else rules)
         if isinstance(copier, Attributes):
-            return await copier._convert_all(downgrade, protocol)  # noqa: SLF001
+            return await copier._convert_all(downgrade, rules)  # noqa: SLF001
 
         def convert(chunk: Any) -> Any:
-            state = msgspec.json.decode(copier.describe(chunk))
-            return copier.restore(msgspec.json.encode(downgrade(state)), protocol)
+            state = msgspec.json.decode(copier.describe(chunk, rules))
+            return copier.restore(msgspec.json.encode(downgrade(state)), rules)
 
         try:
             if type(value) not in (dict, list, set) or len(value) <= SLICE_SIZE:
@@ -462,17 +477,17 @@ class Attributes:
             return value
         return converted
 
-    async def _convert_all(self, downgrade: Downgrade, protocol: int) -> dict[str, Any]:
+    async def _convert_all(self, downgrade: Downgrade, rules: Rules) -> dict[str, Any]:
         """Like `convert`, for all attributes of a part. `downgrade` is that of the whole part."""
         values = {}
         for name in self._stored:
             try:
                 convert = partial(_downgrade_field, downgrade, name)
-                values[name] = await self.convert(name, convert, protocol)
+                values[name] = await self.convert(name, convert, rules)
             except _NewField as error:
                 if error.downgrade is not downgrade:  # not this attribute, but one that holds it
                     raise
-                values[name] = await self.convert(name, None, protocol)
+                values[name] = await self.convert(name, None, rules)
         return values
 
     def write(self, values: Any) -> None:

@@ -8,6 +8,7 @@ that version lacks; see `active_schema`. `consensual N` is how protocol version 
 
 import logging
 from collections.abc import Awaitable, Callable, Generator, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from decimal import Context
 from functools import cached_property, partial
@@ -21,7 +22,8 @@ from consensual.machines import Lock
 from consensual.objects.active_schema import ActiveSchema, Downgrade, find_active_schema
 from consensual.objects.announcements import Programs
 from consensual.objects.attributes import Attributes, NoState, divide
-from consensual.objects.codec.codec import Comparison
+from consensual.objects.codec.comparison import Comparison
+from consensual.objects.codec.rules import INITIAL, LEGACY, MARKED_INITIAL, RULES, Rules
 from consensual.objects.decimal_context import (
     context_of,
     describe_context,
@@ -33,16 +35,16 @@ from consensual.objects.methods import Method
 from consensual.objects.overview import describe_methods, describe_parts
 from consensual.objects.parts import ReplicatedPart
 from consensual.objects.schema import describe
-from consensual.raft import CommandHandler, Processor
+from consensual.raft import RELEASE, CommandHandler, Processor
 from consensual.raft.built_in import AT_LEASE_END
 from consensual.raft.calls.waiting import CONDITIONAL
 from consensual.raft.chunks import Divided, join
-from consensual.raft.errors import ClusterForming, InvalidParameters, InvariantViolated
+from consensual.raft.errors import ClusterForming, InvalidParameters, InvariantViolated, NotInUse
 from consensual.raft.handlers import conditional_form
 from consensual.raft.interfaces import MachineHooks
 from consensual.raft.overview import MethodOverview, Overview
 from consensual.raft.parameters import SIZE_LIMIT
-from consensual.raft.records import Program
+from consensual.raft.records import PROTOCOL_4, Program
 from consensual.raft.schema.compatibility import describe_names
 
 logger = logging.getLogger('consensual')
@@ -66,7 +68,7 @@ class MethodMachine:
     def __init__(self, state: object) -> None:
         self.has_initial_state = True
         self._active: ActiveSchema | None = None  # None while no version is active
-        self._protocol = 0  # the active protocol version; 0 for the initial state, see `Copier`
+        self._rules = INITIAL  # those of the active protocol version
         self._decimal: Context | None = None  # None: the process's, as in protocol version 1
         self._run_command = isolate(None)
         self.processors: dict[str, Processor] = {}
@@ -83,6 +85,7 @@ class MethodMachine:
                 else:
                     self.queries[name] = self._query(part, method)
         self._initial = msgspec.json.encode(self._read_initial())
+        self._has_marked_initial = self._rules.has_marks
         if len(self._initial) + len(SET_INITIAL_STATE) > SIZE_LIMIT:
             raise ValueError(
                 f'the initial state is too large: {len(self._initial)} bytes as JSON, and at most '
@@ -137,7 +140,7 @@ class MethodMachine:
         program: None while a node of protocol version 1 may be a member.
         is_restoring: `restore` follows, with a state that was written under `program`.
         """
-        self._protocol = 1 if program is None else program.release
+        self._rules = RULES[1 if program is None else min(program.release, RELEASE)]
         before, context = self._active, None if program is None else context_of(program.environment)
         if context is not None and context is not self._decimal and '"decimal"' in self.shape:
             warn_if_different(context)
@@ -158,7 +161,7 @@ class MethodMachine:
         converted: Changes = []
         for prefix, name, downgrade in changes:
             attributes = self._attributes[prefix]
-            value = await attributes.convert(name, downgrade, self._protocol)
+            value = await attributes.convert(name, downgrade, self._rules)
             converted.append((attributes, {name: value}))
         _write(converted)
         self._active = active
@@ -186,7 +189,7 @@ class MethodMachine:
     def restore_in_steps(self, value: Any) -> Generator[None, None, None]:
         """Replace the state; see `MachineHooks.view`."""
         state = {'': value} if self._is_single else value
-        self._write_all((yield from self._decode(state, self._protocol)))
+        self._write_all((yield from self._decode(state, self._rules)))
 
     @property
     def _is_single(self) -> bool:
@@ -243,11 +246,11 @@ class MethodMachine:
                 'command that calls it by direct(). For a queue, use put(…, delay=…)'
             )
         packed = method.packer.type(*arguments, **keywords)
-        return name, method.packer.encode(packed, is_complete=True).decode()
+        return name, method.packer.encode_for_timer(packed, self._rules)
 
     def _handler(self, part: ReplicatedPart, method: Method, name: str) -> CommandHandler:
         """Return the handler of a command."""
-        run, packer = method.bind(part.root, part.path), method.packer
+        run, packer = method.bind(part.root, part.path, lambda: self._rules), method.packer
 
         def apply(packed: Any) -> Any:
             if not self.has_initial_state:
@@ -260,16 +263,18 @@ class MethodMachine:
             return result
 
         def decode(text: str) -> Any:
-            return packer.restore(text, self._protocol)
+            return packer.restore(text, self._rules)
 
         def complete(text: str) -> str:
-            return packer.complete('{}' if text.strip() == 'null' else text)
+            return packer.complete('{}' if text.strip() == 'null' else text, self._rules)
 
         def downgrade(text: str, active: str) -> str:
             schema = find_active_schema(self.shape, active)
             if name in schema.unchanged_commands:
                 return text
-            return schema.downgrade_command(name, packer.describe(packer.restore(text)))
+            rules = LEGACY if self._rules.is_legacy else self._rules
+            arguments = packer.restore(text, rules)
+            return schema.downgrade_command(name, packer.describe(arguments, rules))
 
         return CommandHandler(
             apply,
@@ -278,11 +283,12 @@ class MethodMachine:
             empty='{}',
             complete=self._with_hooks(method, complete),
             narrow=downgrade,
-            validate=self._with_hooks(method, method.validate),
+            validate=self._with_hooks(method, lambda text: method.validate(text, self._rules)),
+            unversioned=packer.without_marks,
         )
 
     def _context_of_hooks(self) -> Context | None:
-        return self._decimal if self._protocol >= 3 else None
+        return self._decimal if self._rules.hooks_share_context else None
 
     def _with_hooks(self, method: Method, read: Callable[[Any], Any]) -> Callable[[Any], Any]:
         """Return a function that reads the arguments of a method in the context of their hooks."""
@@ -299,7 +305,7 @@ class MethodMachine:
         decode = self._with_hooks(method, method.packer.decode)
 
         def handle(arguments: Any) -> Any:
-            if type(arguments) is not method.packer.type:  # from `Client`, REST or `Node.query`
+            if not isinstance(arguments, method.packer.type):  # from `Client`, REST or `Node.query`
                 text = msgspec.json.encode({} if arguments is None else arguments)
                 try:
                     arguments = decode(text)
@@ -313,13 +319,19 @@ class MethodMachine:
 
     def _read_initial(self) -> State:
         """Return the state. Raises `ValueError` if a copy could behave differently."""
+        with suppress(ValueError):  # without marks if possible, so that all releases can read it
+            return self._view_initial()
+        self._rules = MARKED_INITIAL
+        return self._view_initial()
+
+    def _view_initial(self) -> State:
         try:
             return self._view(self._comparison()).join()
         except ValueError as error:
             # Applications of protocol version 1 may start with a component, or a frozen record
             # without `==`, in two places. The nodes do not differ by that, because all of them
             # start with a copy.
-            state = self._view(Comparison(shares_frozen=True)).join()
+            state = self._view(Comparison(is_lenient=True)).join()
             self._initial_problem = error
             logger.warning('the object starts with a copy of its initial state: %s', error)
             return state
@@ -353,7 +365,7 @@ class MethodMachine:
     def _view(self, comparison: Comparison) -> Divided:
         """Return the state. Raises `ValueError` if a copy could behave differently."""
         state = Divided(
-            (prefix, attributes.view(comparison, self._protocol))
+            (prefix, attributes.view(comparison, self._rules))
             for prefix, attributes in self._attributes.items()
         )
         schema = self._active
@@ -363,7 +375,7 @@ class MethodMachine:
             (name, schema.downgrade_view(name, state.get(name, {}))) for name in schema.active.state
         )
 
-    def _decode(self, state: Mapping[str, Any], protocol: int) -> Generator[None, None, 'Changes']:
+    def _decode(self, state: Mapping[str, Any], rules: Rules) -> Generator[None, None, 'Changes']:
         """Return the values for `_write`, in steps. Attributes that `state` lacks get defaults.
 
         Raises `ValueError` if the state does not fit to this node's classes.
@@ -374,12 +386,12 @@ class MethodMachine:
             raise ValueError(f'the stored state has {unknown}, which this version does not have')
         changes = []
         for prefix, attributes in self._attributes.items():
-            values = yield from attributes.decode(state.get(prefix, msgspec.UNSET), protocol)
+            values = yield from attributes.decode(state.get(prefix, msgspec.UNSET), rules)
             changes.append((attributes, values))
         return changes
 
     def _replace(self, state: State) -> None:
-        self._write_all(finish(self._decode(state, 0)))
+        self._write_all(finish(self._decode(state, MARKED_INITIAL)))
 
     def _write_all(self, changes: 'Changes') -> None:
         for part in self.parts:
@@ -439,7 +451,7 @@ class ObjectMachine(MethodMachine):
 
     def restore_in_steps(self, value: Any) -> Generator[None, None, None]:
         """Replace the state; see `MachineHooks.view`."""
-        self._write_all((yield from self._decode(value['parts'], self._protocol)))
+        self._write_all((yield from self._decode(value['parts'], self._rules)))
         for name, service in self._services.items():
             service.restore(join(value[name]))
         self.has_initial_state = value['has_initial_state']
@@ -458,7 +470,7 @@ class ObjectMachine(MethodMachine):
             # a later one: it may come from a newer version, whose state this node cannot decode.
             if self.has_initial_state:
                 return []
-            return finish(self._decode(msgspec.json.decode(text), self._protocol))
+            return finish(self._decode(msgspec.json.decode(text), self._rules))
 
         def apply(changes: Changes) -> None:
             if self.has_initial_state:
@@ -473,7 +485,7 @@ class ObjectMachine(MethodMachine):
             state = msgspec.json.decode(text)
             return msgspec.json.encode(
                 {
-                    prefix: attributes.complete(state[prefix])
+                    prefix: attributes.complete(state[prefix], self._rules)
                     for prefix, attributes in self._attributes.items()
                 }
             ).decode()
@@ -482,7 +494,16 @@ class ObjectMachine(MethodMachine):
             schema = find_active_schema(self.shape, active)
             return msgspec.json.encode(schema.downgrade_state(msgspec.json.decode(text))).decode()
 
-        return CommandHandler(apply, decode=decode, complete=complete, narrow=downgrade)
+        def check() -> None:
+            if self._has_marked_initial and not self._rules.has_marks:
+                raise NotInUse(
+                    'the initial state has a time zone or a default that does not fit, which needs '
+                    f'{PROTOCOL_4}: start the newest version on all members'
+                )
+
+        return CommandHandler(
+            apply, decode=decode, check=check, complete=complete, narrow=downgrade
+        )
 
 
 def _reject_lease_end(command: str) -> None:

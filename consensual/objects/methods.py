@@ -1,20 +1,25 @@
 """`Method`: copies the arguments and the result of a decorated method, by their annotations."""
 
 import inspect
+import sys
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping
 from copy import copy, deepcopy
 from functools import cached_property, partial
+from math import isfinite
 from operator import attrgetter
 from typing import Any
+from warnings import warn
 
 import msgspec
 from msgspec.structs import astuple
 
 from consensual._handles.methods import FieldKey, Target
 from consensual._parts import MARK, TypeArguments, is_generic, substitute, type_hints
+from consensual.objects.codec.arguments import Arguments, add_flag
 from consensual.objects.codec.canonical import SCALARS
 from consensual.objects.codec.codec import Copier
 from consensual.objects.codec.inspection import seal
+from consensual.objects.codec.rules import CURRENT, LEGACY, PLAIN_RESULTS, Rules
 from consensual.objects.exceptions import DeclaredExceptions, Raises
 from consensual.objects.older_nodes import ArgumentFields
 from consensual.objects.parts import ReplicatedPart
@@ -22,6 +27,7 @@ from consensual.raft import Lease
 from consensual.raft.errors import InvalidParameters, NodeStopped, ProcessorFailed
 from consensual.raft.handlers import current_handler
 from consensual.raft.parameters import CheckedText
+from consensual.raft.records import PROTOCOL_4
 
 _NOT_AWAITED = frozenset(
     f'__{name}__'
@@ -67,12 +73,14 @@ class Method:
                 'same, because the call goes through the cluster'
             )
         if function.__name__ in _NOT_AWAITED:
-            raise TypeError(
-                f'{self.name} cannot be a command or query: Python calls it without `await`, so it '
-                'would do nothing. Give it an ordinary name, such as `set`'
+            warn(
+                f'{self.name} does nothing when Python calls it without `await`: give this command '
+                'or query an ordinary name, such as `set`',
+                RuntimeWarning,
+                stacklevel=3,
             )
         self.when, self.at_lease_end = when, at_lease_end
-        self._signature = inspect.signature(function)
+        self._signature = _signature_of(function)
         self.parameters = [*self._signature.parameters.values()][1:]
         names = [each.name for each in self.parameters]
         self._when_names = () if when is None else _names_for(when, names, self.name)
@@ -134,9 +142,9 @@ class Method:
         )
 
     @cached_property
-    def packer(self) -> Copier[msgspec.Struct]:
+    def packer(self) -> Arguments:
         """Encodes and decodes the arguments."""
-        return Copier(self.arguments, f'arguments of {self.name}')
+        return Arguments(self.arguments, f'arguments of {self.name}')
 
     @cached_property
     def result(self) -> Copier[Any]:
@@ -146,8 +154,20 @@ class Method:
         return Copier(self.hints['return'], f'the result of {self.name}')
 
     @cached_property
-    def _packs_all_fields(self) -> bool:
-        return self.packer.is_plain and not self.packer.has_hooks
+    def _has_marked_result(self) -> bool:
+        if 'return' not in self.hints:  # a node reports that
+            return False
+        form = self.result.form
+        return form.has_zones or form.has_marked_fields
+
+    @cached_property
+    def remote(self) -> 'Method':
+        """This method for callers in other processes, whose results travel as JSON text."""
+        if self.hints.get('return') is not float:
+            return self
+        variant = copy(self)
+        variant._has_marked_result = True  # noqa: SLF001 - JSON has no infinite number
+        return variant
 
     @cached_property
     def hints(self) -> dict[str, Any]:
@@ -231,9 +251,12 @@ class Method:
         """Return copies, as a node would get them. Raises `InvalidParameters`."""
         if self._has_type_variables:  # outside of a cluster, the holder's annotation is not known
             return {name: deepcopy(value) for name, value in values.items()}
-        packer = self.packer
+        packer, call = self.packer, current_handler.get()
+        is_old_entry = call is not None and call.is_active and PROTOCOL_4 not in call.changes
+        rules = LEGACY if is_old_entry else CURRENT
         try:
-            copies = packer.restore(packer.encode(packer.type(**values), is_complete=True))
+            text = packer.encode(packer.type(**values), rules, is_complete=True)
+            copies = packer.restore(text.decode(), rules)
         except ValueError as error:
             raise InvalidParameters(f'invalid {error}') from error
         return {name: getattr(copies, name) for name in values}
@@ -245,7 +268,7 @@ class Method:
     def pack(
         self, arguments: tuple[Any, ...], keywords: Mapping[str, Any]
     ) -> CheckedText | msgspec.Raw:
-        """Return the arguments of a call as JSON text; a `CheckedText` if no field can be missing.
+        """Return the arguments of a call as JSON text; a `CheckedText` if it is ready for the log.
 
         Raises `TypeError` for missing and unknown arguments, as a function does, and
         `InvalidParameters` for values that do not fit to the annotations.
@@ -261,7 +284,9 @@ class Method:
             text = packer.encode(bound)
         except ValueError as error:
             raise InvalidParameters(f'invalid {error}') from error
-        return CheckedText(text) if self._packs_all_fields else msgspec.Raw(text)
+        if self._has_marked_result or (packer.may_need_flag and packer.needs_flag(text)):
+            return msgspec.Raw(add_flag(text.decode()).encode())
+        return CheckedText(text)
 
     @cached_property
     def _fields(self) -> ArgumentFields:
@@ -275,16 +300,18 @@ class Method:
         """See `ArgumentFields.leave_out`."""
         return self._fields.leave_out(text, fields)
 
-    def validate(self, text: str) -> None:
+    def validate(self, text: str, rules: Rules = CURRENT) -> None:
         """Raise `ValueError` if new arguments do not fit, or if a hook of a class rejects them."""
         try:
-            self.packer.decode(text)
+            self.packer.check(text, rules)
         except ValueError:
             raise
         except Exception as error:  # msgspec converts only `TypeError` and `ValueError`
             raise ValueError(repr(error)) from error
 
-    def bind(self, root: object, path: str = '') -> Callable[[Any], Any]:
+    def bind(
+        self, root: object, path: str = '', find_rules: Callable[[], Rules] = lambda: CURRENT
+    ) -> Callable[[Any], Any]:
         """Return a function that calls the method with a record of `arguments`.
 
         That function returns the result as JSON types, which are the same for equal results in all
@@ -292,8 +319,10 @@ class Method:
 
         path: the attributes that lead from `root` to the object, such as 'shop.jobs'. They are read
             at each call, because a command may replace a part.
+        find_rules: returns those of the active protocol version.
         """
-        function, result_of = self.function, self.result
+        function, write, exact_type = self.function, self._write_result, self.packer.exact_type
+        _ = self.result  # raises if it cannot be replicated
         parameters = self.parameters
         keywords = [each.name for each in parameters if each.kind is each.KEYWORD_ONLY]
         count = len(parameters) - len(keywords)
@@ -313,22 +342,38 @@ class Method:
                 result = function(instance, *values[:count], **named)
             else:
                 result = function(instance, *astuple(packed))
-            if type(result) is plain:
+            if type(result) is plain and type(packed) is not exact_type:
                 return result
-            return msgspec.json.decode(result_of.encode(result, is_complete=True))
+            return write(result, packed, find_rules())
 
         def run_in_scope(packed: Any) -> Any:
             return in_scope(path, run, packed)
 
         return run_in_scope if path and self.is_command else run
 
+    def _write_result(self, result: object, packed: object, active: Rules) -> Any:
+        if type(packed) is not self.packer.exact_type:
+            return self.result.write_result(result, active if active.is_legacy else PLAIN_RESULTS)
+        if self.result.type is float and type(result) is float and not isfinite(result):
+            return repr(result)
+        return self.result.write_result(result, CURRENT.for_results)
+
     def unpack_result(self, result: Any) -> Any:
         """Convert a result from JSON types (see `bind`) to the type of its annotation."""
         if type(result) is (self.hints['return'] or type(None)):
             return result
-        if self.result.has_hooks:  # the command is applied, so they must not reject its result
-            return self.result.restore(msgspec.json.encode(result))
-        return msgspec.convert(result, self.hints['return'], str_keys=True)
+        if self.result.type is float and result in ('inf', '-inf', 'nan'):
+            return float(result)
+        return self.result.read_result(result)
+
+
+def _signature_of(function: Callable[..., Any]) -> inspect.Signature:
+    """Return the signature of a function whose annotations may name classes that come later."""
+    if sys.version_info >= (3, 14):
+        from annotationlib import Format  # noqa: PLC0415 - new in that version
+
+        return inspect.signature(function, annotation_format=Format.FORWARDREF)
+    return inspect.signature(function)
 
 
 def _names_for(when: Any, names: list[str], method: str) -> tuple[str, ...]:
@@ -338,7 +383,7 @@ def _names_for(when: Any, names: list[str], method: str) -> tuple[str, ...]:
             f'the condition of {method} must be an ordinary function without a decorator, such as '
             '`when=lambda self: self.items`'
         )
-    own = [*inspect.signature(when).parameters]
+    own = [*_signature_of(when).parameters]
     if not own or not {*own[1:]} <= {*names}:
         raise TypeError(
             f'the condition of {method} has the parameters ({", ".join(own)}): it must take the '

@@ -12,15 +12,16 @@ import re
 from collections.abc import Collection, Iterator
 from typing import Any
 
-from msgspec import Struct, json
+from msgspec import json
 from msgspec.structs import replace
 
 from consensual._handles.methods import FieldKey
-from consensual.objects.codec.codec import Copier
+from consensual.objects.codec.arguments import EXACT, Arguments, split_flag
+from consensual.objects.codec.rules import CURRENT, LEGACY
 from consensual.objects.schema import Description
 from consensual.raft.errors import NotInUse
 from consensual.raft.schema.downgrade import Downgrader, Unused
-from consensual.raft.schema.types import Record, Schema
+from consensual.raft.schema.types import MARKS, Record, Schema
 
 _UNKNOWN_FIELD = (
     re.compile(r'unknown field `(?P<name>[^`]+)`'),
@@ -29,11 +30,14 @@ _UNKNOWN_FIELD = (
 _LONG_ARRAY = re.compile(r'Expected `array` of length (?:[0-9]+ to )?(?P<length>[0-9]+)')
 _PLACE = re.compile(r'arguments of [\w.]+: ([^ ]+): |at `\$(.*)`|field (\S+)\.')
 
+_FLAG: FieldKey = -1, EXACT
+"""What a node before protocol version 4 lacks. All marks go with it; see `codec.arguments`."""
+
 
 class ArgumentFields:
     """The fields in the arguments of one method, at any depth."""
 
-    def __init__(self, packer: Copier[Struct]) -> None:
+    def __init__(self, packer: Arguments) -> None:
         description = Description()
         self._packer = packer
         self._type = description.describe(packer.type)
@@ -46,12 +50,23 @@ class ArgumentFields:
         Raises `NotInUse` with the place of a field that does not have its default, and `ValueError`
         if the text does not fit to the method.
         """
-        complete = json.decode(self._packer.describe(self._packer.restore(text)))
+        rules = CURRENT
+        if _FLAG in fields:
+            text, rules = self._without_marks(text), LEGACY
+            if len(fields) == 1:
+                return text
+        complete = json.decode(self._packer.describe(self._packer.restore(text, rules), rules))
         try:
             fitted = self._downgrader(frozenset(fields)).narrow(complete, self._type, self._type)
         except Unused as error:
             raise NotInUse(f'the parameter {".".join(error.path)!r}') from None
         return json.encode(fitted).decode()
+
+    def _without_marks(self, text: str) -> str:
+        try:
+            return self._packer.without_marks(text)
+        except ValueError as error:
+            raise NotInUse(f'a way to store this value ({error})') from None
 
     def _downgrader(self, fields: frozenset[FieldKey]) -> Downgrader:
         if fields not in self._downgraders:
@@ -69,6 +84,8 @@ class ArgumentFields:
 
     def find_unknown(self, text: str, refusal: str) -> FieldKey | None:
         """Return the field for which a node has refused these arguments; None if there is none."""
+        if split_flag(text)[1] and _names_in(refusal) & {EXACT, MARKS}:
+            return _FLAG
         named = [key for key in self._find_named(refusal) if self._occurs(key, text)]
         if len(named) > 1:
             records = self._records_at(refusal)
@@ -76,7 +93,7 @@ class ArgumentFields:
         return named[0] if len(named) == 1 else None
 
     def _find_named(self, refusal: str) -> Iterator[FieldKey]:
-        names = {found['name'] for each in _UNKNOWN_FIELD if (found := each.search(refusal))}
+        names = _names_in(refusal)
         array = _LONG_ARRAY.search(refusal)
         for position, record in enumerate(self._schema.types):
             if not isinstance(record, Record):
@@ -108,3 +125,7 @@ class ArgumentFields:
         if isinstance(type_, int) and isinstance(record := self._schema.types[type_], Record):
             return {type_: record}
         return {}
+
+
+def _names_in(refusal: str) -> set[str]:
+    return {found['name'] for each in _UNKNOWN_FIELD if (found := each.search(refusal))}

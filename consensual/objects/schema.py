@@ -11,19 +11,24 @@ swapped; see `codec.unions`.
 
 import enum
 from collections.abc import Iterable, Iterator, Mapping
-from operator import attrgetter, itemgetter
+from operator import itemgetter
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 from msgspec import inspect
 
-from consensual.objects.codec import forms
 from consensual.objects.codec.annotations import find_form
 from consensual.objects.codec.canonical import copy_default, describe_state, fill_in_defaults
+from consensual.objects.codec.containers import Json, Pairs, Tuple
+from consensual.objects.codec.converted import Converted
 from consensual.objects.codec.defaults import Default, default_of
-from consensual.objects.codec.inspection import LIMITS, annotation_of, class_of
+from consensual.objects.codec.fields import Field as FieldForm
+from consensual.objects.codec.forms import Form
+from consensual.objects.codec.inspection import LIMITS, annotation_of
 from consensual.objects.codec.records import Record as RecordForm
-from consensual.objects.codec.unions import TAG, Tagged, Union
+from consensual.objects.codec.rules import LEGACY
+from consensual.objects.codec.scalars import EnumLiteral, Leaf
+from consensual.objects.codec.unions import Tagged, Union
 from consensual.objects.ready_parts import (
     protocol_of_command,
     protocol_of_field,
@@ -32,8 +37,10 @@ from consensual.objects.ready_parts import (
 from consensual.raft.built_in import AT_LEASE_END
 from consensual.raft.calls.waiting import CONDITIONAL
 from consensual.raft.schema.downgrade import encode_sorted
+from consensual.raft.schema.tags import TAG
 from consensual.raft.schema.types import (
     ANY,
+    ENUM_LITERAL,
     OPTIONAL,
     REQUIRED,
     Addition,
@@ -54,7 +61,6 @@ STANDS_FOR = '_consensual_part'
 """The attribute by which the record type of a nested part names the class of that part."""
 
 _SCALARS: dict[type, str] = {
-    inspect.AnyType: 'any',
     inspect.NoneType: 'null',
     inspect.BoolType: 'bool',
     inspect.IntType: 'int',
@@ -71,21 +77,10 @@ _SCALARS: dict[type, str] = {
     inspect.TimeDeltaType: 'timedelta',
     inspect.RawType: 'raw',
 }
-_CONTAINERS: dict[type, str] = {
-    inspect.ListType: 'list',
-    inspect.SetType: 'set',
-    inspect.FrozenSetType: 'frozenset',
-    inspect.VarTupleType: 'items',
-    inspect.TupleType: 'tuple',
-    inspect.DictType: 'dict',
-}
-_NAMES = _SCALARS | _CONTAINERS
-_ITEMS: dict[type, Any] = {
-    list: inspect.ListType,
-    set: inspect.SetType,
-    frozenset: inspect.FrozenSetType,
-    tuple: inspect.VarTupleType,
-}
+_COLLECTIONS = {list: 'list', set: 'set', frozenset: 'frozenset', tuple: 'items', dict: 'dict'}
+
+Member = Form | Tagged
+"""A member of a union, or a type that is no union."""
 
 
 def describe(
@@ -174,20 +169,16 @@ class Description:
     def _add_enum(self, enum: Enum) -> int:
         return self._positions[enum] if enum in self._positions else self._add(enum, enum)
 
-    def _describe(self, info: Any) -> Any:
-        """Return the description of a form, or of a type of `msgspec.inspect`."""
-        members = _members_of(info)
+    def _describe(self, form: Form) -> Any:
+        members: list[Member] = [form]
+        if isinstance(form, Union):
+            members = [form.tagged.get(each, each) for each in form.members]
         # `Optional[Literal['a']]` is the same as `Literal['a', None]`.
-        literals = {
-            value
-            for each in members
-            if isinstance(each, inspect.LiteralType)
-            for value in each.values
-        }
+        literals = {value for each in members for value in _literals_of(each)}
         if None in literals:
-            members.append(inspect.NoneType())
+            members.append(Leaf(None))
         # The order can depend on the rest of the application, because `typing` caches equal unions.
-        others = [each for each in members if not isinstance(each, inspect.LiteralType)]
+        others = [each for each in members if not _literals_of(each)]
         types = [self._describe_member(each) for each in sorted(others, key=_order)]
         for kind in int, str:
             values = sorted(value for value in literals if type(value) is kind)
@@ -196,134 +187,101 @@ class Description:
         types = [*dict.fromkeys(types)]
         return types[0] if len(types) == 1 else ('union', *types)
 
-    def _describe_member(self, info: Any) -> Any:
-        match info:
-            case Tagged() | RecordForm():
-                return self._describe_form(info)
-            case forms.Pairs():
-                pairs = 'list', ('tuple', self._describe(info.key), self._describe(info.item))
-                type_: Any = 'limited', pairs, 'as=dict'
-            case forms.Converted():
-                stored = self._describe(info.stored)
+    def _describe_member(self, member: Member) -> Any:
+        match member:
+            case Tagged():
+                return self._describe_record(member.record, member)
+            case RecordForm():
+                return self._describe_record(member, None)
+            case Converted():
+                stored = self._describe(member.stored)
                 # Another conversion, or none, would read the same text as another value. Records
                 # are compared by their fields, as they are whatever their classes are.
-                is_record = isinstance(_innermost(info), RecordForm)
-                return stored if is_record else ('limited', stored, f'as={info.conversion.name}')
-            case inspect.DictType():
-                type_ = 'dict', self._describe(info.key_type), self._describe(info.value_type)
-            case inspect.TupleType():
-                type_ = 'tuple', *map(self._describe, info.item_types)
-            case _ if type(info) in _CONTAINERS:
-                type_ = _CONTAINERS[type(info)], self._describe(info.item_type)
-            case _ if type(info) in _SCALARS:
-                type_ = _SCALARS[type(info)]
-            case _:
-                return self._describe_class(info)
-        limits = {name: getattr(info, name, None) for name in LIMITS}
-        text = ' '.join(f'{name}={limit!r}' for name, limit in limits.items() if limit is not None)
-        return ('limited', type_, text) if text else type_
+                if isinstance(_innermost(member), RecordForm):
+                    return stored
+                return 'limited', stored, f'as={member.conversion.name}'
+            case Leaf():
+                return self._describe_leaf(member)
+            case Json():
+                return 'any'
+            case Pairs():
+                pairs = 'list', ('tuple', *map(self._describe, member.parts))
+                return _with_limits(('limited', pairs, 'as=dict'), member)
+        return _with_limits((_name_of(member), *map(self._describe, member.parts)), member)
 
-    def _describe_form(self, member: Tagged | RecordForm) -> int:
-        """Add a record that is not native, or a member of a union with its tag."""
-        tagged, form = (member, member.record) if isinstance(member, Tagged) else (None, member)
-        key = (
-            form and form.annotation,
-            tagged and (tagged.form.annotation, *tagged.rivals, tagged.tag),
+    def _describe_leaf(self, leaf: Leaf) -> Any:
+        if isinstance(leaf, EnumLiteral):
+            return 'limited', self.describe(leaf.annotation), ENUM_LITERAL
+        if not isinstance(leaf.info, inspect.EnumType):
+            return _with_limits(_name_of(leaf), leaf.info)
+        cls = leaf.info.cls
+        return (
+            self._positions[cls] if cls in self._positions else self._add(cls, _describe_enum(cls))
         )
-        if form is not None and key in self._positions:
+
+    def _describe_record(self, form: RecordForm | None, tagged: Tagged | None) -> int:
+        """Add a record, or a member of a union with its tag. form: None for a wrapped value."""
+        key: object = object()
+        if form is not None and tagged is not None:
+            key = form.annotation, tagged.form.annotation, tagged.rivals, tagged.tag
+        elif form is not None:
+            key = form.annotation, form.is_native
+        if key in self._positions:
             return self._positions[key]
         position = self._add(key, None)  # now, because the class can contain itself
-        if form is None:
-            fields = [Field('value', self._describe(tagged and tagged.form))]
-        else:
-            self.classes[position] = form.cls
-            items = form.fields.items() if form.is_array else sorted(form.fields.items())
-            fields = [
-                Field(name, self._describe(it.type), _text_of_field(it, it.type))
-                for name, it in items
-            ]
+        fields, is_array, tag = [], False, None
+        if form is not None:
+            self.classes[position], is_array, tag = form.declared, form.is_array, form.tag
+            for name in form.fields if is_array else sorted(form.fields):
+                field = form.fields[name]
+                default = _text_of_field(field, form if tagged is None else None)
+                fields.append(Field(name, self._describe(field.form), default))
         if tagged is not None:
+            if form is None:
+                fields.append(Field('value', self._describe(tagged.form)))
             fields.insert(0, Field(TAG, self._add_enum(Enum(tuple(sorted(tagged.rivals))))))
-        self.types[position] = Record(
-            tuple(fields),
-            form is not None and form.is_array,
-            (TAG, tagged.tag) if tagged else getattr(form, 'tag', None),
-        )
-        return position
-
-    def _describe_class(self, info: Any) -> int:
-        if info.cls in self._positions:
-            return self._positions[info.cls]
-        if isinstance(info, inspect.EnumType):
-            return self._add(info.cls, _describe_enum(info.cls))
-        position = self._add(info.cls, None)  # now, because the class can contain itself
-        is_array = isinstance(info, inspect.NamedTupleType) or getattr(info, 'array_like', False)
-        cls = self.classes[position] = class_of(info)
-        self.types[position] = Record(
-            tuple(
-                Field(
-                    field.encode_name,
-                    self._describe(field.type),
-                    _text_of_field(field, annotation_of(cls, field.name)),
-                )
-                for field in (
-                    info.fields if is_array else sorted(info.fields, key=attrgetter('encode_name'))
-                )
-            ),
-            is_array,
-            (info.tag_field, info.tag) if getattr(info, 'tag', None) is not None else None,
-        )
+            tag = TAG, tagged.tag
+        self.types[position] = Record(tuple(fields), is_array, tag)
         return position
 
 
-def _members_of(info: Any) -> list[Any]:
-    """Return the members of a union, or the type alone.
-
-    Each is a type of `msgspec.inspect`, whose parts can be forms, unless msgspec has no such type.
-    """
-    match info:
-        case forms.Form() if info.is_native:
-            return _members_of(inspect.type_info(info.annotation))
-        case Union():
-            members = [info.tagged.get(each, each) for each in info.members]
-            return [it for each in members for it in _members_of(each)]
-        case inspect.UnionType():
-            return [it for each in info.types for it in _members_of(each)]
-        case inspect.Metadata():
-            return _members_of(info.type)
-        case forms.Leaf():
-            return _members_of(info.info)
-        case forms.Json() | inspect.CustomType():  # the latter is `object`
-            return [inspect.AnyType()]
-    return [_as_info(info)]
+def _literals_of(member: Member) -> tuple[Any, ...]:
+    if not isinstance(member, Leaf) or isinstance(member, EnumLiteral):
+        return ()
+    return member.info.values if isinstance(member.info, inspect.LiteralType) else ()
 
 
-def _as_info(form: Any) -> Any:
-    lengths: Any = {name: getattr(form, name, None) for name in ('min_length', 'max_length')}
-    parts: Any = form.parts if isinstance(form, forms.Form) else ()
-    match form:
-        case forms.Items():
-            return _ITEMS[form.cls](*parts, **lengths)
-        case forms.Mapping():
-            return inspect.DictType(parts[0], parts[1], **lengths)
-        case forms.Tuple():
-            return inspect.TupleType(tuple(parts))
-    return form
+def _name_of(form: Form) -> str:
+    """Return the name of a scalar or container in a schema."""
+    if isinstance(form, Leaf):
+        return _SCALARS[type(form.info)]
+    if isinstance(form, Json):
+        return 'any'
+    return 'tuple' if isinstance(form, Tuple) else _COLLECTIONS[form.cls]
 
 
-def _innermost(form: forms.Form) -> forms.Form:
-    return _innermost(form.stored) if isinstance(form, forms.Converted) else form
+def _with_limits(type_: Any, limited: object) -> Any:
+    limits = {name: getattr(limited, name, None) for name in LIMITS}
+    text = ' '.join(f'{name}={limit!r}' for name, limit in limits.items() if limit is not None)
+    return ('limited', type_, text) if text else type_
 
 
-def _order(info: Any) -> str:
-    """Return a sort key that differs between the members of a union, but not between processes."""
-    if isinstance(info, Tagged):
-        return f'tagged {info.tag}'
-    if isinstance(info, forms.Form):
-        return f'form {sorted(info.kinds or ())} {getattr(info, "tag", None)}'
-    if isinstance(info, inspect.EnumType):
-        return type(next(iter(info.cls)).value).__name__
-    return _NAMES.get(type(info)) or f'record {getattr(info, "tag", None)!r}'
+def _innermost(form: Form) -> Form:
+    return _innermost(form.stored) if isinstance(form, Converted) else form
+
+
+def _order(member: Member) -> str:
+    """Return the sort key of a member of a union. Stored schemas depend on it."""
+    match member:
+        case Tagged():
+            return f'tagged {member.tag}'
+        case RecordForm() if member.is_native:
+            return f'record {member.tag and member.tag[1]!r}'
+        case RecordForm() | Converted() | Pairs() | EnumLiteral():
+            return f'form {sorted(member.kinds or ())} {getattr(member, "tag", None)}'
+        case Leaf(info=inspect.EnumType(cls=cls)):
+            return type(next(iter(cls)).value).__name__
+    return _name_of(member)
 
 
 def _describe_enum(type_: Any) -> Enum:
@@ -334,8 +292,12 @@ def _describe_enum(type_: Any) -> Enum:
     return Enum(members, 'open' if is_open else 'enum')
 
 
-def _text_of_field(field: Any, annotation: Any) -> str:
-    return REQUIRED if field.required else _text_of(default_of(field), annotation, OPTIONAL)
+def _text_of_field(field: FieldForm, untagged: RecordForm | None) -> str:
+    if field.is_required:
+        return REQUIRED
+    if untagged is not None and untagged.is_native:  # stored schemas ignore its type arguments here
+        return _text_of(default_of(field), annotation_of(untagged.declared, field.name), OPTIONAL)
+    return _text_of(default_of(field), field.form, OPTIONAL)
 
 
 def _text_of(default: Default | None, annotation: Any, otherwise: str = REQUIRED) -> str:
@@ -348,9 +310,9 @@ def _text_of(default: Default | None, annotation: Any, otherwise: str = REQUIRED
     if not default.is_constant:
         return ANY
     try:
-        if isinstance(annotation, forms.Form):
+        if isinstance(annotation, Form):
             if not annotation.is_native:
-                return encode_sorted(annotation.write(default.make(), forms.Rules())).decode()
+                return encode_sorted(annotation.write(default.make(), LEGACY.for_calls)).decode()
             annotation = annotation.annotation
         value = copy_default(default.make(), annotation)
         fill_in_defaults(value)

@@ -193,6 +193,7 @@ class CommandHandler:
         schema read it, or raises `NotInUse` if they cannot.
     validate: takes new parameters as JSON text, and raises `ValueError` if they must not enter the
         log. It must reject all that `decode` rejects, which is the default.
+    unversioned: takes the place of `complete` and `narrow` while no version is active.
     at_lease_end: the handler also runs once for each lease that is released or expires, with the
         parameters `{"lease": id}`. Such handlers run in the order of their names, with the same
         `Context`. That begins when all members have this option, and is for good: a node that
@@ -214,6 +215,7 @@ class CommandHandler:
     complete: Callable[[str], str] | None = None
     narrow: Callable[[str, str], str] | None = None
     validate: Callable[[str], object] | None = None
+    unversioned: Callable[[str], str] | None = None
     at_lease_end: bool = False
     when: Callable[[Any], object] | None = None
 

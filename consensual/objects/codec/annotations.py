@@ -3,17 +3,31 @@
 import typing
 from collections import abc
 from collections.abc import Iterator
+from enum import Enum
 from functools import partial
 from types import NoneType, UnionType
-from typing import Annotated, Any, Final, ForwardRef, NamedTuple, TypeVar, get_args, get_origin
+from typing import (
+    Annotated,
+    Any,
+    Final,
+    ForwardRef,
+    Literal,
+    NamedTuple,
+    TypeVar,
+    get_args,
+    get_origin,
+)
 
 from msgspec import Meta, UnsetType, inspect
 
-from consensual.objects.codec.conversions import find_conversion
-from consensual.objects.codec.forms import Converted, Form, Items, Json, Leaf, Mapping, Pairs, Tuple
+from consensual.objects.codec.containers import Items, Json, Mapping, Pairs, Tuple
+from consensual.objects.codec.conversions import find_conversion, is_stored_model
+from consensual.objects.codec.converted import Converted, Model
+from consensual.objects.codec.forms import Form
 from consensual.objects.codec.inspection import KEYS, LIMITS, substitute
 from consensual.objects.codec.models import find_stand_in
-from consensual.objects.codec.records import Record, is_record
+from consensual.objects.codec.records import find_record_class
+from consensual.objects.codec.scalars import Choice, EnumLiteral, Leaf, Moment
 from consensual.objects.codec.unions import Union
 
 _COLLECTIONS: dict[Any, type] = {
@@ -121,7 +135,7 @@ class FormFinder:
         if cls in _UNIONS or cls in _COLLECTIONS or core is Any or core is object:
             form = self._find_compound(annotation, resolved, is_titled, (*outer, *aliases))
         else:
-            form = self._find_class(resolved, is_titled) or _find_leaf(annotation, cls)
+            form = self._find_class(resolved, is_titled) or _find_leaf(annotation, core)
         if not isinstance(form, Leaf) and cls not in _COLLECTIONS:
             _refuse_limits(metas, form.name)
         if not is_known:
@@ -152,7 +166,7 @@ class FormFinder:
             return Items(annotation, cls, find(arguments[0] if arguments else Any), limits)
         key, item = map(find, arguments or (Any, Any))
         is_text = isinstance(key, Json) or (isinstance(key, Leaf) and isinstance(key.info, KEYS))
-        if is_text or (is_titled and not isinstance(key, Converted)):
+        if (is_text or is_titled) and not isinstance(key, Converted | EnumLiteral):
             return Mapping(annotation, key, item, limits)
         return Pairs(annotation, key, item, limits)
 
@@ -161,15 +175,24 @@ class FormFinder:
         core, key = resolved.core, (resolved.core, is_titled, resolved.is_known)
         if key not in self._classes:
             cls, find = get_origin(core) or core, partial(self.find, is_titled=is_titled)
-            if conversion := find_conversion(core, may_inherit=not is_record(cls)):
-                self._classes[key] = Converted(core, cls, conversion, self.find)
-            elif is_record(cls):
-                self._classes[key] = Record(core, find)
+            record_class = find_record_class(cls)
+            if conversion := find_conversion(core, may_inherit=record_class is None):
+                converted_class = Model if is_stored_model(conversion) else Converted
+                self._classes[key] = converted_class(core, cls, conversion, self.find)
+            elif record_class is not None:
+                self._classes[key] = record_class(core, find)
         return self._classes.get(key)
 
 
-def _find_leaf(annotation: Any, cls: Any) -> Leaf:
+def _find_leaf(annotation: Any, core: Any) -> Leaf:
+    cls = get_origin(core) or core
+    if cls is Literal and any(isinstance(each, Enum) for each in get_args(core)):
+        return EnumLiteral(core)
     leaf = Leaf(annotation)
+    if isinstance(leaf.info, inspect.EnumType | inspect.LiteralType):
+        return Choice(annotation)
+    if isinstance(leaf.info, inspect.DateTimeType | inspect.TimeType):
+        return Moment(annotation)
     if isinstance(leaf.info, inspect.CustomType):
         name = getattr(cls, '__name__', cls)
         raise UnknownType(

@@ -54,7 +54,7 @@ def fill_in_defaults(value: Any, *, as_they_are: bool = False) -> None:
 def fill_in_own_defaults(record: Any, *, as_they_are: bool = False) -> None:
     """Like `fill_in_defaults`, for one object, but not for the objects in it."""
     kind: Any = type(record)
-    if names := _defaults_of(kind):
+    if names := class_defaults_of(kind):
         own = record.__dict__
         for name in names:
             if name not in own:
@@ -63,7 +63,7 @@ def fill_in_own_defaults(record: Any, *, as_they_are: bool = False) -> None:
 
 
 @cache
-def _defaults_of(type_: Any) -> tuple[str, ...]:
+def class_defaults_of(type_: Any) -> tuple[str, ...]:
     """Return the fields of a dataclass whose defaults are attributes of the class."""
     names = [field.name for field in fields(type_)] if is_dataclass(type_) else []
     return tuple(
@@ -92,7 +92,7 @@ def _nested_fields_of(type_: Any) -> tuple[str, ...]:
 
 def can_lack_defaults(types: Iterable[Any]) -> bool:
     """Return whether `fill_in_defaults` can change values of these types or forms."""
-    return any(_defaults_of(class_of(info)) for info in types)
+    return any(class_defaults_of(class_of(info)) for info in types)
 
 
 def copy_default(value: T, type_: Any) -> T:

@@ -12,11 +12,14 @@ from typing import Any, TypeVar
 from msgspec import UNSET, Struct
 
 from consensual.objects.codec.comparison import is_small
-from consensual.objects.codec.forms import Collection, Converted, Form
+from consensual.objects.codec.containers import Collection
+from consensual.objects.codec.converted import Converted
+from consensual.objects.codec.forms import Form
 from consensual.objects.codec.inspection import attributes_of, is_cached
 from consensual.objects.codec.records import Record
 from consensual.objects.codec.unions import Union
 from consensual.raft.chunks import SIZE
+from consensual.raft.schema.types import MARKS
 
 Found = TypeVar('Found')
 
@@ -31,7 +34,8 @@ def find_divisible(form: Form) -> Form | None:
             return form
         case Record() if is_dataclass(form.cls) or issubclass(form.cls, Struct):
             # It must be written as a dict of all fields, and restored without its code.
-            return None if form.is_array or form.tag or form.omits_defaults or form.hooks else form
+            is_special = form.is_array or form.tag or form.omits_defaults or form.hooks
+            return None if is_special else form
     return form if isinstance(form, Converted) else None
 
 
@@ -49,8 +53,8 @@ def has_fields(form: Record, state: Any) -> bool:
     """Return whether a stored state is a record with all required and no unknown fields."""
     return (
         isinstance(state, dict)
-        and state.keys() <= form.fields.keys()
-        and all(key in state for key, field in form.fields.items() if field.required)
+        and state.keys() - {MARKS} <= form.fields.keys()
+        and all(key in state for key, field in form.fields.items() if field.is_required)
     )
 
 

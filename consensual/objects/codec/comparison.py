@@ -15,11 +15,10 @@ from itertools import chain, compress, repeat
 from operator import attrgetter, is_, itemgetter
 from typing import Any
 
-from msgspec import Struct, json, structs
+from msgspec import Struct
 
 from consensual.objects.codec.canonical import CONSTANTS, SCALARS
-from consensual.objects.codec.conversions import dump_of
-from consensual.objects.codec.defaults import default_of
+from consensual.objects.codec.conversions import dump_of, has_stored_model
 from consensual.objects.codec.forms import difference
 from consensual.objects.codec.inspection import (
     ORIGIN,
@@ -28,6 +27,7 @@ from consensual.objects.codec.inspection import (
     is_cached,
     slots_of,
 )
+from consensual.objects.codec.models import explain_unstored, is_frozen_model
 from consensual.raft.chunks import Batches
 
 FEW = 4000
@@ -203,7 +203,8 @@ class Comparison:
     change the other.
 
     owners: for the id of each object that was found already, the name of its place in the state.
-    shares_frozen: a frozen record may be in two places even if it is not equal to its copy.
+    is_lenient: allow what earlier releases have allowed in an initial state: a frozen record or a
+        hashable model in two places, and a model with undeclared attributes.
     on_cache: gets the name of each `cached_property` whose dict, list or set the copy lacks.
     """
 
@@ -211,14 +212,14 @@ class Comparison:
         self,
         owners: Mapping[int, str] | None = None,
         *,
-        shares_frozen: bool = False,
+        is_lenient: bool = False,
         on_cache: Callable[[str], None] = lambda _: None,
     ) -> None:
         self._on_cache = on_cache
         self._places = Places()
         for each, name in (owners or {}).items():
             self._places.add([each], name)
-        self._shares_frozen = shares_frozen
+        self._is_lenient = is_lenient
         self._name = ''
         self._dumps: list[Any] = []  # `Places` has their ids, which must not be used again
 
@@ -254,12 +255,20 @@ class Comparison:
                 self._on_cache(f'{kind.__name__}.{name}')
 
     def check_owners(self, name: str, values: list[Any]) -> None:
-        """Record where objects of one type are. Raises `ValueError` if one is in two places."""
+        """Record where objects of one type are.
+
+        Raises `ValueError` if one is in two places, or is a model with more than is stored.
+        """
         kind: Any = type(values[0])
         if caches_of(kind):
             self.note_caches(values)
-        is_frozen = kind.__hash__ is not None if dump_of(kind) else _is_frozen(kind)
-        if is_frozen and (self._shares_frozen or kind.__eq__ is not object.__eq__):
+        if has_stored_model(kind) and not self._is_lenient:
+            if reason := explain_unstored(values):
+                raise ValueError(name + reason)
+            is_frozen = is_frozen_model(kind)
+        else:
+            is_frozen = kind.__hash__ is not None if dump_of(kind) else _is_frozen(kind)
+        if is_frozen and (self._is_lenient or kind.__eq__ is not object.__eq__):
             return
         if found := self._places.add([*map(id, values)], name):
             value = next(each for each in values if id(each) == found[0])
@@ -298,8 +307,8 @@ class Comparison:
         for part, other in zip(parts, copies, strict=True):
             if type(part) not in SCALARS:
                 self._compare(part, other)
-            elif type(part) is not type(other) or part != other:
-                raise self._difference(part, other)
+            elif type(part) is not type(other) or (part != other and part is not other):
+                raise self._difference(part, other)  # a default NaN is the same object
 
     def _difference(self, value: Any, copy: Any) -> ValueError:
         return ValueError(self._name + difference(value, copy))
@@ -337,22 +346,3 @@ def _is_frozen(kind: Any) -> bool:
     if properties := getattr(kind, '__attrs_props__', None):  # since attrs 25.4
         return bool(properties.is_frozen)
     return issubclass(kind, tuple | frozenset)
-
-
-@cache
-def has_exact_default(struct: Any, name: str) -> bool:
-    """Return whether the default of a field of a `Struct` would be the same in a copy.
-
-    With `price: float = 0`, it would be 0.0. So a snapshot leaves it out if `omit_defaults` is set.
-
-    struct: the class; a generic one with its arguments.
-    """
-    (field,) = (each for each in structs.fields(struct) if each.name == name)
-    if (default := default_of(field)) is None:
-        return False
-    value = default.make()
-    try:
-        Comparison().check(name, value, json.decode(json.encode(value), type=field.type))
-    except (TypeError, ValueError):
-        return False
-    return True

@@ -104,6 +104,24 @@ def dump_of(cls: type) -> Callable[[Any], Any] | None:
     return None
 
 
+def is_standard_text(conversion: Conversion[Any]) -> bool:
+    """Return whether it stores a path or an IP address as its text, which loses nothing."""
+    module = getattr(conversion.load, '__module__', None) or ''
+    is_text = conversion.stored is str and conversion.dump is str
+    is_class = isinstance(conversion.load, type)
+    return is_text and is_class and module.partition('.')[0] in ('pathlib', 'ipaddress')
+
+
+def is_stored_model(conversion: Conversion[Any]) -> bool:
+    """Return whether it is the library's conversion of a model. Users can register their own."""
+    return isinstance(conversion.stored, type) and issubclass(conversion.stored, models.ModelFields)
+
+
+def has_stored_model(cls: type) -> bool:
+    """Return whether a class is in an annotation, and has the library's conversion of a model."""
+    return cls in _in_use and is_stored_model(_in_use[cls])
+
+
 # The conversions of the library. Logs contain their names, and the fields of these classes.
 
 

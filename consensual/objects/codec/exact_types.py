@@ -10,28 +10,36 @@ from collections.abc import Callable, Iterable, Iterator
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from functools import partial
-from inspect import getattr_static, isdatadescriptor, ismemberdescriptor
 from itertools import chain
 from math import isfinite
 from operator import attrgetter, itemgetter
 from types import GenericAlias, NoneType
 from typing import Any
 from uuid import UUID
+from zoneinfo import ZoneInfo
 
 import msgspec
 from msgspec import inspect
 
+from consensual.objects.codec.canonical import CONSTANTS
 from consensual.objects.codec.comparison import FEW, TEXT_PER_VALUE, are_exact_copies, select
-from consensual.objects.codec.inspection import KEYS, LIMITS, ORIGIN, class_of, slots_of
-from consensual.objects.codec.records import hooks_of
+from consensual.objects.codec.containers import Collection, Json, Mapping, Pairs, Tuple
+from consensual.objects.codec.conversions import dump_of
+from consensual.objects.codec.converted import Converted, Model
+from consensual.objects.codec.fields import Field, OddDefault
+from consensual.objects.codec.forms import Form
+from consensual.objects.codec.inspection import ORIGIN, slots_of
+from consensual.objects.codec.records import (
+    AttrsRecord,
+    DictRecord,
+    ObjectRecord,
+    Record,
+    TupleRecord,
+)
+from consensual.objects.codec.rules import Rules
+from consensual.objects.codec.scalars import Choice, Leaf, zone_of
+from consensual.objects.codec.unions import Union
 
-_ARRAYS: dict[type, type] = {
-    inspect.ListType: list,
-    inspect.SetType: set,
-    inspect.FrozenSetType: frozenset,
-    inspect.VarTupleType: tuple,
-}
-_SETS = inspect.SetType, inspect.FrozenSetType
 _INTEGERS = inspect.IntType, inspect.EnumType, inspect.LiteralType
 """The types that take an int before `float` does, in a union."""
 
@@ -50,17 +58,29 @@ _encode = msgspec.json.Encoder().encode
 _flatten = chain.from_iterable
 
 
+def _dump(value: object) -> object:
+    if (dump := dump_of(type(value))) is None:
+        raise TypeError(f'{type(value).__name__} has no conversion')
+    return dump(value)
+
+
+encode_with_dumps = msgspec.json.Encoder(enc_hook=_dump).encode
+"""The fast path of writing a value that was surveyed."""
+
+
 class _Unsure(Exception):
     """The value is large, or its copy may differ."""
 
 
-class _Survey:
+class Survey:
     """What was found in one value.
 
-    objects: its containers and records, in lists of one type each.
+    objects: its containers and records, in lists of one type each, itself first.
+    needs_form: `encode_with_dumps` would not write the text of its form.
     """
 
     def __init__(self) -> None:
+        self.needs_form = False
         self.objects: list[list[Any]] = []
         self._size = 0
 
@@ -70,7 +90,7 @@ class _Survey:
         _require(self._size <= FEW)
 
 
-Check = Callable[[list[Any], _Survey], None]
+Check = Callable[[list[Any], Survey], None]
 """Takes a column of values of one class. Raises `_Unsure` unless their copies are exact."""
 
 Checks = dict[type, Check]
@@ -78,120 +98,151 @@ Checks = dict[type, Check]
 
 
 class ExactTypes:
-    """Checks values against the types of one annotation.
+    """Checks values against the types of one form."""
 
-    info: the annotation, as `msgspec.inspect` describes it.
-    keeps_numbers: see `forms.Rules`.
-    """
+    def __init__(self, form: Form, rules: Rules) -> None:
+        self._rules = rules
+        self._fields: dict[Record, dict[str, Checks]] = {}
+        self._checks = self._find_checks(form)
 
-    def __init__(self, info: Any, *, keeps_numbers: bool = False) -> None:
-        self._keeps_numbers = keeps_numbers
-        self._records: dict[Any, list[Checks]] = {}  # by class: the checks of the fields
-        self._checks = self._find_checks(info)
-
-    def find_objects(self, value: Any) -> list[list[Any]] | None:
-        """Return the containers and records in a value, in lists of one type each, itself first.
+    def survey(self, value: object) -> Survey | None:
+        """Return what is in a value.
 
         Returns None unless the value is small (see `is_small`), and its copy is certainly exact,
-        provided that it can be encoded, and that none of these objects is in two places.
+        provided that it can be encoded, and that `Comparison.check_owners` accepts its objects.
         """
-        survey = _Survey()
+        survey = Survey()
         try:
             _check(self._checks, [value], survey)
         except (_Unsure, AttributeError, KeyError, RecursionError):  # or a field is missing
             return None
-        return survey.objects
+        return survey
 
-    def _find_checks(self, info: Any) -> Checks:
-        if any(getattr(info, name, None) is not None for name in LIMITS):
+    def _find_checks(self, form: Form) -> Checks:
+        if form.runs_code or (isinstance(form, Leaf | Collection) and form.is_limited):
             return {}
-        kind = type(info)
-        if kind is inspect.Metadata:
-            return self._find_checks(info.type)
-        if kind is inspect.UnionType:
-            return self._find_union_checks(info.types)
-        if kind is inspect.AnyType or class_of(info) is object:
-            return _JSON
-        if kind is inspect.FloatType and self._keeps_numbers:
+        match form:
+            case Json():
+                return _JSON
+            case Leaf():
+                return self._find_leaf_checks(form)
+            case Union():
+                return self._find_union_checks(form)
+            case Collection():
+                return self._find_collection_checks(form)
+            case Tuple():
+                return {tuple: partial(_check_tuples, [*map(self._find_checks, form.parts)])}
+            case Model(stored=Record() as stored):
+                return {form.cls: partial(_check_models, self._find_fields(stored))}
+            case Converted():
+                return dict.fromkeys(form.loaded_classes, _check_nothing)
+            case Record():
+                return self._find_record_checks(form)
+        return {}
+
+    def _find_leaf_checks(self, form: Leaf) -> Checks:
+        kind = type(form.info)
+        if kind is inspect.FloatType and self._rules.keeps_numbers:
             return _SCALARS[kind] | _SCALARS[inspect.IntType]
         if kind in _SCALARS:
             return _SCALARS[kind]
-        if kind is inspect.LiteralType:
-            types = [*map(type, info.values)]
+        if isinstance(form, Choice) and kind is inspect.LiteralType:
+            types = [*map(type, form.values)]
             return {
-                cls: partial(_check_members, frozenset(select([*info.values], types, cls)))
-                for cls in {*types} & {str, int}
+                cls: partial(_check_members, frozenset(select(form.values, types, cls)))
+                for cls in types
             }
-        if kind in _LEAVES or kind is inspect.EnumType:
-            cls = _LEAVES.get(kind) or info.cls
-            return {cls: partial(_check_copies, msgspec.json.Decoder(GenericAlias(list, cls)))}
-        return self._find_container_checks(info)
+        if kind not in _LEAVES and kind is not inspect.EnumType:
+            return {}
+        cls = _LEAVES.get(kind) or form.info.cls
+        check: Check = partial(_check_copies, msgspec.json.Decoder(GenericAlias(list, cls)))
+        if form.is_zoned and self._rules.has_marks:
+            check = partial(_check_moments, check)
+        return {cls: check}
 
-    def _find_union_checks(self, members: Iterable[Any]) -> Checks:
-        members = [each.type if isinstance(each, inspect.Metadata) else each for each in members]
-        found = [self._find_checks(each) for each in members]
-        if any(each is _JSON for each in found):  # msgspec ignores the other members
-            return _JSON
-        if any(isinstance(each, (*_INTEGERS, inspect.UnionType)) for each in members):
-            found = [
-                {float: checks[float]} if isinstance(each, inspect.FloatType) and checks else checks
-                for each, checks in zip(members, found, strict=True)
-            ]
-        return {cls: check for checks in found for cls, check in checks.items()}
+    def _find_union_checks(self, form: Union) -> Checks:
+        if any(isinstance(each, Json) for each in form.members):
+            return {} if form.tagged else _JSON
+        leaves = [each for each in form.members if isinstance(each, Leaf)]
+        has_integers = any(isinstance(each.info, _INTEGERS) for each in leaves)
+        checks: Checks = {}
+        for member in form.members:
+            found = self._find_checks(member)
+            if member.is_float and has_integers and found:
+                found = {float: found[float]}
+            if member in form.tagged:
+                # Among rivals, the form may choose another member than the one that is checked.
+                found = _by_form(found) if member.cls in form.by_class else {}
+            checks |= found
+        return checks
 
-    def _find_container_checks(self, info: Any) -> Checks:
-        kind = type(info)
-        if kind is inspect.DictType:
-            keys = self._find_checks(info.key_type) if _is_plain_key(info.key_type) else {}
-            if isinstance(info.key_type, inspect.AnyType):
+    def _find_collection_checks(self, form: Collection) -> Checks:
+        items = self._find_checks(form.item)
+        if isinstance(form, Mapping):
+            keys = self._find_checks(form.key) if form.has_plain_keys else {}
+            if isinstance(form.key, Json):
                 keys = _SCALARS[inspect.StrType]
-            items = self._find_checks(info.value_type)
             return {dict: partial(_check_dicts, keys, items)}
-        if kind in _ARRAYS:
-            # A set of records or tuples can lose items, depending on how these compare.
-            if kind in _SETS and type(info.item_type) not in (
-                *_SCALARS,
-                *_LEAVES,
-                inspect.EnumType,
-            ):
-                return {}
-            return {_ARRAYS[kind]: partial(_check_arrays, self._find_checks(info.item_type))}
-        if kind is inspect.TupleType:
-            return {tuple: partial(_check_tuples, [*map(self._find_checks, info.item_types)])}
-        if kind in (inspect.DataclassType, inspect.StructType) and _is_plain(info):
-            if info.cls not in self._records:
-                fields = self._records[info.cls] = []  # now, because the class can contain itself
-                fields += (self._find_checks(field.type) for field in info.fields)
-            names = [field.name for field in info.fields]
-            return {class_of(info): partial(_check_records, names, self._records[info.cls])}
-        return {}
+        # Records or tuples can collapse in a set or as keys, depending on how they compare.
+        if isinstance(form, Pairs) or (form.is_set and not isinstance(form.item, Leaf)):
+            return {}
+        checks: Checks = {form.cls: partial(_check_arrays, items)}
+        return _by_form(checks) if form.is_set else checks
+
+    def _find_record_checks(self, form: Record) -> Checks:
+        if isinstance(form, DictRecord):
+            required = {key for key, field in form.fields.items() if field.is_required}
+            return {dict: partial(_check_typed_dicts, required, self._find_fields(form))}
+        # msgspec's encoder leaves out some of their fields.
+        needs_form = form.omits_defaults or isinstance(form, AttrsRecord)
+        if not _has_only_fields(form) or (needs_form and self._rules.is_legacy):
+            return {}
+        checks: Checks = {form.cls: partial(_check_records, self._find_fields(form))}
+        return _by_form(checks) if needs_form else checks
+
+    def _find_fields(self, form: Record) -> dict[str, Checks]:
+        """Return the checks of the fields, by name."""
+        if form not in self._fields:
+            fields = self._fields[form] = {}  # now, because the class can contain itself
+            has_marks = self._rules.has_marks and not form.is_array
+            for field in form.fields.values():
+                checks = self._find_checks(field.form)
+                fields[field.name] = self._add_odd(field, checks) if has_marks else checks
+        return self._fields[form]
+
+    def _add_odd(self, field: Field, checks: Checks) -> Checks:
+        if field.prefers_values:
+            checks = _by_form(checks | self._find_checks(field.values_form))
+        if (odd := field.odd_default) is None:
+            return checks
+        cls = type(odd.value)
+        if cls is NoneType:
+            return checks | _SCALARS[inspect.NoneType]
+        if cls in CONSTANTS or (cls is tuple and not odd.value):
+            return checks | {cls: partial(_check_defaults, odd, checks)}
+        return checks
 
 
-def _is_plain_key(info: Any) -> bool:
-    """Return whether the copy of a key is that of the same value, although each key is a string.
-
-    With `Literal['404', 500]`, the decoder cannot tell '404' from a number.
-    """
-    if isinstance(info, inspect.LiteralType):
-        return {*map(type, info.values)} in ({str}, {int})
-    return isinstance(info, KEYS)
-
-
-def _is_plain(info: Any) -> bool:
-    """Return whether a class of records only stores its fields, and all of them are encoded."""
-    cls = class_of(info)
-    if hooks_of(cls) or cls.__getattribute__ is not object.__getattribute__:
+def _has_only_fields(form: Record) -> bool:
+    """Return whether `_check_records` sees all that the objects of a class hold."""
+    cls = form.cls
+    if isinstance(form, TupleRecord):
+        return cls.__base__ is tuple  # a subclass can have its own `__new__`
+    if not isinstance(form, ObjectRecord):
+        return not cls.__dictoffset__ and cls.__getattribute__ is object.__getattribute__
+    if cls.__new__ is not object.__new__:  # such as a subclass of `list`
         return False
-    if isinstance(info, inspect.StructType):
-        return not (cls.__struct_config__.omit_defaults or cls.__dictoffset__)
-    # Neither an attrs class, whose private fields are not encoded, nor a subclass of `list`, say.
-    if not hasattr(cls, '__dataclass_fields__') or cls.__new__ is not object.__new__:
-        return False
-    names = {field.name for field in info.fields}
-    attributes = [getattr_static(cls, name, None) for name in names]
-    if cls.__dictoffset__:
-        return not slots_of(cls) and not any(map(isdatadescriptor, attributes))
-    return {*slots_of(cls)} == names and all(map(ismemberdescriptor, attributes))
+    return {*slots_of(cls)} == (set() if cls.__dictoffset__ else {*form.fields})
+
+
+def _by_form(checks: Checks) -> Checks:
+    """Return the same checks, for values that only their form can write."""
+
+    def check_and_note(check: Check, values: list[Any], survey: Survey) -> None:
+        survey.needs_form = True
+        check(values, survey)
+
+    return {cls: partial(check_and_note, check) for cls, check in checks.items()}
 
 
 def _require(condition: object) -> None:
@@ -199,7 +250,7 @@ def _require(condition: object) -> None:
         raise _Unsure
 
 
-def _check(checks: Checks, column: Iterable[Any], survey: _Survey) -> None:
+def _check(checks: Checks, column: Iterable[Any], survey: Survey) -> None:
     values = [*column]
     kinds = {*map(type, values)}
     _require(kinds <= checks.keys())
@@ -211,23 +262,23 @@ def _check(checks: Checks, column: Iterable[Any], survey: _Survey) -> None:
     return None
 
 
-def _check_strings(values: list[str], survey: _Survey) -> None:
+def _check_strings(values: list[str], survey: Survey) -> None:
     survey.count(sum(map(len, values)) // TEXT_PER_VALUE)
 
 
-def _check_integers(values: list[int], _: _Survey) -> None:
+def _check_integers(values: list[int], _: Survey) -> None:
     _require(min(values) >= -(1 << 63) and max(values) < 1 << 64)
 
 
-def _check_floats(values: list[float], _: _Survey) -> None:
+def _check_floats(values: list[float], _: Survey) -> None:
     _require(isfinite(sum(values)))
 
 
-def _check_members(members: frozenset[Any], values: list[Any], _: _Survey) -> None:
+def _check_members(members: frozenset[Any], values: list[Any], _: Survey) -> None:
     _require(members.issuperset(values))
 
 
-def _check_copies(decoder: msgspec.json.Decoder[Any], values: list[Any], survey: _Survey) -> None:
+def _check_copies(decoder: msgspec.json.Decoder[Any], values: list[Any], survey: Survey) -> None:
     if type(values[0]) is bytes:
         _check_strings(values, survey)
     try:
@@ -237,20 +288,20 @@ def _check_copies(decoder: msgspec.json.Decoder[Any], values: list[Any], survey:
     _require(are_exact_copies(values, copies, []))
 
 
-def _check_dicts(keys: Checks, items: Checks, values: list[Any], survey: _Survey) -> None:
+def _check_dicts(keys: Checks, items: Checks, values: list[Any], survey: Survey) -> None:
     survey.count(sum(map(len, values)))
     survey.objects.append(values)
     _check(keys, _flatten(values), survey)
     _check(items, _flatten(map(dict.values, values)), survey)
 
 
-def _check_arrays(items: Checks, values: list[Any], survey: _Survey) -> None:
+def _check_arrays(items: Checks, values: list[Any], survey: Survey) -> None:
     survey.count(sum(map(len, values)))
     survey.objects.append(values)
     _check(items, _flatten(values), survey)
 
 
-def _check_tuples(items: list[Checks], values: list[Any], survey: _Survey) -> None:
+def _check_tuples(items: list[Checks], values: list[Any], survey: Survey) -> None:
     _require({*map(len, values)} == {len(items)})
     survey.count(len(values) * len(items))
     survey.objects.append(values)
@@ -258,9 +309,8 @@ def _check_tuples(items: list[Checks], values: list[Any], survey: _Survey) -> No
         _check(checks, column, survey)
 
 
-def _check_records(
-    names: list[str], fields: list[Checks], values: list[Any], survey: _Survey
-) -> None:
+def _check_records(fields: dict[str, Checks], values: list[Any], survey: Survey) -> None:
+    names = [*fields]
     survey.count(len(values) * len(names))
     survey.objects.append(values)
     columns: Iterator[Iterable[Any]] = (map(attrgetter(name), values) for name in names)
@@ -269,13 +319,59 @@ def _check_records(
         others = sum(map(len, own)) - len(values) * len(names)
         _require(not others or others == sum(ORIGIN in each for each in own))
         columns = (map(itemgetter(name), own) for name in names)
-    for checks, column in zip(fields, columns, strict=True):
+    for checks, column in zip(fields.values(), columns, strict=True):
         _check(checks, column, survey)
 
 
+def _check_typed_dicts(
+    required: set[str], fields: dict[str, Checks], values: list[Any], survey: Survey
+) -> None:
+    survey.count(sum(map(len, values)))
+    survey.objects.append(values)
+    _require({*map(type, _flatten(values))} <= {str} and {*_flatten(values)} <= fields.keys())
+    for name, checks in fields.items():
+        _check(checks, [each[name] for each in values if name in each or name in required], survey)
+
+
+def _check_models(fields: dict[str, Checks], values: list[Any], survey: Survey) -> None:
+    """fields: those of `StoredModel.stored`. Its flags always fit, because it makes them itself."""
+    survey.count(len(values) * len(fields))
+    survey.objects.append(values)
+    cls, own = type(values[0]), [*map(vars, values)]
+    for name in cls.model_fields:
+        _check(fields[name], map(itemgetter(name), own), survey)
+    for name in cls.__private_attributes__:
+        private = map(attrgetter('__pydantic_private__'), values)
+        _check(fields[name], [each[name] for each in private if name in each], survey)
+    if 'model__extra' in fields:
+        _check(fields['model__extra'], map(attrgetter('__pydantic_extra__'), values), survey)
+
+
+def _check_defaults(odd: OddDefault, others: Checks, values: list[Any], survey: Survey) -> None:
+    rest = [each for each in values if not odd.matches(each)]
+    survey.needs_form |= len(rest) < len(values)
+    _check(others, rest, survey)
+
+
+def _check_moments(check_others: Check, values: list[Any], survey: Survey) -> None:
+    others = values
+    if ZoneInfo in {*map(type, map(attrgetter('tzinfo'), values))}:
+        survey.needs_form = True
+        others = [each for each in values if type(each.tzinfo) is not ZoneInfo]
+        samples = {each.tzinfo: each for each in values if type(each.tzinfo) is ZoneInfo}
+        for zone, sample in samples.items():
+            _require(zone_of(sample) and ZoneInfo(zone.key) is zone)
+    if others:
+        check_others(others, survey)
+
+
+def _check_nothing(_: list[Any], __: Survey) -> None:
+    """All values of the class have exact copies."""
+
+
 _SCALARS: dict[type, Checks] = {
-    inspect.NoneType: {NoneType: lambda *_: None},
-    inspect.BoolType: {bool: lambda *_: None},
+    inspect.NoneType: {NoneType: _check_nothing},
+    inspect.BoolType: {bool: _check_nothing},
     inspect.IntType: {int: _check_integers},
     inspect.FloatType: {float: _check_floats},
     inspect.StrType: {str: _check_strings},

@@ -1,13 +1,18 @@
 """Reads the types, annotations and attributes of records, such as dataclasses."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import cache, cached_property
 from inspect import get_annotations
+from operator import is_
+from types import UnionType
 from typing import (
+    Annotated,
     Any,
     ForwardRef,
+    Literal,
     NewType,
-    TypeVar,
+    Self,
+    Union,
     get_args,
     get_origin,
     get_type_hints,
@@ -16,6 +21,8 @@ from typing import (
 
 from msgspec import Struct, inspect
 from msgspec.structs import force_setattr
+
+from consensual import _parts
 
 LIMITS = 'ge', 'gt', 'le', 'lt', 'multiple_of', 'min_length', 'max_length', 'pattern', 'tz'
 """The constraints that `msgspec.Meta` can give a type."""
@@ -96,7 +103,9 @@ def annotation_of(type_: Any, name: str) -> Any:
     try:
         annotation = hints_of(cls)[name]
         # A `TypedDict` has the annotations of its bases among its own.
-        if _is_generic(annotation) and (is_typeddict(cls) or name not in get_annotations(cls)):
+        if _parts.is_generic(annotation) and (
+            is_typeddict(cls) or name not in get_annotations(cls)
+        ):
             for base in vars(cls).get('__orig_bases__', cls.__bases__):
                 if (inherited := annotation_of(base, name)) is not Any:
                     annotation = inherited
@@ -109,18 +118,25 @@ def annotation_of(type_: Any, name: str) -> Any:
 def substitute(annotation: Any, type_: Any) -> Any:
     """Return an annotation with the arguments of a generic type in place of its type variables."""
     variables = getattr(get_origin(type_), '__parameters__', ())
-    arguments = dict(zip(variables, get_args(type_), strict=False))
-    if isinstance(annotation, TypeVar):
-        return arguments.get(annotation, annotation)
-    if _is_generic(annotation):
-        return annotation[tuple(arguments.get(each, each) for each in annotation.__parameters__)]
-    return annotation
+    return _parts.substitute(annotation, dict(zip(variables, get_args(type_), strict=False)))
 
 
-def _is_generic(annotation: Any) -> bool:
-    """Return whether an annotation is or has a type variable, as `list[T]` has."""
-    has_variables = get_origin(annotation) and getattr(annotation, '__parameters__', ())
-    return isinstance(annotation, TypeVar) or bool(has_variables)
+def rewrite(annotation: Any, change: Callable[[Any], Any]) -> Any:
+    """Return an annotation with `change` applied to all types in it; itself if none changes."""
+    origin, arguments = get_origin(annotation), get_args(annotation)
+    if origin is None or origin is Literal:
+        return change(annotation)
+    count = 1 if origin is Annotated else len(arguments)
+    changed = [*(rewrite(each, change) for each in arguments[:count]), *arguments[count:]]
+    if all(map(is_, changed, arguments)):
+        return annotation
+    generic = Union if origin is UnionType else origin
+    return generic[tuple(changed) if len(changed) > 1 else changed[0]]
+
+
+def replace_self(annotation: Any, owner: Any) -> Any:
+    """Return the annotation of a field with its class in place of `Self`."""
+    return rewrite(annotation, lambda each: owner if each is Self else each)
 
 
 def attributes_of(instance: object) -> dict[str, Any]:
@@ -132,6 +148,11 @@ def attributes_of(instance: object) -> dict[str, Any]:
         if hasattr(instance, name):
             attributes[name] = getattr(instance, name)
     return attributes
+
+
+def is_attrs(cls: Any) -> bool:
+    """Return whether it is a class of attrs."""
+    return hasattr(cls, '__attrs_attrs__') and not hasattr(cls, '__dataclass_fields__')
 
 
 def is_cached(type_: type, name: str) -> bool:

@@ -16,13 +16,20 @@ from ipaddress import (
     IPv6Interface,
     IPv6Network,
 )
-from typing import Any, TypedDict, get_type_hints
+from typing import Any, ClassVar, TypedDict, get_type_hints
 
 import msgspec
 from msgspec import UNSET
 
 from consensual.objects.codec.defaults import factory_of_model_field
-from consensual.objects.codec.inspection import qualified_name, seal
+from consensual.objects.codec.inspection import (
+    ORIGIN,
+    caches_of,
+    qualified_name,
+    replace_self,
+    seal,
+    slots_of,
+)
 
 _STAND_INS: dict[str, Any] = {
     'pydantic.networks.EmailStr': str,
@@ -35,6 +42,9 @@ _STAND_INS: dict[str, Any] = {
 """Classes that have no objects, and only name a check. Each with the type of its values."""
 
 _OWN_FIELDS = {'model__set': '$set', 'model__extra': '$extra', 'model__extra_set': '$extra_set'}
+
+_NOT_STATE = ORIGIN, '__pydantic_private__', '__pydantic_extra__'
+"""Not undeclared attributes, although a generic model or a `RootModel` has them in `vars`."""
 
 _generic_models: list[Any] = []
 """Those that were found in annotations, with their type arguments."""
@@ -59,14 +69,47 @@ def find_stand_in(annotation: Any) -> Any:
     return None
 
 
+class ModelFields(msgspec.Struct, frozen=True):
+    """The base class of what is stored for models.
+
+    model__enum_values: the fields that have the values of enums in place of their members.
+    """
+
+    model__enum_values: ClassVar[frozenset[str]] = frozenset()
+
+
+def is_frozen_model(cls: Any) -> bool:
+    """Return whether a model is immutable. Private attributes can be set in spite of `frozen`."""
+    return bool(cls.model_config.get('frozen')) and not cls.__private_attributes__
+
+
+def explain_unstored(models: list[Any]) -> str:
+    """Return what the copies of some models of one class would lack; '' if nothing."""
+    cls: Any = type(models[0])
+    names = set[str]().union(*map(vars, models))
+    for slot in slots_of(cls):
+        if not slot.startswith('__pydantic_') and any(hasattr(each, slot) for each in models):
+            names.add(slot)
+    if not (lost := names.difference(cls.model_fields, caches_of(cls), _NOT_STATE)):
+        return ''
+    if '_sa_instance_state' in lost:
+        advice = 'a row of a table cannot be replicated, so use a model without `table=True`'
+    else:
+        advice = 'declare it in the class, as a field or a private attribute'
+    return (
+        f' contains a {cls.__name__} with the attribute {min(lost)!r}, which a copy would '
+        f'lack: {advice}'
+    )
+
+
 class StoredModel:
     """Converts the objects of one model.
 
     stored: a `Struct` with the fields and private attributes of the model, and with these:
 
         $set: `model_fields_set`. It is a record, not a list of names, so that a downgrade removes
-            the flag of a new field with that field. If a caller of the REST API leaves it out, the
-            fields that differ from their defaults are set.
+            the flag of a new field with that field. If a caller leaves it out, the fields in its
+            JSON are set. In stored data without it, those that differ from their defaults are.
         $extra, $extra_set: if the model allows extra fields, those, and the names of the set ones.
     """
 
@@ -87,25 +130,36 @@ class StoredModel:
         fields = [*self._declared_fields(), ('model__set', flags | None, None)]
         if self._has_extra:
             fields += ('model__extra', dict[str, Any], {}), ('model__extra_set', list[str], [])
+        enum_values = self._fields if cls.model_config.get('use_enum_values') else ()
         self.stored = msgspec.defstruct(
-            cls.__name__, fields, frozen=True, kw_only=True, rename=_OWN_FIELDS
+            cls.__name__,
+            fields,
+            bases=(ModelFields,),
+            namespace={'model__enum_values': frozenset(enum_values)},
+            kw_only=True,
+            rename=_OWN_FIELDS,
         )
 
     def _declared_fields(self) -> Iterator[tuple[Any, ...]]:
         for name, field in self._fields.items():
             factory = factory_of_model_field(field)
             default = () if factory is None else (msgspec.field(default_factory=factory),)
-            yield name, seal(field.annotation), *default
+            yield name, seal(replace_self(field.annotation, self._cls)), *default
         for name in self._private:
             factory = factory_of_model_field(self._cls.__private_attributes__[name])
             otherwise = UNSET if factory is None else msgspec.field(default_factory=factory)
-            yield name, seal(_private_annotation(self._cls, name)), otherwise
+            annotation = replace_self(_private_annotation(self._cls, name), self._cls)
+            yield name, seal(annotation), otherwise
 
     def dump(self, model: Any) -> Any:
         """Return what is stored for a model."""
         values, names = vars(model), model.__pydantic_fields_set__
-        fields = {name: values[name] for name in self._fields}
-        fields['model__set'] = {name: True for name in self._fields if name in names}
+        flags: dict[str, bool] = {}
+        fields: dict[str, Any] = {'model__set': flags}
+        for name in self._fields:
+            fields[name] = values[name]
+            if name in names:
+                flags[name] = True
         for name in self._private:
             fields[name] = model.__pydantic_private__.get(name, UNSET)
         if self._has_extra:

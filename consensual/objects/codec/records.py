@@ -1,319 +1,448 @@
-"""The form of records. It restores them as they were, whatever their hooks say now.
-
-Hooks are `__post_init__`, and in an attrs class the validators, `__attrs_pre_init__` and
-`__attrs_post_init__`. They check the fields, or compute some of them. Example::
-
-    @dataclass
-    class Order:
-        due: date
-        created: float = field(init=False)
-
-        def __post_init__(self) -> None:
-            if self.due < date.today():
-                raise ValueError('too late')
-            self.created = time.time()
-
-An `Order` that one node has made must be the same on all others, also when they are started again
-tomorrow. One rule holds for each record: its hooks run, because they may set attributes that are
-not stored. Their errors are ignored, and a stored field that they change is put back.
-
-There are two exceptions. msgspec cannot make a `Struct` whose hook raises. And in data of earlier
-protocol versions, hooks have the effects that they had then; see `Record`.
-
-If no hook raises or changes a stored field, this is what msgspec's decoder does, many times faster.
-So `Copier.restore` tries that first.
-"""
+"""The forms of records: classes with fields. See `fields` and `hooks` for their special cases."""
 
 import dataclasses
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import MISSING, InitVar, is_dataclass
-from enum import Enum
-from functools import cache, cached_property, partial
+from functools import cached_property, partial
+from inspect import getattr_static, isdatadescriptor, ismemberdescriptor
 from typing import Annotated, Any, NotRequired, Required, get_args, get_origin
 
 import msgspec
 from msgspec import NODEFAULT, UNSET, Raw, Struct
-from msgspec.inspect import Field
 
-from consensual.objects.codec.canonical import CONSTANTS, describe_state, fill_in_own_defaults
-from consensual.objects.codec.defaults import default_of, factory_of_model_field, is_model_field
+from consensual.objects.codec.canonical import fill_in_own_defaults
+from consensual.objects.codec.comparison import Comparison
+from consensual.objects.codec.defaults import is_model_field
+from consensual.objects.codec.fields import Field, Mark
 from consensual.objects.codec.forms import (
+    FindForm,
     Form,
     Misfit,
-    Rules,
     Text,
     decode,
     encode,
     split,
     split_array,
+    split_object,
     step_to,
 )
+from consensual.objects.codec.hooks import Undo, run_hooks, text_of
 from consensual.objects.codec.inspection import (
     annotation_of,
-    attributes_of,
     copy_without_code,
     hints_of,
+    is_attrs,
+    replace_self,
     set_field,
     substitute,
 )
+from consensual.objects.codec.models import ModelFields
+from consensual.objects.codec.rules import LEGACY, HookChanges, Rules
+from consensual.raft.schema.types import MARKS
 
-_split_object = msgspec.json.Decoder(dict[str, Raw]).decode
-
-
-def is_record(cls: Any) -> bool:
-    """Return whether it is a dataclass, an attrs class, a `Struct` or a typed collection."""
-    return isinstance(cls, type) and (
-        is_dataclass(cls)
-        or _is_attrs(cls)
-        or issubclass(cls, Struct)
-        or _is_typed_dict(cls)
-        or (issubclass(cls, tuple) and hasattr(cls, '_field_defaults'))
-    )
+_split_marks = msgspec.json.Decoder(dict[str, Mark]).decode
+_NULL = Raw(b'null')
 
 
-def _is_typed_dict(cls: type) -> bool:
-    return issubclass(cls, dict) and hasattr(cls, '__total__')  # also that of `typing_extensions`
-
-
-def _is_attrs(cls: Any) -> bool:
-    return hasattr(cls, '__attrs_attrs__') and not is_dataclass(cls)
-
-
-def hooks_of(cls: Any) -> list[Callable[[Any], object]]:
-    """Return what msgspec's decoder calls with a new record, in order. It calls no converters."""
-    if not _is_attrs(cls):
-        has_hook = hasattr(cls, '__post_init__') and (is_dataclass(cls) or issubclass(cls, Struct))
-        return [cls.__post_init__] if has_hook else []
-    hooks = [
-        getattr(cls, '__attrs_pre_init__', None),
-        *(partial(_validate, field) for field in cls.__attrs_attrs__ if field.validator),
-        getattr(cls, '__attrs_post_init__', None),
-    ]
-    return [hook for hook in hooks if hook is not None]
-
-
-def _validate(field: Any, record: Any) -> None:
-    field.validator(record, field, getattr(record, field.name))
+def find_record_class(cls: object) -> type['Record'] | None:
+    """Return the kind of form for a class with fields; None for any other type."""
+    if not isinstance(cls, type):
+        return None
+    if issubclass(cls, Struct):
+        return StructRecord
+    if is_dataclass(cls):
+        return DataclassRecord
+    if is_attrs(cls):
+        return AttrsRecord
+    if issubclass(cls, dict) and hasattr(cls, '__total__'):  # also that of `typing_extensions`
+        return DictRecord
+    return TupleRecord if issubclass(cls, tuple) and hasattr(cls, '_field_defaults') else None
 
 
 class Record(Form):
-    """A class with fields; see `is_record`.
+    """A class with fields.
 
-    What hooks change in stored fields depends on the protocol version:
-
-    1. It counts.
-    2. `__post_init__` gets copies, and all fields are put back. The hooks of an attrs class count,
-       but they do not run if the class contains one with `__post_init__`.
-    3. A field is put back if its JSON text has changed.
-
-    find: returns the form of an annotation.
+    declared: that class, without type arguments.
     is_array: it is written as an array of the values of its fields.
     tag: the name and value of a further field, which a `Struct` can have.
     """
 
-    def __init__(self, annotation: Any, find: Callable[[Any], Form]) -> None:
-        self._declared = cls = get_origin(annotation) or annotation
-        super().__init__(annotation, cls.__name__)
+    kinds = frozenset({'object'})
+    ignores_fields = True
+    is_array = False
+    tag: tuple[str, str | int] | None = None
+
+    def __init__(self, annotation: Any, find: FindForm) -> None:
+        self.declared = self.cls = get_origin(annotation) or annotation
+        super().__init__(annotation, self.cls.__name__)
         self._find = find
-        self.is_dict = _is_typed_dict(cls)
-        self.cls = dict if self.is_dict else cls
-        self.hooks = hooks_of(cls)
-        self._has_own_objects = is_dataclass(cls) or _is_attrs(cls)  # made without `__init__`
-        self.is_array = issubclass(cls, tuple) and not self._has_own_objects
-        self.ignores_fields = not self.is_array
-        self.tag: tuple[str, str | int] | None = None
-        if issubclass(cls, Struct):
-            config: Any = cls.__struct_config__
-            self.is_array, self.omits_defaults = config.array_like, config.omit_defaults
-            self.ignores_fields = not config.forbid_unknown_fields
-            self.tag = None if config.tag is None else (config.tag_field, config.tag)
-        self.kinds = frozenset({'array' if self.is_array else 'object'})
+
+    def _declare_fields(self) -> Iterator[Field]:
+        raise NotImplementedError
+
+    def make(self, values: dict[str, Any], rules: Rules) -> Any:
+        """Return a record with these fields, by name, as msgspec's decoder would make it."""
+        raise NotImplementedError
+
+    # Fields.
 
     @cached_property
-    def fields(self) -> dict[str, Any]:
-        """By its key in JSON, each field as `msgspec.inspect` describes it, with a form as type."""
-        hints = hints_of(self._declared)  # raises if they cannot be evaluated
+    def fields(self) -> dict[str, Field]:
+        """By their keys in JSON."""
+        hints = hints_of(self.declared)  # raises if they cannot be evaluated
         if any(hint is InitVar or isinstance(hint, InitVar) for hint in hints.values()):
             raise TypeError(f'{self.name} has an `InitVar`, which is not stored: make it a field')
-        fields = {}
-        for name, key, is_required, default, factory in _declared_fields(self.annotation):
-            try:
-                form: Any = self._find(_annotation_of(self.annotation, name))
-            except TypeError as error:
-                raise TypeError(f'in {self.name}.{name}, {error}') from error
-            value = NODEFAULT if default is UNSET else default
-            fields[key] = Field(name, key, form, is_required, value, factory)
-        return fields
+        return {field.key: field for field in self._declare_fields()}
+
+    def _field(self, name: str, default: object = MISSING, factory: object = MISSING) -> Field:
+        default, factory = (NODEFAULT if each is MISSING else each for each in (default, factory))
+        is_required = default is NODEFAULT and factory is NODEFAULT
+        if default is UNSET:
+            default = NODEFAULT
+        try:
+            annotation = replace_self(self._annotation_of(name), self.annotation)
+            return Field(name, name, annotation, self._find, is_required, default, factory)
+        except TypeError as error:
+            raise TypeError(f'in {self.name}.{name}, {error}') from error
+
+    def _annotation_of(self, name: str) -> Any:
+        return annotation_of(self.annotation, name)
 
     @property
     def parts(self) -> Sequence[Form]:
         """See `Form.parts`."""
-        return [field.type for field in self.fields.values()]
+        return [field.form for field in self.fields.values()]
+
+    @cached_property
+    def is_known(self) -> bool:
+        """See `Form.is_known`. msgspec does not know `Self`."""
+        declared = [self._annotation_of(field.name) for field in self.fields.values()]
+        return all(replace_self(each, self.annotation) is each for each in declared)
+
+    @property
+    def has_descriptors(self) -> bool:
+        """Whether code of the user runs when a field is read or set."""
+        return False
+
+    @property
+    def runs_code(self) -> bool:
+        """See `Form.runs_code`."""
+        return bool(self.hooks) or self.has_descriptors
+
+    @property
+    def marks_fields(self) -> bool:
+        """See `Form.marks_fields`."""
+        return any(field.is_odd for field in self.fields.values())
+
+    @property
+    def has_loose_default(self) -> bool:
+        """See `Form.has_loose_default`."""
+        for field in self.fields.values():
+            if field.default is not NODEFAULT and field.form.has_floats:
+                converted = field.convert(field.default)
+                if text_of(field, field.default, LEGACY) != text_of(field, converted, LEGACY):
+                    return True
+        return False
+
+    def _step_to(self, field: Field) -> str:
+        return f'.{field.name}'
+
+    def _check_required(self, keys: dict[str, Any]) -> None:
+        if not self.fields.keys() <= keys.keys():
+            for key, field in self.fields.items():
+                if key not in keys and not field.can_be_missing:
+                    raise Misfit(f' is missing required field `{key}` of {self.name}')
+
+    def _missing(self, values: dict[str, Any]) -> list[Field]:
+        if len(values) == len(self.fields):
+            return []
+        return [field for field in self.fields.values() if field.name not in values]
+
+    # Writing.
+
+    @cached_property
+    def _plan(self) -> list[tuple[str, str, frozenset[type], Field]]:
+        """What `write` needs of each field. It runs for each record, so lookups count."""
+        return [(key, it.name, it.form.verbatim, it) for key, it in self.fields.items()]
+
+    def write(self, value: Any, rules: Rules) -> Any:
+        """See `Form.write`."""
+        if type(value) is not self.cls:
+            value = self._convert(value, rules)
+        if rules.is_state or rules.is_legacy:
+            fill_in_own_defaults(value, as_they_are=True)
+        state: dict[str, Any] = dict([self.tag]) if self.tag else {}
+        misfits: dict[Field, Misfit] = {}
+        for key, name, verbatim, field in self._plan:
+            item = getattr(value, name, UNSET)
+            if type(item) in verbatim:
+                state[key] = item
+            elif item is not UNSET or self.is_array:
+                try:
+                    if field.is_odd:
+                        self.write_odd(field, item, state, rules)
+                    else:
+                        state[key] = field.form.write(item, rules)
+                except Misfit as error:
+                    misfits[field] = error.at(self._step_to(field))
+                    state |= self._write_misfit(field, item, error, rules)
+            elif not field.can_be_missing:
+                raise Misfit(f' is missing required field `{key}` of {self.name}')
+        if MARKS in state or self.is_array or misfits:
+            return self._finish(value, state, misfits, rules)
+        return state
+
+    def _convert(self, value: object, _: Rules) -> object:
+        """Return a record for an object of another class. Raises `Misfit`."""
+        raise self._wrong_class(value)
+
+    def write_odd(self, field: Field, item: object, state: dict[str, Any], rules: Rules) -> None:
+        """Add a field that `is_odd` to the state of a record, with its mark. Raises `Misfit`."""
+        can_mark = rules.has_marks or rules.drops_marks
+        if not can_mark or (self.is_array and item is not None):  # an array has no place for marks
+            state[field.key] = field.form.write(item, rules)
+            return
+        state[field.key], mark = field.write_odd(item, rules)
+        if mark and rules.has_marks:
+            state.setdefault(MARKS, {})[field.key] = mark.value
+
+    def _is_made_again(self, field: Field, item: object) -> bool:
+        """Return whether a field that does not fit can be left out, because its class sets it."""
+        return self.omits_defaults and not self.is_array and item is field.default
+
+    def _write_misfit(
+        self, field: Field, item: object, error: Misfit, rules: Rules
+    ) -> dict[str, Any]:
+        """Write a field that the class itself may have set: a hook can make a tuple of a list."""
+        if rules.is_legacy:
+            raise error
+        if self._is_made_again(field, item):
+            return {}
+        if self.runs_code:
+            with suppress(Misfit):
+                return {field.key: field.normalise(item, rules)}
+        raise error
+
+    def put_marks_last(self, state: dict[str, Any]) -> None:
+        """Give the marks a place that does not depend on the fields that an upgrade adds."""
+        if MARKS in state and MARKS not in self.fields:
+            state[MARKS] = state.pop(MARKS)
+
+    def _finish(
+        self, record: object, state: dict[str, Any], misfits: dict[Field, Misfit], rules: Rules
+    ) -> Any:
+        """Return what is written. Raises a misfit, unless the class converts a copy alike."""
+        self.put_marks_last(state)
+        written = [*state.values()] if self.is_array else state
+        copy = self.parse(encode(written), rules) if misfits else None
+        for field, error in misfits.items():
+            try:
+                Comparison().check('', getattr(record, field.name), getattr(copy, field.name))
+            except ValueError:
+                raise error from None
+        return written
+
+    # Reading.
+
+    def parse(self, text: Text, rules: Rules) -> Any:
+        """See `Form.parse`."""
+        parts, marks = self._split(text, rules)
+        values = {}  # in the stored order, which a `TypedDict` keeps
+        for key, part in parts.items():
+            field = self.fields[key]
+            try:
+                if key in marks:
+                    values[field.name] = field.read_marked(part, marks[key], rules)
+                else:
+                    values[field.name] = field.form.read(part, rules)
+            except Misfit as error:
+                if not (rules.has_marks and part == _NULL and field.takes_null(rules)):
+                    raise error.at(self._step_to(field)) from error.__cause__
+                values[field.name] = None
+        if rules.is_new or not self.hooks or self._do_hooks_count(rules):
+            return self.make(values, rules)
+        record, changed = self._make_and_undo([self.fields[key] for key in parts], values, rules)
+        for field in changed:
+            value = values[field.name]
+            # What a hook has done inside of a converted value cannot be undone.
+            if not (field.form.is_native or value is None or field.key in marks):
+                value = field.form.read(parts[field.key], rules)
+            set_field(record, field.name, value)
+        return record
+
+    def _split(self, text: Text, rules: Rules) -> tuple[dict[str, Raw], dict[str, Mark]]:
+        """Return the texts of the known fields, and their marks, by their keys."""
+        if self.is_array:
+            keys = [*(self.tag or ())[:1], *self.fields, 'at the end']
+            items = split(split_array, text)
+            if rules.is_new and len(items) >= len(keys):
+                raise Misfit(f': Expected `array` of length {len(keys) - 1}, got {len(items)}')
+            parts = dict(zip(keys, items, strict=False))
+        else:
+            parts = split(split_object, text)
+        if self.tag and self.tag[0] in parts and decode(parts.pop(self.tag[0])) != self.tag[1]:
+            raise Misfit(f' does not have the tag {self.tag[1]!r} of {self.name}')
+        marks: dict[str, Mark] = {}
+        if rules.has_marks and MARKS in parts and MARKS not in self.fields:
+            marks = split(_split_marks, parts.pop(MARKS))
+        elif rules.has_marks and rules.is_untyped:
+            marks = {key: Mark.VALUES for key, it in self.fields.items() if it.prefers_values}
+        if not parts.keys() <= self.fields.keys():
+            self._check_unknown(min(parts.keys() - self.fields.keys()), rules)
+            parts = {key: part for key, part in parts.items() if key in self.fields}
+        self._check_required(parts)
+        return parts, marks
+
+    def _check_unknown(self, key: str, rules: Rules) -> None:
+        if rules.is_new:  # clients read this text; see `older_nodes`
+            raise Misfit(f': Object contains unknown field `{key}`')
+        if not self.ignores_fields:
+            raise Misfit(f': {self.name} does not have all of the stored fields')
+        if rules.refuses_unknown_fields:
+            raise Misfit(
+                f': the field {key} is stored, but missing in this version: keep it in its class, '
+                'also if it is not used any more'
+            )
+
+    def _do_hooks_count(self, rules: Rules) -> bool:
+        return rules.hook_changes is HookChanges.COUNT
+
+    def _make_and_undo(
+        self, fields: list[Field], values: dict[str, Any], rules: Rules
+    ) -> tuple[Any, list[Field]]:
+        """Return a record, and the fields that must be set to their values again."""
+        if rules.hook_changes is HookChanges.GO_TO_COPIES:
+            return self.make(copy_without_code(values), rules), fields
+        undo = Undo({field: values[field.name] for field in fields}, rules)
+        record = self.make(values, rules)
+        return record, undo.revert(record)
+
+
+class ObjectRecord(Record):
+    """A class whose objects are made without a call of `__init__`."""
+
+    @cached_property
+    def has_descriptors(self) -> bool:
+        """See `Record.has_descriptors`."""
+        if self.cls.__getattribute__ is not object.__getattribute__:
+            return True
+        attributes = [getattr_static(self.cls, it.name, None) for it in self.fields.values()]
+        return any(isdatadescriptor(it) and not ismemberdescriptor(it) for it in attributes)
+
+    def _fill(self, record: object, values: dict[str, Any], rules: Rules) -> None:
+        for name, value in values.items():
+            object.__setattr__(record, name, value)
+        # msgspec's decoder leaves a default in the class, and legacy texts show that.
+        leaves_defaults = rules.is_legacy and self.is_native and not rules.keeps_numbers
+        for field in self._missing(values):
+            is_in_class = hasattr(record, field.name) and not is_model_field(field.default)
+            if not (leaves_defaults and is_in_class):
+                object.__setattr__(record, field.name, field.make_default(rules))
+
+
+class DataclassRecord(ObjectRecord):
+    """A dataclass, also one of Pydantic."""
+
+    def __init__(self, annotation: Any, find: FindForm) -> None:
+        super().__init__(annotation, find)
+        if hasattr(self.cls, '__post_init__'):
+            self.hooks = [self.cls.__post_init__]
+
+    def _declare_fields(self) -> Iterator[Field]:
+        config = getattr(self.cls, '__pydantic_config__', {})
+        for each in dataclasses.fields(self.cls):
+            field = self._field(each.name, each.default, each.default_factory)
+            field.has_enum_values = bool(config.get('use_enum_values'))
+            yield field
 
     @property
     def hides_defaults(self) -> bool:
         """See `Form.hides_defaults`."""
         return any(is_model_field(field.default) for field in self.fields.values())
 
-    @property
-    def has_loose_default(self) -> bool:
-        """See `Form.has_loose_default`."""
-        return any(
-            field.default is not NODEFAULT
-            and field.type.has_floats
-            and _text_of(field.type, field.default)
-            != _text_of(field.type, _copy_of(field.type, field.default))
-            for field in self.fields.values()
-        )
-
-    def write(self, value: Any, rules: Rules) -> Any:
-        """See `Form.write`."""
-        if self.is_dict:
-            self._check_class(value, rules)
-            if unknown := [key for key in value if key not in self.fields]:
-                raise Misfit(f' has the key {unknown[0]!r:.200}, which {self.name} does not have')
-            items = value
-        elif type(value) is self.cls:
-            fill_in_own_defaults(value, as_they_are=True)
-            items = {key: getattr(value, each.name, UNSET) for key, each in self.fields.items()}
-        else:
-            raise self._wrong_class(value)
-        state = dict([self.tag]) if self.tag else {}
-        for key, item in items.items():
-            if item is not UNSET or self.is_array:
-                field = self.fields[key]
-                try:
-                    state[key] = field.type.write(item, rules)
-                except Misfit as error:
-                    raise error.at(self._step_to(field.name)) from error.__cause__
-        self._check_required(state)
-        return [*state.values()] if self.is_array else state
-
-    def _step_to(self, name: str) -> str:
-        return step_to(name) if self.is_dict else f'.{name}'
-
-    def _check_required(self, keys: dict[str, Any]) -> None:
-        if not self.fields.keys() <= keys.keys():
-            for key, field in self.fields.items():
-                if field.required and key not in keys:
-                    raise Misfit(f' is missing required field `{key}` of {self.name}')
-
-    def _read(self, text: Text, rules: Rules) -> Any:
-        parts = self._split(text, rules)
-        fields = {}  # in the stored order, which a `TypedDict` keeps
-        for key, part in parts.items():
-            field = self.fields[key]
-            try:
-                fields[field.name] = field.type.read(part, rules)
-            except Misfit as error:
-                raise error.at(self._step_to(field.name)) from error.__cause__
-        since = 3 if _is_attrs(self.cls) else 2
-        if rules.is_new or not self.hooks or rules.protocol < since:
-            return self.make(fields, rules)
-        record, changed = self._make_and_undo(fields, rules)
-        for key, part in parts.items():
-            field = self.fields[key]
-            if field.name in changed:  # what a hook has done to a converted value cannot be undone
-                value = fields[field.name] if field.type.is_native else field.type.read(part, rules)
-                set_field(record, field.name, value)
+    def make(self, values: dict[str, Any], rules: Rules) -> Any:
+        """See `Record.make`."""
+        record = object.__new__(self.cls)
+        self._fill(record, values, rules)
+        run_hooks(self.hooks, record, rules)
         return record
 
-    def _split(self, text: Text, rules: Rules) -> dict[str, Raw]:
-        """Return the texts of the known fields by their keys."""
-        if self.is_array:
-            items = split(split_array, text)
-            keys = [*(self.tag or ())[:1], *self.fields, 'at the end']
-            parts = dict(zip(keys, items, strict=False))
-        else:
-            parts = split(_split_object, text)
-        if self.tag and self.tag[0] in parts and decode(parts.pop(self.tag[0])) != self.tag[1]:
-            raise Misfit(f' does not have the tag {self.tag[1]!r} of {self.name}')
-        self._check_required(parts)
-        if parts.keys() <= self.fields.keys():
-            return parts
-        if not (self.ignores_fields or rules.is_new):
-            raise Misfit(f': {self.name} does not have all of the stored fields')
-        if rules.refuses_unknown_fields:
-            raise Misfit(
-                f': the field {min(parts.keys() - self.fields.keys())} is stored, but missing in '
-                'this version: keep it in its class, also if it is not used any more'
-            )
-        return {key: part for key, part in parts.items() if key in self.fields}
 
-    def _make_and_undo(self, fields: dict[str, Any], rules: Rules) -> tuple[Any, set[str]]:
-        """Return a record, and the names of the fields that must be set to `fields` again."""
-        if rules.protocol == 2:
-            return self.make(copy_without_code(fields), rules), {*fields}
-        forms = {field.name: field.type for field in self.fields.values()}
-        undo: dict[str, list[Callable[[], object]]] = {}
-        before = {}
-        for name, value in fields.items():
-            if type(value) not in CONSTANTS:  # a hook can change it in place
-                _remember(value, undo.setdefault(name, []))
-                before[name] = _text_of(forms[name], value)
-        record, changed = self.make(fields, rules), set()
-        for name, value in fields.items():
-            now = getattr(record, name, UNSET)
-            if now is value and name not in before:
-                continue
-            # A value with the same JSON text stays, as with the decoder: a tuple for a list, say.
-            if _text_of(forms[name], now) != (before.get(name) or _text_of(forms[name], value)):
-                for step in undo.get(name, ()):
-                    step()
-                changed.add(name)
-        return record, changed
+class AttrsRecord(ObjectRecord):
+    """A class of attrs. Its converters do not run."""
 
-    def make(self, fields: dict[str, Any], rules: Rules) -> Any:
-        """Return a record with these fields, by name, as msgspec's decoder would make it.
-
-        Errors of hooks are ignored unless the text is new: they have passed once.
-        """
+    def __init__(self, annotation: Any, find: FindForm) -> None:
+        super().__init__(annotation, find)
         cls = self.cls
-        if self.is_dict:
-            return fields
-        if not self._has_own_objects:
-            return self._call_class(fields, rules)
-        record, hooks = object.__new__(cls), self.hooks
-        if rules.protocol == 2 and self._has_silent_hooks:
-            hooks = []
-        run = _run_strictly if rules.is_new else _run
-        if hooks and hasattr(cls, '__attrs_pre_init__') and _is_attrs(cls):
-            run(hooks[0], record)
-            hooks = hooks[1:]
-        for name, value in fields.items():
-            object.__setattr__(record, name, value)
-        self._set_defaults(record, fields, rules)
-        for hook in hooks:
-            run(hook, record)
-        return record
+        self._early = [cls.__attrs_pre_init__] if hasattr(cls, '__attrs_pre_init__') else []
+        self._late = [partial(_validate, it) for it in cls.__attrs_attrs__ if it.validator]
+        if hasattr(cls, '__attrs_post_init__'):
+            self._late.append(cls.__attrs_post_init__)
+        self.hooks = self._early + self._late
 
-    def _set_defaults(self, record: Any, fields: dict[str, Any], rules: Rules) -> None:
-        for field in self._missing(fields):
-            if is_model_field(field.default):
-                if (factory := factory_of_model_field(field.default)) is None:
-                    raise Misfit(f' is missing required field `{field.name}` of {self.name}')
-                object.__setattr__(record, field.name, factory())
-            elif rules.keeps_numbers or not self.is_native or not hasattr(record, field.name):
-                object.__setattr__(record, field.name, _default_for(field, rules))
+    def _declare_fields(self) -> Iterator[Field]:
+        for attribute in self.cls.__attrs_attrs__:
+            default = attribute.default
+            if getattr(default, 'takes_self', False):
+                raise TypeError(f'the default of {self.name}.{attribute.name} takes `self`')
+            if hasattr(default, 'takes_self'):
+                yield self._field(attribute.name, factory=default.factory)
+            elif type(default).__module__ == 'attr._make':  # `NOTHING`
+                yield self._field(attribute.name)
+            else:
+                yield self._field(attribute.name, default)
+
+    def _annotation_of(self, name: str) -> Any:
+        annotation = super()._annotation_of(name)
+        declared = getattr(self.cls.__attrs_attrs__, name).type  # of `attr.ib(type=…)`
+        if annotation is Any and declared is not None:
+            return substitute(declared, self.annotation)
+        return annotation
+
+    @property
+    def marks_fields(self) -> bool:
+        """See `Form.marks_fields`. msgspec's encoder leaves out private fields."""
+        return super().marks_fields or any(key.startswith('_') for key in self.fields)
+
+    def _is_made_again(self, field: Field, _: object) -> bool:
+        is_internal = (
+            field.name[0] == '_' and not getattr(self.cls.__attrs_attrs__, field.name).init
+        )
+        return is_internal and field.can_be_missing
+
+    def _do_hooks_count(self, rules: Rules) -> bool:
+        return rules.hook_changes is not HookChanges.ARE_UNDONE
 
     @cached_property
-    def _has_silent_hooks(self) -> bool:
-        """Whether the hooks do not run in protocol version 2."""
-        has_post_init = any(hasattr(each.cls, '__post_init__') for each in self.tree)
-        return has_post_init and _is_attrs(self.cls)
+    def _contains_post_init(self) -> bool:
+        return any(hasattr(each.cls, '__post_init__') for each in self.tree)
 
-    def _missing(self, fields: dict[str, Any]) -> list[Any]:
-        if len(fields) == len(self.fields):
-            return []
-        return [field for field in self.fields.values() if field.name not in fields]
+    def make(self, values: dict[str, Any], rules: Rules) -> Any:
+        """See `Record.make`."""
+        record = object.__new__(self.cls)
+        has_copies = rules.hook_changes is HookChanges.GO_TO_COPIES and not rules.is_new
+        is_silent = has_copies and self._contains_post_init
+        run_hooks(() if is_silent else self._early, record, rules)
+        self._fill(record, values, rules)
+        run_hooks(() if is_silent else self._late, record, rules)
+        return record
 
-    def _call_class(self, fields: dict[str, Any], rules: Rules) -> Any:
+
+def _validate(attribute: Any, record: object) -> None:
+    attribute.validator(record, attribute, getattr(record, attribute.name))
+
+
+class ConstructedRecord(Record):
+    """A class whose objects can only be made by calling it."""
+
+    def make(self, values: dict[str, Any], rules: Rules) -> Any:
+        """See `Record.make`."""
         # With `omit_defaults`, msgspec has left out the default itself, and not its copy.
         if rules.keeps_numbers and not (self.omits_defaults and self.is_native):
-            fields = fields | {it.name: _default_for(it, rules) for it in self._missing(fields)}
+            values = values | {it.name: it.make_default(rules) for it in self._missing(values)}
         try:
-            return self.cls(**fields)
+            return self.cls(**values)
         except Exception as error:
             if rules.is_new:
                 raise Misfit(f': {error}') from error
@@ -324,115 +453,87 @@ class Record(Form):
             ) from error
 
 
-def _declared_fields(annotation: Any) -> Iterator[tuple[str, str, bool, Any, Any]]:
-    """Yield name, key, whether it is required, default and default factory of each field."""
-    cls = get_origin(annotation) or annotation
-    if _is_typed_dict(cls):
-        for name, hint in hints_of(cls).items():
+class StructRecord(ConstructedRecord):
+    """A `msgspec.Struct`."""
+
+    def __init__(self, annotation: Any, find: FindForm) -> None:
+        super().__init__(annotation, find)
+        config = self.cls.__struct_config__
+        self.is_array, self.omits_defaults = config.array_like, config.omit_defaults
+        self.ignores_fields = not config.forbid_unknown_fields
+        self.tag = None if config.tag is None else (config.tag_field, config.tag)
+        self.kinds = frozenset({'array' if self.is_array else 'object'})
+        if hasattr(self.cls, '__post_init__'):
+            self.hooks = [self.cls.__post_init__]
+
+    def _declare_fields(self) -> Iterator[Field]:
+        enum_values = self.cls.model__enum_values if issubclass(self.cls, ModelFields) else ()
+        for each in msgspec.structs.fields(self.cls):
+            field = self._field(each.name, each.default, each.default_factory)
+            field.key, field.has_enum_values = each.encode_name, each.name in enum_values
+            yield field
+
+
+class TupleRecord(ConstructedRecord):
+    """A `NamedTuple`."""
+
+    kinds = frozenset({'array'})
+    stand_ins = (tuple,)
+    ignores_fields = False
+    is_array = True
+
+    def _declare_fields(self) -> Iterator[Field]:
+        for name in self.cls._fields:
+            yield self._field(name, self.cls._field_defaults.get(name, MISSING))
+
+    def _convert(self, value: object, rules: Rules) -> object:
+        if rules.is_exact or rules.is_legacy:
+            raise self._wrong_class(value)
+        if not isinstance(value, tuple) or len(value) != len(self.fields):
+            raise self._wrong_class(value)
+        return tuple.__new__(self.cls, value)
+
+
+class DictRecord(Record):
+    """A `TypedDict`."""
+
+    def __init__(self, annotation: Any, find: FindForm) -> None:
+        super().__init__(annotation, find)
+        self.cls = dict
+
+    def _declare_fields(self) -> Iterator[Field]:
+        for name, hint in hints_of(self.declared).items():
+            field = self._field(name)
             # `__required_keys__` does not know the qualifiers in annotations that are strings.
             qualifier = get_origin(get_args(hint)[0] if get_origin(hint) is Annotated else hint)
-            is_required = name in cls.__required_keys__ and qualifier is not NotRequired
-            yield name, name, is_required or qualifier is Required, NODEFAULT, NODEFAULT
-        return
-    for name, key, *defaults in _fields_with_defaults(cls):
-        default, factory = (NODEFAULT if each is MISSING else each for each in defaults)
-        yield name, key, default is NODEFAULT and factory is NODEFAULT, default, factory
-
-
-def _fields_with_defaults(cls: Any) -> Iterator[tuple[str, str, Any, Any]]:
-    if issubclass(cls, Struct):
-        for field in msgspec.structs.fields(cls):
-            yield field.name, field.encode_name, field.default, field.default_factory
-    elif is_dataclass(cls):
-        for each in dataclasses.fields(cls):
-            yield each.name, each.name, each.default, each.default_factory
-    elif _is_attrs(cls):
-        for attribute in cls.__attrs_attrs__:
-            default = attribute.default
-            if getattr(default, 'takes_self', False):
-                raise TypeError(f'the default of {cls.__name__}.{attribute.name} takes `self`')
-            if hasattr(default, 'takes_self'):
-                yield attribute.name, attribute.name, MISSING, default.factory
+            if qualifier in (Required, NotRequired):
+                field.is_required = qualifier is Required
             else:
-                is_nothing = type(default).__module__ == 'attr._make'
-                yield attribute.name, attribute.name, MISSING if is_nothing else default, MISSING
-    else:
-        for name in cls._fields:
-            yield name, name, cls._field_defaults.get(name, MISSING), MISSING
+                field.is_required = name in self.declared.__required_keys__
+            yield field
 
+    def _step_to(self, field: Field) -> str:
+        return step_to(field.name)
 
-def _annotation_of(type_: Any, name: str) -> Any:
-    annotation = annotation_of(type_, name)
-    for field in getattr(get_origin(type_) or type_, '__attrs_attrs__', ()):
-        if annotation is Any and field.name == name and field.type is not None:  # `attr.ib(type=…)`
-            return substitute(field.type, type_)
-    return annotation
+    def write(self, value: Any, rules: Rules) -> Any:
+        """See `Form.write`. The keys keep their order."""
+        self._check_class(value, rules)
+        fields, state = self.fields, {}
+        if not value.keys() <= fields.keys():
+            unknown = next(key for key in value if key not in fields)
+            raise Misfit(f' has the key {unknown!r:.200}, which {self.name} does not have')
+        for key, item in value.items():
+            form = fields[key].form
+            if type(item) in form.verbatim:
+                state[key] = item
+            elif item is not UNSET:
+                try:
+                    state[key] = form.write(item, rules)
+                except Misfit as error:
+                    raise error.at(step_to(key)) from error.__cause__
+        self._check_required(state)
+        return state
 
-
-def _default_for(field: Any, rules: Rules) -> Any:
-    """Return the value of a field that a text lacks."""
-    if (default := default_of(field)) is None:
-        return UNSET
-    # With `price: float = 0`, the schema says 0.0, and another version may have `= 0.0`.
-    needs_copy = rules.keeps_numbers and field.type.has_floats
-    return _copy_of(field.type, default.make()) if needs_copy else default.make()
-
-
-def _copy_of(form: Form, default: Any) -> Any:
-    try:
-        return form.read(encode(form.write(default, Rules())), Rules())
-    except ValueError:  # the default does not fit, as in `price: float = None`
-        return default
-
-
-def _text_of(form: Form, value: Any) -> bytes:
-    """Return a JSON text that does not depend on the order of sets; b'' if there is none."""
-    try:
-        if not form.is_native:
-            return encode(form.write(value, Rules(keeps_numbers=True)))
-        text = encode(value)
-        if type(value) not in CONSTANTS and form.has_sets:
-            return encode(describe_state(value, decode(text)))
-    except (AttributeError, TypeError, ValueError, OverflowError):
-        return b''
-    return text
-
-
-def _run_strictly(hook: Callable[[Any], object], record: Any) -> None:
-    try:
-        hook(record)
-    except (TypeError, ValueError) as error:  # as msgspec does
-        raise Misfit(f': {error}') from error
-
-
-def _run(hook: Callable[[Any], object], record: Any) -> None:
-    with suppress(Exception):
-        hook(record)
-
-
-def _remember(value: Any, undo: list[Callable[[], object]]) -> None:
-    """Add steps to `undo` that put back, in place, the present contents of a decoded value."""
-    kind: Any = type(value)
-    if kind in CONSTANTS or issubclass(kind, Enum):
-        return
-    items: Any = value
-    if kind in (dict, set):
-        undo += value.clear, partial(value.update, value.copy())
-        items = value.values() if kind is dict else value
-    elif kind in (list, bytearray):
-        undo += value.clear, partial(value.extend, value.copy())
-    elif not issubclass(kind, tuple | frozenset):
-        # Only the fields: other attributes may form a cycle.
-        own = attributes_of(value)
-        fields = {name: own[name] for name in _field_names(kind) if name in own}
-        undo += [partial(set_field, value, name, item) for name, item in fields.items()]
-        items = fields.values()
-    for item in items:
-        _remember(item, undo)
-
-
-@cache
-def _field_names(kind: Any) -> tuple[str, ...]:
-    if _is_attrs(kind):
-        return tuple(field.name for field in kind.__attrs_attrs__)
-    return (*getattr(kind, '__struct_fields__', ()), *getattr(kind, '__dataclass_fields__', ()))
+    def make(self, values: dict[str, Any], _: Rules) -> Any:
+        """See `Record.make`."""
+        return values

@@ -11,6 +11,8 @@ Logs contain these tags, so a tag must stay when a class is renamed, when member
 reordered, and when a record gains a field. So the tag of a record consists of the fields that it
 must have, which an upgrade cannot change. Only members with the same fields are numbered by their
 position ("amount", "amount#2"), and the schema refuses to swap those.
+
+A record without a tag was written before its class became a member; see `raft.schema.tags`.
 """
 
 import typing
@@ -20,26 +22,15 @@ from functools import cached_property
 from typing import Any, NamedTuple
 
 import msgspec
-from msgspec import Raw, Struct, inspect
+from msgspec import Raw, inspect
 
-from consensual.objects.codec.forms import (
-    KINDS,
-    Converted,
-    Form,
-    Items,
-    Json,
-    Leaf,
-    Misfit,
-    Rules,
-    Text,
-    Tuple,
-    decode,
-    encode,
-)
-from consensual.objects.codec.inspection import LIMITS
-from consensual.objects.codec.records import Record
-
-TAG = '$type'
+from consensual.objects.codec.containers import Collection, Items, Json, Tuple
+from consensual.objects.codec.converted import Converted
+from consensual.objects.codec.forms import KINDS, Form, Misfit, Text, decode, encode
+from consensual.objects.codec.records import Record, StructRecord
+from consensual.objects.codec.rules import Rules
+from consensual.objects.codec.scalars import EnumLiteral, Leaf, Moment
+from consensual.raft.schema.tags import TAG, Outline, find_reader
 
 _split = msgspec.json.Decoder(dict[str, Raw] | list[Raw] | str | int | float | bool | None).decode
 
@@ -71,6 +62,8 @@ class Union(Form):
             each in anys or _is_basic(each) for each in members
         )
         self._json = anys[0] if anys and is_any else None  # it has the values of all members
+        if not anys:  # a type that JSON has never gets a tag
+            self.verbatim = frozenset().union(*(each.verbatim for each in members))
 
     @property
     def parts(self) -> Sequence[Form]:
@@ -78,8 +71,8 @@ class Union(Form):
         return self.members
 
     @cached_property
-    def is_known(self) -> bool:  # type: ignore[override]
-        """See `Form`."""
+    def is_known(self) -> bool:
+        """See `Form.is_known`."""
         structs = [each for each in self.members if _is_struct(each)]
         others = [each for each in self.members if not each.is_none]
         has_tuple = any(isinstance(each, Tuple) and each.parts for each in self.members)
@@ -117,7 +110,7 @@ class Union(Form):
     def _scalars(self) -> list[Form]:
         """One leaf for all without a tag, so that msgspec chooses among them; then the others."""
         leaves = [each for each in self._in_order if isinstance(each, Leaf)]
-        plain = [each for each in leaves if each not in self.tagged]
+        plain = [each for each in leaves if each not in self.tagged and each.is_known]
         return [*([_join(plain)] if plain else []), *(each for each in leaves if each not in plain)]
 
     @cached_property
@@ -125,15 +118,56 @@ class Union(Form):
         """The members in the order in which they are tried. Their order in the code can change."""
         return sorted(self.members, key=lambda it: self.tagged[it].tag if it in self.tagged else '')
 
+    @cached_property
+    def by_class(self) -> dict[type, Form]:
+        """The members that have no rival for the objects of their class."""
+        if any(isinstance(each, Json) for each in self.members):
+            return {}
+        with_class = [each for each in self.members if each.cls]
+        return {
+            each.cls: each
+            for each in with_class
+            if sum(issubclass(each.cls, other.cls) for other in with_class) == 1
+        }
+
+    @cached_property
+    def _moments(self) -> list[Moment]:
+        return [each for each in self._in_order if isinstance(each, Moment)]
+
+    def _find_candidates(self, value: object, rules: Rules) -> list[Form]:
+        """Return the members that may take a value, in the order in which they are tried."""
+        members = [each for each in self._in_order if each.cls and isinstance(value, each.cls)]
+        if not members and not rules.is_legacy:
+            members += [each for each in self._in_order if isinstance(value, each.stand_ins)]
+            members += [each for each in self._moments if isinstance(value, each.moment_class)]
+        return (members or self._scalars) + [it for it in self.members if isinstance(it, Json)]
+
+    @cached_property
+    def _optional_leaf(self) -> Form | None:
+        """The scalar in a union of it and None."""
+        others = [each for each in self.members if not each.is_none]
+        is_optional = len(others) == 1 and isinstance(others[0], Leaf) and not self.tagged
+        return others[0] if is_optional else None
+
     def write(self, value: Any, rules: Rules) -> Any:
         """See `Form.write`."""
         if self._json:
             return self._json.write(value, rules)
-        members = [each for each in self._in_order if each.cls and isinstance(value, each.cls)]
-        members = (members or self._scalars) + [it for it in self.members if isinstance(it, Json)]
+        if type(value) in self.verbatim:
+            return value
+        if (only := self.by_class.get(type(value))) is not None:
+            return self._add_tag(only, only.write(value, rules))
+        if self._optional_leaf is not None:
+            try:
+                return self._optional_leaf.write(value, rules)
+            except Misfit:
+                pass  # the error must name the whole union
+        return self._try_members(value, rules)
+
+    def _try_members(self, value: object, rules: Rules) -> Any:
+        members = self._find_candidates(value, rules)
         # With `list[float] | list[int]`, [1] must not become [1.0]: an exact member comes first.
-        exact = rules._replace(is_exact=True)
-        attempts = [exact._replace(keeps_numbers=False), exact, rules] if members[1:] else [rules]
+        attempts = [rules.strict, rules.exact, rules] if members[1:] else [rules]
         errors: list[Misfit] = []
         for attempt in dict.fromkeys(attempts):
             errors = []
@@ -156,12 +190,17 @@ class Union(Form):
             return state
         return {TAG: tagged.tag, **(state if tagged.record else {'value': state})}
 
-    def _read(self, text: Text, rules: Rules) -> Any:
+    def parse(self, text: Text, rules: Rules) -> Any:
+        """See `Form.parse`."""
         if self._json:
             return decode(text)
         parts = _split(text)
         if not (self.tagged and isinstance(parts, dict)):
             return self._find_member(parts).read(text, rules)
+        # Without an active version, a new text goes to earlier releases as it is.
+        needs_tag = TAG in parts or (rules.is_new and not rules.has_schemas)
+        if not needs_tag and (reader := find_reader(self._outlines, decode(text))):
+            return reader.read(text, rules)
         tag = decode(parts.pop(TAG, b'null'))
         if not isinstance(tag, str) or (tagged := self._by_tag.get(tag)) is None:
             raise Misfit(f': "{TAG}" is {tag!r:.100}, but must be one of {sorted(self._by_tag)}')
@@ -169,11 +208,21 @@ class Union(Form):
             raise Misfit(f' must have the field "value" beside "{TAG}", and no other')
         return tagged.form.read(encode(parts) if tagged.record else parts['value'], rules)
 
+    @cached_property
+    def _outlines(self) -> dict[Form, Outline]:
+        """Those of the members that can read a record without a tag."""
+        outlines = {}
+        for member, tagged in self.tagged.items():
+            if tagged.record and (outline := _outline_of(tagged.record)).has_tag(tagged.tag):
+                outlines[member] = outline
+        return outlines
+
     def _find_member(self, parts: Any) -> Form:
         """Return the member without a tag that reads this result of `_split`."""
         kind = KINDS[type(parts)]
         for member in self.members:
-            is_rival = member.cls and member not in self.tagged and kind in (member.kinds or ())
+            reads_alone = member.cls or isinstance(member, Moment | EnumLiteral)
+            is_rival = reads_alone and member not in self.tagged and kind in (member.kinds or ())
             if is_rival and (not isinstance(member, Record) or self._has_own_tag(member, parts)):
                 return member
         if kind in ('array', 'object') or not self._scalars or self._scalars[0] in self.tagged:
@@ -213,12 +262,11 @@ def _is_basic(form: Form) -> bool:
 
 
 def _has_limits(form: Form) -> bool:
-    described = form.info if isinstance(form, Leaf) else form
-    return any(getattr(described, name, None) is not None for name in LIMITS)
+    return isinstance(form, Leaf | Collection) and form.is_limited
 
 
 def _is_struct(form: Form) -> bool:
-    return isinstance(form, Record) and issubclass(form.cls, Struct)
+    return isinstance(form, StructRecord)
 
 
 def _have_own_tags(forms: Sequence[Form]) -> bool:
@@ -233,7 +281,7 @@ def _join(leaves: Sequence[Leaf]) -> Leaf:
 
 def _can_join(leaves: Sequence[Leaf]) -> bool:
     with suppress(TypeError):
-        return bool(_join(leaves).decode)
+        return all(each.is_known for each in leaves) and bool(_join(leaves).decode)
     return False
 
 
@@ -254,7 +302,7 @@ def _signature_of(form: Form) -> str:
         case Record() if form.tag:
             return '='.join(map(str, form.tag))
         case Record():
-            return ','.join(filter(None, map(_mark_of, sorted(form.fields.items()))))
+            return _outline_of(form).signature
         case Leaf():
             return 'enum' if isinstance(form.info, inspect.EnumType) else form.name
         case Items(cls=cls) if cls is tuple:
@@ -262,9 +310,11 @@ def _signature_of(form: Form) -> str:
     return str(form.cls.__name__) if form.cls else 'any'
 
 
-def _mark_of(item: tuple[str, Any]) -> str:
-    key, field = item
-    values: Any = getattr(field.type.info, 'values', ()) if isinstance(field.type, Leaf) else ()
-    if len(values) == 1:  # such as `kind: Literal['cat']`
-        return f'{key}={values[0]}'
-    return key if field.required else ''
+def _outline_of(record: Record) -> Outline:
+    constants = {}
+    for key, field in record.fields.items():
+        values: Any = getattr(field.form.info, 'values', ()) if isinstance(field.form, Leaf) else ()
+        if len(values) == 1:
+            constants[key] = values[0]
+    required = frozenset(key for key, field in record.fields.items() if field.is_required)
+    return Outline(frozenset(record.fields), required, constants)

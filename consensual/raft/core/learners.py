@@ -176,7 +176,8 @@ def _reject_version(
     """
     text = (
         f'{node_id} cannot join, because the cluster uses {missing}, which the program there does '
-        'not have: start the newest version that runs on any member'
+        'not have. If that program is the new one, undo its change to that. Otherwise start the '
+        'newest version that runs on any member'
     )
     if not attachment.incarnation_to_replace and attachment.heartbeats_left < inf:
         return fail_attachment(state, leader, ProgramOutdated, text)

@@ -438,8 +438,9 @@ class State:
         if missing := find_incompatible(self.settings.program, latest.change.program):
             raise ProgramOutdated(
                 f'{self.id} cannot go on: its cluster uses {missing} since log entry '
-                f'{latest.index}, and the version here does not have it. Nothing was lost: start '
-                'the newest version that runs on any member'
+                f'{latest.index}, and the version here does not have it. Nothing was lost. If this '
+                'version is the new one, undo its change to that. Otherwise start the newest '
+                'version that runs on any member'
             )
         self.latest_configuration = latest
         self.release = 1 if latest.change.program is None else latest.change.program.release

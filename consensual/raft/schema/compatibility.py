@@ -14,6 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from consensual.raft.schema.downgrade import Downgrader, Unused, encode_sorted
+from consensual.raft.schema.tags import TAG, UNTAGGED, find_readers, untagged_record
 from consensual.raft.schema.types import (
     ANY,
     OPTIONAL,
@@ -115,18 +116,17 @@ def activate_schema(schema: str, active: str) -> str:
     they can differ between nodes, like the name of the host or the start time of the process.
     """
     new = decode(schema)
-    constant = Comparison(new, decode(active)).constant_fields
+    comparison = Comparison(new, decode(active))
+
+    def activate(number: int, record: Record, field: Field) -> Field:
+        if record.tag and field.name == TAG and number in comparison.heirs:
+            return replace(field, default=encode_sorted(record.tag[1]).decode())
+        if field.has_constant_default and (number, field.name) not in comparison.constant_fields:
+            return replace(field, default=ANY)
+        return field
+
     types = tuple(
-        Record(
-            tuple(
-                Field(field.name, field.type, ANY)
-                if field.has_constant_default and (number, field.name) not in constant
-                else field
-                for field in type_.fields
-            ),
-            type_.is_array,
-            type_.tag,
-        )
+        replace(type_, fields=tuple(activate(number, type_, field) for field in type_.fields))
         if isinstance(type_, Record)
         else type_
         for number, type_ in enumerate(new.types)
@@ -159,11 +159,13 @@ class Comparison:
     missing: what the new schema lacks; '' if nothing.
     constant_fields: the fields that old values may lack, so that their defaults must never change.
         Each is a pair: the position of the record in `new.types`, and the name of the field.
+    heirs: the positions of the records with a tag that old values may lack; see `tags`.
     """
 
     def __init__(self, new: Schema, old: Schema) -> None:
         self._new, self._old = new, old
         self.constant_fields: set[tuple[int, str]] = set()
+        self.heirs: set[int] = set()
         self._seen: set[tuple[int, int]] = set()
         self.missing = next(filter(None, self._compare_all()), '')
 
@@ -200,6 +202,15 @@ class Comparison:
         highest_rank = -1
         for each in members(old):
             key = self._old.key_of(each)
+            readers = self._find_readers(new, old, each)
+            if len(readers) > 1:
+                return (
+                    f'records without a tag in {where} (several members of the union could read '
+                    "them: give the new class a required field, such as `kind: Literal['sms']`)"
+                )
+            if readers and key == UNTAGGED:
+                key = self._new.key_of(readers[0])
+                self.heirs.add(readers[0])
             if key not in additions:
                 return f'the earlier type of {where}'
             if missing := self._compare_member(additions.pop(key), each, where):
@@ -211,6 +222,15 @@ class Comparison:
         if any(-1 < _rank(key) <= highest_rank for key in additions):
             return f'the earlier type of {where} (numbers would be read in another way)'
         return ''
+
+    def _find_readers(self, new: Any, old: Any, member: Any) -> list[int]:
+        """Return the members with a tag that could read an old record without one; see `tags`."""
+        if (record := untagged_record(self._old, member)) is None:
+            return []
+        readers = find_readers(self._new, new, self._old, record)
+        # An heir can also be in another union, where it has always had its tag and its rivals.
+        was_ambiguous = len(find_readers(self._old, old, self._old, record)) > 1
+        return [] if was_ambiguous else readers
 
     def _compare_member(self, new: Any, old: Any, where: Location) -> str:
         """Compare two types that are not unions, and have the same key."""
@@ -226,6 +246,9 @@ class Comparison:
         record, before = self._new.types[new], self._old.types[old]
         if isinstance(record, Enum) or isinstance(before, Enum):
             return _compare_enums(record, before, where)
+        return self._compare_records(new, record, before, where)
+
+    def _compare_records(self, new: int, record: Record, before: Record, where: Location) -> str:
         fields = {field.name: field for field in record.fields}
         names = [field.name for field in before.fields]
         if record.is_array and names != [*fields][: len(names)]:
@@ -235,13 +258,17 @@ class Comparison:
                 return str(where.at(field.name))
             if missing := self._compare_field(new, fields.pop(field.name), field, where):
                 return missing
+        if record.tag != before.tag:  # it is an heir
+            del fields[TAG]
         return self._add(new, fields.values(), where)
 
     def _compare_field(self, record: int, new: Field, old: Field, parent: Location) -> str:
         where = parent.at(old.name)
         if missing := self._compare(new.type, old.type, where):
             return missing
-        if old.has_constant_default:
+        if old.has_constant_default and old.name == TAG:
+            self.heirs.add(record)
+        elif old.has_constant_default:
             self.constant_fields.add((record, new.name))
             if not self._is_same_default(new, old):
                 return f'the earlier default of {where}, {old.default}'

@@ -12,7 +12,8 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from consensual.raft.schema.types import Enum, Field, Record, Schema, members, pairs_of
+from consensual.raft.schema.tags import TAG, UNTAGGED, find_heir
+from consensual.raft.schema.types import MARKS, Enum, Field, Record, Schema, members, pairs_of
 
 
 class Unused(Exception):
@@ -50,6 +51,7 @@ class Downgrader:
     def __init__(self, new: Schema, old: Schema, *, is_strict: bool) -> None:
         self._new, self._old, self._is_strict = new, old, is_strict
         self._same: dict[tuple[Any, Any], bool] = {}
+        self._members: dict[tuple[Any, Any], dict[Any, Any]] = {}
         self._changes: dict[tuple[int, int], _Changes] = {}
 
     def is_same(self, new: Any, old: Any) -> bool:
@@ -100,8 +102,8 @@ class Downgrader:
         if self.is_same(new, old):
             return value
         if isinstance(new, tuple) and new[0] == 'union':
-            new = _member_of(self._new, new, value)
-            old = {self._old.key_of(each): each for each in members(old)}.get(self._new.key_of(new))
+            member = _member_of(self._new, new, value)
+            new, old = member, self._pair_members(new, old).get(member)
             if old is None:
                 return self._keep(value)
         if isinstance(old, str):
@@ -125,6 +127,20 @@ class Downgrader:
         items = [self.narrow(item, *pairs[0]) for item in value]
         return items if self._is_strict or old[0] not in ('set', 'frozenset') else sort_set(items)
 
+    def _pair_members(self, new: Any, old: Any) -> dict[Any, Any]:
+        """Return the members of an old type, by the members of a new union that stand for them."""
+        if (new, old) not in self._members:
+            by_key = {self._new.key_of(each): each for each in members(new)}
+            pairs = {}
+            for each in members(old):
+                key = self._old.key_of(each)
+                if key in by_key:
+                    pairs[by_key[key]] = each
+                else:
+                    pairs[find_heir(self._new, new, self._old, each)] = each
+            self._members[new, old] = pairs
+        return self._members[new, old]
+
     def _keep(self, value: Any) -> Any:
         if self._is_strict:
             raise Unused(value=value)
@@ -136,20 +152,34 @@ class Downgrader:
         if not changes.added and not changes.changed:
             return value
         result = value.copy()
+        marks = result.get(MARKS, {}) if isinstance(result, dict) else {}
+        self._remove_added(result, changes, old)
+        for key, field, before in changes.changed:
+            if (isinstance(key, int) or key in result) and self._has_type(
+                result[key], field, marks
+            ):
+                try:
+                    result[key] = self.narrow(result[key], field.type, before.type)
+                except Unused as error:
+                    raise Unused(field.name, *error.path, value=error.value) from None
+        return _without_unused_marks(result) if marks else result
+
+    def _remove_added(self, result: Any, changes: _Changes, old: int) -> None:
         for key, field in changes.added:
             try:
                 item = result.pop(key)
             except LookupError:  # the value lacks this optional field
                 continue
+            if key == TAG and self._old.key_of(old) == UNTAGGED:  # an heir; see `tags`
+                continue
             if self._is_strict and encode_sorted(item).decode() != field.default:
                 raise Unused(field.name)
-        for key, field, before in changes.changed:
-            if isinstance(key, int) or key in result:
-                try:
-                    result[key] = self.narrow(result[key], field.type, before.type)
-                except Unused as error:
-                    raise Unused(field.name, *error.path, value=error.value) from None
-        return result
+
+    def _has_type(self, item: Any, field: Field, marks: dict[str, str]) -> bool:
+        """Return whether a field has a value of its type, and not a default that does not fit."""
+        if item is None:
+            return 'null' in members(field.type)
+        return marks.get(field.name) not in ('json', 'float', 'mixed')
 
     def _find_changes(self, new: int, old: int) -> _Changes:
         record: Any = self._new.types[new]
@@ -163,6 +193,11 @@ class Downgrader:
             elif not self.is_same(field.type, before[field.name].type):
                 changes.changed.append((key, field, before[field.name]))
         return changes
+
+
+def _without_unused_marks(record: dict[str, Any]) -> dict[str, Any]:
+    marks = {key: mark for key, mark in record.pop(MARKS).items() if key in record}
+    return record | {MARKS: marks} if marks else record
 
 
 encode_sorted = msgspec.json.Encoder(order='deterministic').encode

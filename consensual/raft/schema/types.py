@@ -33,6 +33,12 @@ ANY = '?'
 That does no harm to a field that a record has had from the start: the node that sends a command
 fills in the default, so all entries in the log have the field."""
 
+ENUM_LITERAL = 'as=members'
+"""The limit of a `Literal` whose values stand for members of enums."""
+
+MARKS = '$as'
+"""The key under which a stored record has the marks of its fields; see `objects.codec.fields`."""
+
 
 class Field(Struct, frozen=True, array_like=True):
     """A field of a record, a parameter of a command, or an attribute of the state.

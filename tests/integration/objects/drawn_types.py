@@ -42,10 +42,11 @@ from msgspec import UNSET, Meta, Struct, UnsetType
 from pydantic import BaseModel, GetPydanticSchema
 
 from consensual import Cluster, Conversion, register_type
-from tests.unit.objects.clusters import PEERS
 from tests.unit.objects.holders import Replica, exactly, make_holder
 
 T = TypeVar('T')
+
+PEERS = ['memory://a', 'memory://b', 'memory://c']
 
 register_type(Fraction, Conversion(str, dump=str, load=Fraction))
 
@@ -117,6 +118,7 @@ class Private:
     size: int
     name: str = ''
     _uses: int = 0
+    _origin: Any = attrs.field(init=False, factory=lambda: (0, 0))
 
 
 @dataclass

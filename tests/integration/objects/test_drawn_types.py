@@ -78,7 +78,7 @@ AWKWARD = {
     ],
     'time': ['time(9, tzinfo=BERLIN)', 'time(9, 30)'],
     'dict[datetime, int]': ['{datetime(2026, 3, 28, 9, tzinfo=BERLIN): 1}'],
-    'SparseSet': ['SparseSet(price=0.5)', 'SparseSet({8, 10}, 1.0, "a", 1)', 'SparseSet()'],
+    'SparseSet': ['SparseSet(price=0.5)', 'SparseSet({8, 10}, 1.0, "a", 1)', 'SparseSet(note="a")'],
     'Private': ['Private(1)', 'Private(1, "a", 2)'],
     'Loose': ['Loose()', 'Loose("a", ["b"], 1.0)'],
     'Priced[float]': ['Priced()', 'Priced(Decimal(0), 0.0)'],

@@ -7,12 +7,11 @@ import sys
 from pathlib import Path
 from typing import Any
 
-import pytest
 from hypothesis import Phase, given, seed, settings
 
 from tests.integration.objects import transcripts
 from tests.integration.objects.test_drawn_types import AWKWARD, LEAVES, ROOT, cases_of, drawing
-from tests.integration.releases.history import extract
+from tests.integration.releases.history import check_out
 
 
 def transcribe(cases: list[Any], code: Path, folder: Path) -> Any:
@@ -31,10 +30,7 @@ def transcribe(cases: list[Any], code: Path, folder: Path) -> Any:
 
 
 def test_texts_and_schemas_are_those_of_release_3(tmp_path: Path) -> None:
-    try:
-        extract('4b12062a', tmp_path)
-    except (OSError, subprocess.CalledProcessError):
-        pytest.skip('needs the history of the repository')
+    release = check_out('4b12062a', tmp_path / 'code', 'consensual')
     cases: list[Any] = [
         [annotation.format(name), [value.format(each)], [], protocol]
         for name, values in AWKWARD.items()
@@ -56,9 +52,12 @@ def test_texts_and_schemas_are_those_of_release_3(tmp_path: Path) -> None:
     for case, transcript in zip(cases, own, strict=True):
         case[2] = transcript['entries']
     differences = []
-    for case, new, old in zip(cases, own, transcribe(cases, tmp_path, tmp_path), strict=True):
+    for case, new, old in zip(cases, own, transcribe(cases, release, tmp_path), strict=True):
         for position, entry in enumerate(old['entries']):
-            if entry == transcripts.REFUSED:  # more is accepted now, if release 3 can read it
+            # More is accepted now, and without an active version each caller has its own spelling,
+            # such as 1 or 1.0. Both releases must read such an entry alike: see 'arguments'.
+            is_accepted = new['entries'][position] != transcripts.REFUSED
+            if is_accepted and (entry == transcripts.REFUSED or case[3] == 1):
                 new['entries'][position] = entry
         for each in new, old:  # the order of a set in an entry was that of the process
             if 'set' in case[0].lower():

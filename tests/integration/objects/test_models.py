@@ -3,6 +3,7 @@
 from collections import deque
 from dataclasses import field
 from datetime import UTC, datetime
+from enum import Enum
 from functools import cached_property
 from typing import Any, Generic, Literal, TypeVar
 from uuid import UUID, uuid4
@@ -14,11 +15,12 @@ from pydantic import BaseModel, Field, PrivateAttr, RootModel
 from consensual.objects.codec.codec import Copier
 from consensual.objects.codec.comparison import FEW
 from consensual.objects.codec.defaults import default_of
+from consensual.objects.machine import ObjectMachine
 from consensual.raft.chunks import SIZE
 from consensual.raft.errors import InvalidParameters, NotInUse
 from consensual.raft.schema.compatibility import find_missing
 from tests.unit.objects.clusters import output_of
-from tests.unit.objects.holders import Replica, check_all_ways, exactly
+from tests.unit.objects.holders import Replica, check_all_ways, exactly, make_holder
 from tests.unit.objects.snapshot_lines import read, write
 
 T = TypeVar('T')
@@ -217,3 +219,67 @@ def test_json_can_leave_out_the_defaults_of_a_pydantic_dataclass(has_slots: bool
     assert replica.admit('{"value":{"count":1}}') == '{"value":{"count":1,"notes":[],"price":2.5}}'
     with pytest.raises(ValueError, match='missing required field `count`'):
         replica.admit('{"value":{}}')
+
+
+@pytest.mark.parametrize('protocol', [3, 4])
+def test_model_knows_which_fields_the_json_had(protocol: int) -> None:
+    replica = Replica(Person, protocol=protocol)
+    text = '{"value":{"name":"a","age":0}}'
+    assert replica.apply(replica.admit(text)).model_fields_set == {'name', 'age'}
+    assert replica.apply(text).model_fields_set == {'name'}  # an old entry keeps its meaning
+
+
+class Rated(BaseModel):
+    def model_post_init(self, _: Any) -> None:
+        self._rate = 5
+
+
+class Hashable(BaseModel):
+    count: int = 0
+
+    def __hash__(self) -> int:
+        return 0
+
+
+@pytest.mark.parametrize('count', [2, 300])
+@pytest.mark.parametrize(('cls', 'reason'), [(Rated, "'_rate'"), (Hashable, 'and again in')])
+def test_what_a_snapshot_would_lose_is_noticed(cls: Any, reason: str, count: int) -> None:
+    replica, holder = Replica(cls), make_holder(cls)
+    replica.state.values = holder.values = [cls() for _ in range(count)]
+    if cls is Hashable:
+        holder.values[-1] = holder.values[0]
+    with pytest.raises(ValueError, match=reason):
+        replica.capture()
+    ObjectMachine(holder)  # an application with such an initial state still starts
+    assert len(holder.values) == count
+
+
+def test_argument_with_an_undeclared_attribute_is_refused_but_old_data_opens() -> None:
+    replica = Replica(Rated)
+    with pytest.raises(InvalidParameters, match="Rated with the attribute '_rate'"):
+        replica.send(Rated())
+    replica.apply('{"value":{"$set":{}}}')
+    assert len(replica.restore(replica.capture())) == 1
+
+
+class Colour(Enum):
+    RED = 'red'
+
+
+class Palette(BaseModel, use_enum_values=True):
+    colours: list[Colour]
+
+
+@pytest.mark.parametrize(('count', 'size'), [(1, 1), (300, 1), (1, FEW)])
+def test_command_can_add_a_member_to_the_values_of_an_enum(count: int, size: int) -> None:
+    replica = Replica(Palette)
+    replica.state.values += [Palette(colours=[Colour.RED] * size) for _ in range(count)]
+    replica.state.values[0].colours.append(Colour.RED)
+    assert exactly(Replica(Palette).restore(replica.capture())) == exactly(replica.state.values)
+
+
+def test_json_gives_the_values_of_an_enum_but_old_data_keeps_its_members() -> None:
+    for protocol, colour in (3, Colour.RED), (4, 'red'):
+        replica = Replica(Palette, protocol=protocol)
+        replica.apply(replica.admit('{"value":{"colours":["red"]}}'))
+        assert Replica(Palette).restore(replica.capture())[0].colours == [colour]

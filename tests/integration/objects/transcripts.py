@@ -33,10 +33,19 @@ def outcome_of(replica: Replica, value: Any) -> str:
         return repr(error)
 
 
+def send(replica: Replica, value: Any, protocol: int) -> str:
+    if protocol > 1:
+        return replica.send(value)
+    handler: Any = replica.machine.processors['add']
+    text = bytes(replica.machine.parts[0].methods['add'].pack((value,), {})).decode()
+    handler.validate(text)
+    return getattr(handler, 'unversioned', str)(text)
+
+
 def transcribe(annotation: str, values: list[str], entries: list[str], protocol: int) -> Any:
     replica = Replica(evaluate(annotation), protocol=protocol)
     handler: Any = replica.machine.processors['add']
-    sent = [attempt(replica.send, evaluate(each)) for each in values]
+    sent = [attempt(send, replica, evaluate(each), protocol) for each in values]
     outcomes = [outcome_of(replica, evaluate(each)) for each in values]
     snapshots, restored = [], []
     for count in 1, 260 // len(values) + 1:

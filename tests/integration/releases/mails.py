@@ -3,6 +3,7 @@
 import asyncio
 import sys
 from dataclasses import dataclass, field
+from datetime import datetime, timedelta
 from pathlib import PurePosixPath
 from typing import NamedTuple
 
@@ -30,6 +31,14 @@ class Post:
     @command
     def file(self, mails: list[Mail], path: PurePosixPath, urgent: bool = True) -> bool:
         return urgent and bool(mails and path)
+
+    @command
+    def delay(self, day: datetime, path: PurePosixPath | None = None) -> datetime:
+        return day + timedelta(days=1 if path is None else 2)
+
+    @query
+    def zone(self, day: datetime) -> str:
+        return str(day.tzinfo)
 
     @query
     def measure(self, size: Size) -> int:

@@ -5,8 +5,10 @@ import os
 import subprocess
 import sys
 from dataclasses import dataclass, field
+from datetime import datetime
 from pathlib import PurePosixPath
-from typing import NamedTuple
+from typing import Literal, NamedTuple
+from zoneinfo import ZoneInfo
 
 import pytest
 
@@ -89,6 +91,31 @@ async def test_call_that_uses_an_addition_gets_not_in_use(url):
                 await post.measure(Size(1, 2))
         with pytest.raises(InvalidParameters):
             await client.execute('stamp', {'mails': {}, 'misspelt': 1})
+
+
+async def test_time_zone_becomes_an_offset_for_an_older_node(url, request):
+    zone = 'Europe/Berlin' if request.node.callspec.id == 'present' else 'UTC+01:00'
+    repeated = datetime(2026, 10, 25, 2, 30, fold=1, tzinfo=ZoneInfo('Europe/Berlin'))
+    async with Client([url], timeout=50) as client:
+        post = client.object(earlier.Post)
+        assert await post.zone(repeated) == str((await post.delay(repeated)).tzinfo) == zone
+
+
+@dataclass
+class Sms:
+    to: str
+    kind: Literal['sms'] = 'sms'
+
+
+@dataclass
+class MixedPost:
+    mails: Queue[Mail | Sms]
+
+
+async def test_new_member_of_a_union_never_arrives_as_the_old_record(url):
+    async with Client([url], timeout=50) as client:
+        with pytest.raises(NotInUse):
+            await client.object(MixedPost).mails.put(Sms('ann'))
 
 
 async def test_bulk_call_ends_before_the_first_command_that_uses_an_addition(url):

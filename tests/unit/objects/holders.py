@@ -1,4 +1,7 @@
-"""A replicated object with one attribute of any type, and the ways on which its value travels."""
+"""A replicated object with one attribute of any type, and the ways on which its value travels.
+
+Release 3 runs this module, too; see `tests.integration.objects.transcripts`.
+"""
 
 from collections import defaultdict, deque
 from dataclasses import field, fields, is_dataclass, make_dataclass

@@ -4,7 +4,9 @@ from collections.abc import Generator
 from io import BytesIO
 from typing import Any
 
-from consensual.objects.codec.codec import Comparison, Copier
+from consensual.objects.codec.capture import StateCopier
+from consensual.objects.codec.comparison import Comparison
+from consensual.objects.codec.rules import RULES
 from consensual.raft.chunks import Divided
 from consensual.raft.core.sessions import Sessions
 from consensual.raft.core.versions import RELEASE
@@ -19,7 +21,7 @@ from consensual.raft.driver.apply.snapshot_codec import (
 
 def write(type_: Any, value: Any, *, protocol: int = RELEASE) -> list[bytes]:
     """Return the lines of a value that is as deep in the state as an attribute of a `Cluster`."""
-    view = Copier(type_, 'the value').view(value, Comparison(), protocol)
+    view = StateCopier(type_, 'the value').view(value, Comparison(), RULES[protocol])
     return [*without_steps(encode_in_batches(Divided(parts=Divided(part=Divided(value=view)))))]
 
 
@@ -27,7 +29,7 @@ def read(type_: Any, lines: list[bytes], *, protocol: int = RELEASE) -> tuple[An
     """Return the value of these lines, and the number of steps in which it was restored."""
     data = b''.join(join_lines([*session_lines(Sessions()), *lines]))
     state = decode(BytesIO(data), is_divided=True).state['parts']['part']['value']
-    return count_steps(Copier(type_, 'the value').restore_in_steps(state, protocol))
+    return count_steps(StateCopier(type_, 'the value').restore_in_steps(state, RULES[protocol]))
 
 
 def count_steps(steps: Generator[None, None, Any]) -> tuple[Any, int]:

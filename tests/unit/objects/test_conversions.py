@@ -17,9 +17,10 @@ import pytest
 from msgspec import Meta
 
 from consensual import Conversion, command, register_type
-from consensual.objects.codec.codec import Comparison, Copier
-from consensual.objects.codec.comparison import FEW
+from consensual.objects.codec.capture import StateCopier
+from consensual.objects.codec.comparison import FEW, Comparison
 from consensual.objects.codec.defaults import default_of
+from consensual.objects.codec.rules import RULES
 from consensual.objects.machine import ObjectMachine
 from consensual.raft.chunks import SIZE, is_deferred
 from consensual.raft.errors import InvalidParameters
@@ -144,7 +145,7 @@ def test_other_recursive_alias_is_refused() -> None:
     def function(days: Days) -> None: ...
 
     with pytest.raises(TypeError, match=r'the alias Days contains itself.*through a dataclass'):
-        Copier(get_type_hints(function)['days'], 'it')
+        StateCopier(get_type_hints(function)['days'], 'it')
 
 
 @pytest.mark.skipif(sys.version_info < (3, 12), reason='needs the `type` statement')
@@ -159,7 +160,7 @@ def test_type_statement_can_be_generic_or_recursive() -> None:
     check_all_ways(list[names['Json']] | None, [{'a': [1]}], None)  # type: ignore[name-defined]
     check_all_ways(names['Table'][date, int], {1: deque([date.min])})
     with pytest.raises(TypeError, match='the alias Days contains itself'):
-        Copier(names['Days'], 'it')
+        StateCopier(names['Days'], 'it')
 
 
 @pytest.mark.parametrize(
@@ -203,7 +204,11 @@ def test_item_of_a_large_state_that_does_not_fit_is_named() -> None:
     [
         (Fraction, '"1/0"', 'value cannot be loaded as Fraction: ZeroDivisionError'),
         (deque[int], '{"items":[],"maxlen":-1}', 'value cannot be loaded as deque'),
-        (deque[Item], '{"items":[{"price":1,"tax":2}]}', r'items\[0\]: the field tax is stored'),
+        (
+            deque[Item],
+            '{"items":[{"price":1,"tax":2}]}',
+            r'items\[0\]: Object contains unknown field `tax`',
+        ),
         (dict[tuple[Any], int], '[[[[]],1]]', 'unhashable'),
         (Stamped, '{"marks":{"items":[1,2,3]}}', 'value: too many'),
         (Annotated[list[Path], Meta(max_length=1)], '["a","b"]', 'length <= 1'),
@@ -221,14 +226,14 @@ def test_text_that_a_node_could_not_read_does_not_enter_the_log(
 def test_converted_field_is_restored_whatever_a_hook_does_to_it(protocol: int) -> None:
     for marks in [1], [1, 2, 3]:
         text = f'{{"marks":{{"items":{marks}}}}}'
-        assert Copier(Stamped, 'it').restore(text, protocol).marks == deque(marks)
+        assert StateCopier(Stamped, 'it').restore(text, RULES[protocol]).marks == deque(marks)
 
 
 def test_unknown_class_in_the_state_is_refused_with_both_remedies() -> None:
     message = r'Connection: .*register_type\(Connection, …\).*snapshot\(\) and restore\(\)'
     for type_ in sqlite3.Connection, Box[sqlite3.Connection]:
         with pytest.raises(TypeError, match=message):
-            Copier(type_, 'Shop.db', is_state=True)
+            StateCopier(type_, 'Shop.db')
 
 
 def test_type_that_is_stored_as_it_is_cannot_be_registered() -> None:
@@ -239,10 +244,10 @@ def test_type_that_is_stored_as_it_is_cannot_be_registered() -> None:
 
 
 def test_dict_with_a_title_keeps_the_form_of_earlier_releases() -> None:
-    titled = Copier[Any](Annotated[dict[float, int], Meta(title='counts')], 'it')
+    titled = StateCopier[Any](Annotated[dict[float, int], Meta(title='counts')], 'it')
     assert titled.encode({0.5: 1}) == b'{"0.5":1}'
-    assert Copier[Any](Annotated[Any, Meta(title='a')] | date, 'it').encode([1]) == b'[1]'
-    assert Copier[Any](dict[float, int], 'it').encode({0.5: 1}) == b'[[0.5,1]]'
+    assert StateCopier[Any](Annotated[Any, Meta(title='a')] | date, 'it').encode([1]) == b'[1]'
+    assert StateCopier[Any](dict[float, int], 'it').encode({0.5: 1}) == b'[[0.5,1]]'
 
 
 @pytest.mark.parametrize('count', [2, 20, 2 * SIZE])
@@ -276,7 +281,7 @@ MANY = range(2 * FEW)
 )
 def test_large_value_is_captured_and_restored_in_steps(type_: Any, make: Any) -> None:
     value = make()
-    assert not is_deferred(Copier(type_, 'it').view(value, Comparison(), 3))
+    assert not is_deferred(StateCopier(type_, 'it').view(value, Comparison(), RULES[3]))
     lines = write(type_, value)
     restored, steps = read(type_, lines)
     assert exactly(restored) == exactly(value)

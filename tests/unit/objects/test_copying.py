@@ -16,7 +16,9 @@ import pytest
 from msgspec import Meta, Struct
 
 from consensual import command
-from consensual.objects.codec.codec import Comparison, Copier
+from consensual.objects.codec.capture import StateCopier
+from consensual.objects.codec.comparison import Comparison
+from consensual.objects.codec.rules import RULES
 from consensual.objects.machine import ObjectMachine
 
 
@@ -98,7 +100,7 @@ class Point(Struct):
     ],
 )
 def test_copy_is_equal(type_: Any, value: Any) -> None:
-    copier: Copier[Any] = Copier(type_, 'the value')
+    copier: StateCopier[Any] = StateCopier(type_, 'the value')
     assert copier.decode(copier.encode(value)) == value
 
 
@@ -114,7 +116,7 @@ def test_copy_is_equal(type_: Any, value: Any) -> None:
 )
 def test_type_that_json_cannot_represent_exactly_is_refused(type_: Any, message: str) -> None:
     with pytest.raises(TypeError, match=f'the value cannot be replicated: .*{message}'):
-        Copier(type_, 'the value')
+        StateCopier(type_, 'the value')
 
 
 @pytest.mark.parametrize(
@@ -124,16 +126,13 @@ def test_type_that_json_cannot_represent_exactly_is_refused(type_: Any, message:
         (Optional[float], math.inf),
         (float, 2**53 + 1),
         (list[Animal], [Dog('rex', 3)]),
-        (list[Doubled], [Doubled(1.0)]),
-        (WithoutEquality, WithoutEquality()),
-        (dict[str, int], defaultdict(int, a=1)),
         (int, 'one'),
         (str, None),
     ],
     ids=str,
 )
 def test_value_whose_copy_would_differ_is_refused(type_: Any, value: Any) -> None:
-    copier: Copier[Any] = Copier(type_, 'the value')
+    copier: StateCopier[Any] = StateCopier(type_, 'the value')
     with pytest.raises(ValueError, match='the value'):
         copier.encode(value)
 
@@ -150,7 +149,7 @@ def test_value_whose_copy_would_differ_is_refused(type_: Any, value: Any) -> Non
 )
 def test_number_that_json_cannot_represent_is_named(type_: Any, value: Any) -> None:
     """JSON has `null` instead, and the error must not tell of that."""
-    copier: Copier[Any] = Copier(type_, 'the value')
+    copier: StateCopier[Any] = StateCopier(type_, 'the value')
     message = r'the value.* contains (-?inf|nan), which JSON cannot represent: use None instead'
     with pytest.raises(ValueError, match=message):
         copier.encode(value)
@@ -180,36 +179,39 @@ class Level(IntEnum):
 )
 def test_state_must_have_exactly_the_annotated_types(type_: Any, value: Any) -> None:
     """Equality is not enough: a restored node would print 0.0 where the others print 0."""
-    copier: Copier[Any] = Copier(type_, 'the value')
+    copier: StateCopier[Any] = StateCopier(type_, 'the value')
     with pytest.raises(ValueError, match='the value'):
-        copier.view(value, Comparison())
+        copier.view(value, Comparison(), RULES[2])
+    if 'float' not in str(type_) and type_ is not datetime:  # later versions keep those
+        with pytest.raises(ValueError, match='the value'):
+            copier.view(value, Comparison())
 
 
-@pytest.mark.parametrize(('protocol', 'text'), [(0, '0'), (1, '0.0'), (2, '0.0'), (3, '0')])
+@pytest.mark.parametrize(('protocol', 'text'), [(1, '0.0'), (2, '0.0'), (3, '0'), (4, '0')])
 def test_int_in_a_float_attribute_is_kept_unless_an_older_node_may_read_it(
     protocol: int, text: str
 ) -> None:
-    copier = Copier[Any](list[Point], 'the points', is_state=True)
-    assert repr(copier.restore(b'[{"x":0}]', protocol)[0].x) == text
+    copier = StateCopier[Any](list[Point], 'the points')
+    assert repr(copier.restore(b'[{"x":0}]', RULES[protocol])[0].x) == text
 
 
 def test_state_can_have_no_attribute_that_is_not_a_field() -> None:
     dog = Dog('rex')
     dog.owner = 'ann'  # type: ignore[attr-defined]
     with pytest.raises(ValueError, match=r"the dog contains .*'owner'"):
-        Copier(Dog, 'the dog').view(dog, Comparison())
+        StateCopier(Dog, 'the dog').view(dog, Comparison())
 
 
 def test_state_can_have_objects_without_equality() -> None:
-    Copier(WithoutEquality, 'the value').view(WithoutEquality(3), Comparison())
+    StateCopier(WithoutEquality, 'the value').view(WithoutEquality(3), Comparison())
 
 
 @pytest.mark.parametrize('count', [1, 100])
 def test_value_of_a_cached_property_is_not_a_part_of_the_state(count: int) -> None:
     boxes, frozen = [Box([1]) for _ in range(count)], FrozenBox((1,))
     assert (boxes[-1].total, frozen.total) == (1, 1)
-    assert Copier(FrozenBox, 'the box').view(frozen, Comparison()) == {'items': [1]}
-    assert Copier(list[Box], 'the boxes').view(boxes, Comparison()) == [{'items': [1]}] * count
+    assert StateCopier(FrozenBox, 'the box').view(frozen, Comparison()) == {'items': [1]}
+    assert StateCopier(list[Box], 'the boxes').view(boxes, Comparison()) == [{'items': [1]}] * count
 
 
 @dataclass
@@ -272,7 +274,7 @@ def test_values_that_cannot_be_changed_can_be_in_two_places() -> None:
 
 def test_field_that_a_class_does_not_have_is_refused() -> None:
     """The decoder alone would ignore it, and its value would be lost."""
-    copier = Copier(dict[str, list[Animal]], 'the animals')
-    with pytest.raises(ValueError, match=r'the field rex\.tricks is stored, but missing'):
+    copier = StateCopier(dict[str, list[Animal]], 'the animals')
+    with pytest.raises(ValueError, match=r'rex.*unknown field `tricks`'):
         copier.decode('{"rex": [{"name": "rex", "tricks": 3}]}')
-    assert Copier(Dog, 'the dog').decode('{"name": "rex"}') == Dog('rex', 0)
+    assert StateCopier(Dog, 'the dog').decode('{"name": "rex"}') == Dog('rex', 0)

@@ -12,12 +12,14 @@ from uuid import UUID
 
 import attrs
 import pytest
-from msgspec import Meta, Struct, inspect, json
+from msgspec import Meta, Struct, json
 
 from consensual import command
-from consensual.objects.codec.codec import Comparison, Copier
-from consensual.objects.codec.comparison import FEW
+from consensual.objects.codec.annotations import find_form
+from consensual.objects.codec.capture import StateCopier
+from consensual.objects.codec.comparison import FEW, Comparison
 from consensual.objects.codec.exact_types import ExactTypes
+from consensual.objects.codec.rules import RULES
 from consensual.objects.machine import ObjectMachine
 from consensual.raft.chunks import is_deferred, join
 from consensual.raft.core.versions import Program
@@ -150,10 +152,10 @@ VALUES = [
 
 def check_all(type_: Any, values: list[Any]) -> int:
     """Compare each value that is accepted without a copy with its copy. Return their number."""
-    exact_types, count = ExactTypes(inspect.type_info(type_)), 0
+    exact_types, count = ExactTypes(find_form(type_), RULES[2]), 0
     for value in values:
         with suppress(UnicodeEncodeError):
-            if exact_types.find_objects(value) is not None:
+            if exact_types.survey(value) is not None:
                 Comparison().check('it', value, json.decode(json.encode(value), type=type_))
                 count += 1
     return count
@@ -199,11 +201,13 @@ def test_large_value_with_exact_types_is_not_decoded() -> None:
     assert copies == []
 
 
-@pytest.mark.parametrize('protocol', [1, 3])
+@pytest.mark.parametrize('protocol', [1, 3, 4])
 def test_sets_in_a_large_value_are_sorted_as_in_a_small_one(protocol: int) -> None:
-    copier = Copier[Any](list[tuple[set[str], set[int]]], 'the value')
+    copier = StateCopier[Any](list[tuple[set[str], set[int]]], 'the value')
     values = [({'b', 'a', 'C'}, {2, 10}) for _ in range(300)]
-    small, large = (copier.view(each, Comparison(), protocol) for each in (values[:1], values))
+    small, large = (
+        copier.view(each, Comparison(), RULES[protocol]) for each in (values[:1], values)
+    )
     assert join(large) == 300 * small == 300 * [[['C', 'a', 'b'], [10, 2]]]
 
 

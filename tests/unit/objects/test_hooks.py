@@ -12,6 +12,7 @@ from msgspec import Struct, json
 from consensual._parts import MARK
 from consensual.objects import command, query
 from consensual.objects.codec.codec import Copier
+from consensual.objects.codec.rules import RULES
 from consensual.objects.machine import SET_INITIAL_STATE, ObjectMachine
 from consensual.raft.core.versions import Program
 from consensual.raft.errors import InvalidParameters
@@ -77,7 +78,7 @@ class WithEarlyHook:
 
 TICKETS = WithValueError, WithOwnError, WithValidator, WithAttrsHook, WithEarlyHook
 for_each_ticket = pytest.mark.parametrize('ticket', TICKETS)
-for_each_protocol = pytest.mark.parametrize('protocol', [1, 2, 3])
+for_each_protocol = pytest.mark.parametrize('protocol', [1, 2, 3, 4])
 
 
 def make_office(ticket: Any, *days: int) -> Any:
@@ -183,7 +184,7 @@ def test_changes_of_hooks_count_as_in_the_protocol_version_of_the_text(
     """Also if the hook of another record raises."""
     copier = Copier[Any](tuple[Doubled, DoubledByAttrs, WithOwnError], 'the value')
     Clock.day = day
-    *priced, ticket = copier.restore('[{"price":1},{"price":1},{"day":3}]', protocol)
+    *priced, ticket = copier.restore('[{"price":1},{"price":1},{"day":3}]', RULES[protocol])
     assert ([each.price for each in priced], ticket.day) == (prices, 3)
 
 
@@ -222,7 +223,7 @@ class LaterTicket:
 def test_hook_can_compute_a_field_that_is_not_stored(protocol: int) -> None:
     expected = LaterTicket(3)
     Clock.day = 5
-    assert Copier[Any](LaterTicket, 'the ticket').restore('{"day":3}', protocol) == expected
+    assert Copier[Any](LaterTicket, 'the ticket').restore('{"day":3}', RULES[protocol]) == expected
 
 
 class Pair(NamedTuple):
@@ -250,7 +251,7 @@ def test_text_that_does_not_fit_is_refused_all_the_same(
 ) -> None:
     Clock.day = 5
     with pytest.raises(ValueError, match=message):
-        Copier(type_, 'the value').restore(text, 1)
+        Copier(type_, 'the value').restore(text, RULES[1])
 
 
 class Voucher(Struct):
@@ -302,7 +303,7 @@ def test_annotations_need_not_be_hashable(protocol: int) -> None:
     expected = Measured(3, [WithOwnError(3)])
     Clock.day = 5
     copier = Copier[Any](Annotated[Measured, {}], 'the value')
-    assert copier.restore('{"day":3,"others":[{"day":3}]}', protocol) == expected
+    assert copier.restore('{"day":3,"others":[{"day":3}]}', RULES[protocol]) == expected
 
 
 @dataclass
@@ -325,7 +326,7 @@ class Basket:
     ],
 )
 def test_protocol_2_puts_back_all_fields_if_a_hook_has_changed_one(text: str, items: Any) -> None:
-    basket, _ = Copier[Any](tuple[Basket, Doubled], 'the value').restore(text, 2)
+    basket, _ = Copier[Any](tuple[Basket, Doubled], 'the value').restore(text, RULES[2])
     assert (basket.items, basket.in_order) == (items, [1, 2])
 
 
@@ -335,5 +336,7 @@ class Bundle(DoubledByAttrs):
 
 
 def test_protocol_2_puts_back_an_attrs_record_around_a_changed_dataclass() -> None:
-    bundle = Copier[Bundle](Bundle, 'the bundle').restore('{"price":1,"part":{"price":1}}', 2)
+    bundle = Copier[Bundle](Bundle, 'the bundle').restore(
+        '{"price":1,"part":{"price":1}}', RULES[2]
+    )
     assert (bundle.price, bundle.part.price) == (1, 1)

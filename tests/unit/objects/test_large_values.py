@@ -12,8 +12,9 @@ from zoneinfo import ZoneInfo
 import pytest
 from msgspec import Meta, Struct, json
 
-from consensual.objects.codec.codec import LEVELS, Comparison, Copier
-from consensual.objects.codec.comparison import FEW
+from consensual.objects.codec.capture import LEVELS, StateCopier
+from consensual.objects.codec.comparison import FEW, Comparison
+from consensual.objects.codec.rules import RULES
 from consensual.raft.chunks import is_deferred, join
 from consensual.raft.driver.background.digest import compute_digest
 from tests.unit.objects.snapshot_lines import count_steps, read, write
@@ -134,14 +135,14 @@ def test_large_value_is_written_and_restored_in_short_steps(name: str, protocol:
 def test_state_and_digest_do_not_depend_on_how_a_value_is_divided(name: str) -> None:
     """Nodes of earlier releases divide it in other ways."""
     type_, make = LARGE[name]
-    value, copier = make(), Copier[Any](type_, 'the value')
+    value, copier = make(), StateCopier[Any](type_, 'the value')
     state = json.decode(copier.describe(value))
     whole = json.encode({'parts': {'part': {'value': state}}})
     lines = write(type_, value)
     assert b''.join(lines) == whole
     assert compute_digest(iter(lines)) == compute_digest(iter([whole]))
-    assert join(copier.view(value, Comparison(), protocol=3)) == state
-    restored, steps = count_steps(copier.restore_in_steps(state, protocol=3))
+    assert join(copier.view(value, Comparison(), RULES[3])) == state
+    restored, steps = count_steps(copier.restore_in_steps(state, RULES[3]))
     assert (restored, steps > MANY // FEW) == (value, True)
 
 
@@ -158,14 +159,16 @@ def test_few_but_long_texts_do_not_share_a_line(is_key: bool, length: int) -> No
 
 @pytest.mark.parametrize('protocol', [1, 3])
 def test_large_set_is_read_in_short_steps(protocol: int) -> None:
-    view = Copier[Any](set[int], 'the value').view({*range(MANY)}, Comparison(), protocol)
+    view = StateCopier[Any](set[int], 'the value').view(
+        {*range(MANY)}, Comparison(), RULES[protocol]
+    )
     assert not is_deferred(view)
     assert join(view) == sorted(range(MANY), key=str)
 
 
 def test_one_item_of_a_large_set_whose_copy_would_differ_is_refused() -> None:
     with pytest.raises(ValueError, match=r'the value{…} contains 7, which would be 7\.0'):
-        write(set[float], {7, *(each + 0.5 for each in range(MANY))})
+        write(set[float], {7, *(each + 0.5 for each in range(MANY))}, protocol=2)
 
 
 def test_new_fields_of_a_large_record_get_their_defaults_as_in_a_small_one() -> None:

@@ -8,7 +8,9 @@ from typing import Annotated, Any, NamedTuple
 import pytest
 from msgspec import Meta, Struct
 
-from consensual.objects.codec.codec import Comparison, Copier
+from consensual.objects.codec.capture import StateCopier
+from consensual.objects.codec.comparison import Comparison
+from consensual.objects.codec.rules import INITIAL
 from consensual.raft.errors import InvalidParameters
 from tests.unit.objects.holders import Replica, exactly
 
@@ -111,8 +113,8 @@ def test_argument_becomes_a_float(type_: Any) -> None:
 
 
 def test_initial_state_keeps_its_numbers_in_the_log() -> None:
-    copier = Copier[Any](list[Item], 'the items', is_state=True)
-    assert copier.view([Item(), Item(1.0)], Comparison(), 0) == [{'price': 0}, {'price': 1.0}]
+    copier = StateCopier[Any](list[Item], 'the items')
+    assert copier.view([Item(), Item(1.0)], Comparison(), INITIAL) == [{'price': 0}, {'price': 1.0}]
     assert copier.complete('[{"price":1},{}]') == '[{"price":1},{"price":0.0}]'
 
 

@@ -7,7 +7,8 @@ from typing import Annotated, Any, Final, Generic, NotRequired, Optional, TypedD
 import pytest
 from msgspec import UNSET, Meta, Raw, Struct, UnsetType, json
 
-from consensual.objects.codec.codec import Comparison, Copier
+from consensual.objects.codec.capture import StateCopier
+from consensual.objects.codec.comparison import Comparison
 from tests.unit.objects.snapshot_lines import read, write
 
 T = TypeVar('T')
@@ -203,7 +204,7 @@ def test_command_has_a_default_that_a_snapshot_would_omit() -> None:
     class Item(Struct, omit_defaults=True):
         price: float = 0
 
-    assert json.decode(Copier[Item](Item, 'item').complete('{}'), type=dict) == {'price': 0.0}
+    assert json.decode(StateCopier[Item](Item, 'item').complete('{}'), type=dict) == {'price': 0.0}
 
 
 def test_default_that_has_the_type_of_its_field_is_written() -> None:
@@ -230,7 +231,7 @@ class Table:
 @pytest.mark.parametrize('ids', [[1, 8], [8, 1]])
 def test_order_of_a_set_does_not_decide_how_a_value_is_restored(ids: list[int]) -> None:
     """Each process has another order for a set of strings, so the nodes would differ."""
-    table = Copier[Table](Table, 'the table').restore(json.encode({'rows': [{'ids': ids}]}))
+    table = StateCopier[Table](Table, 'the table').restore(json.encode({'rows': [{'ids': ids}]}))
     assert vars(table.rows[0]) == {'ids': {1, 8}, 'position': 0}
 
 

@@ -9,11 +9,12 @@ from pathlib import Path
 from typing import Annotated, Any, Literal, NotRequired, TypedDict
 
 import pytest
-from msgspec import Meta, Struct
+from msgspec import Meta, Struct, json
 
 from consensual.objects.codec.codec import Copier
+from consensual.objects.codec.rules import LEGACY, PLAIN_RESULTS, Rules
 from consensual.raft.errors import InvalidParameters, NotInUse
-from consensual.raft.schema.compatibility import find_missing
+from consensual.raft.schema.compatibility import activate_schema, find_missing
 from tests.unit.objects.holders import Replica, check_all_ways
 
 
@@ -119,7 +120,7 @@ def test_value_that_fits_no_member_is_refused() -> None:
     with pytest.raises(InvalidParameters, match=r"value\['tricks'\]\[0\] contains 1"):
         replica.send({'name': 'a', 'tricks': [1]})
     with pytest.raises(ValueError, match=r'"\$type" is None, but must be one of'):
-        replica.admit('{"value":{"amount":1}}')
+        replica.admit('{"value":{"to":"a"}}')
 
 
 def renamed(cls: Any, name: str) -> Any:
@@ -138,6 +139,8 @@ def renamed(cls: Any, name: str) -> Any:
         (deque[Transfer], deque[Payment]),
         (dict[tuple[int, int], Transfer], dict[tuple[int, int], Payment]),
         (Transfer, Payment),
+        (Deposit, Deposit | Transfer),
+        (Transfer | None, Deposit | Payment | Closing | None),
     ],
     ids=lambda it: str(it) if hasattr(it, '__origin__') else None,
 )
@@ -152,7 +155,10 @@ def test_upgrade_that_reads_all_old_values_as_before_is_accepted(old: Any, new: 
         (Deposit | Transfer, Withdrawal | Deposit | Transfer),
         (list[Deposit] | list[Withdrawal], list[Withdrawal] | list[Deposit]),
         (Deposit | Transfer | Closing, Deposit | Transfer),
-        (Deposit, Deposit | Transfer),
+        (Deposit, Deposit | Withdrawal),
+        (Deposit, Withdrawal | Deposit),
+        (Transfer, Deposit | Closing),
+        (make_dataclass('Old', [('value', Path)]), Path | str),
         (Path | None, Path | str | None),
         (str, IPv4Address),
         (Path, IPv4Address),
@@ -185,9 +191,62 @@ async def test_versions_agree_until_the_new_one_is_active() -> None:
     ]
 
 
-def test_result_has_the_same_text_before_and_after_its_type_needs_a_conversion() -> None:
+@pytest.mark.parametrize('rules', [LEGACY, PLAIN_RESULTS])
+def test_result_has_the_same_text_before_and_after_its_type_needs_a_conversion(
+    rules: Rules,
+) -> None:
     """Nodes compare the outcomes of commands."""
     old = make_dataclass('Old', [('size', float)])
     new = make_dataclass('New', [('size', float), ('at', Path, Path())])
-    texts = [Copier(each, 'it').encode(each(1), is_complete=True) for each in (old, new)]
+    texts = [json.encode(Copier(each, 'it').write_result(each(1), rules)) for each in (old, new)]
     assert texts == [b'{"size":1}', b'{"size":1,"at":"."}']
+
+
+@dataclass
+class Mail:
+    to: str
+    subject: str = ''
+
+
+@dataclass
+class Sms:
+    to: str
+    kind: Literal['sms'] = 'sms'
+
+
+@dataclass
+class Push:
+    to: str
+    subject: str
+
+
+@pytest.mark.parametrize('protocol', [3, 4])
+@pytest.mark.asyncio
+async def test_record_can_become_a_member_of_a_union(protocol: int) -> None:
+    old = Replica(Mail, protocol=protocol)
+    new = Replica(Sms | Mail, old.active, protocol)
+    assert find_missing(new.machine.shape, old.active) == ''
+    entry = old.send(Mail('a'))
+    assert new.send(Mail('a')) == entry
+    assert old.apply(entry) == new.apply(entry) == Mail('a')
+    assert new.capture() == old.capture()
+    assert new.restore(old.capture()) == [Mail('a')]
+    with pytest.raises(NotInUse):
+        new.send(Sms('b'))
+    await new.activate()
+    new.apply(entry)  # it was on its way, or is that of a timer
+    new.apply(new.admit('{"value":{"to":"old client"}}'))
+    new.add(Sms('b'))
+    assert new.restore(new.capture()) == [Mail('a'), Mail('a'), Mail('old client'), Sms('b')]
+
+
+def test_no_later_member_can_take_the_records_without_a_tag() -> None:
+    active = Replica(Mail).active
+    for type_ in Mail | Sms, Mail | Sms | Deposit:
+        schema = Replica(type_).machine.shape
+        assert find_missing(schema, active) == ''
+        active = activate_schema(schema, active)
+        assert (find_missing(schema, active), activate_schema(schema, active)) == ('', active)
+    later = Replica(Mail | Sms | Deposit | Push).machine.shape
+    assert 'give the new class a required field' in find_missing(later, active)
+    assert find_missing(later, Replica(Mail | Sms).active) == ''

@@ -105,6 +105,8 @@ class CommandCheck:
                     f'parameters of {action!r} are too large: {size} bytes with their defaults, '
                     f'and the limit is {COMPLETED_LIMIT}; split the command'
                 )
+        elif used is None and handler.unversioned is not None:
+            text = handler.unversioned(text)
         if action in self.unchanged[1]:
             return text
         if not committed.index or used is None or handler.release > used.release:

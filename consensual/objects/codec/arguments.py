@@ -1,0 +1,172 @@
+"""`Arguments`: the text of a call, on its way from a caller to the log and to the method.
+
+A caller with typed methods may put `"$exact":true` before the arguments. That says two things:
+
+- The codec has written the text, so it is the value as it is. Hooks check it, and change nothing.
+- The caller reads marks, such as time zones, in the result. Other callers get none.
+
+The flag stays in the log entry, so all nodes store the same result for a retry. It is left out
+where it would change nothing. Until protocol version 4 is active, the sending node removes it and
+all marks.
+"""
+
+import msgspec
+from msgspec import Struct, ValidationError
+from msgspec.structs import asdict
+
+from consensual.objects.codec.canonical import can_lack_defaults
+from consensual.objects.codec.codec import Copier
+from consensual.objects.codec.forms import encode
+from consensual.objects.codec.rules import CURRENT, LEGACY, UNMARKED, Rules
+
+EXACT = '$exact'
+
+_START = f'{{"{EXACT}":true'
+
+
+def add_flag(text: str) -> str:
+    """Return arguments that the codec has written, with `EXACT`."""
+    return _START + ('}' if text == '{}' else ',' + text[1:])
+
+
+def split_flag(text: str | bytes) -> tuple[str, bool]:
+    """Return arguments without `EXACT`, and whether they had it."""
+    if not isinstance(text, str):
+        text = bytes(text).decode()
+    if not text.startswith(_START):
+        return text, False
+    return '{' + text[len(_START) :].removeprefix(','), True
+
+
+class Arguments:
+    """Copies the arguments of one method. See `Copier` for the methods that have its names.
+
+    type: a record with the parameters as fields.
+    may_need_flag: False if `needs_flag` is never true.
+    exact_type: its subclass for arguments that came with `EXACT`.
+    """
+
+    def __init__(self, type_: type[Struct], name: str) -> None:
+        self.type = type_
+        self.exact_type = msgspec.defstruct(type_.__name__, [], bases=(type_,))
+        self._copier = copier = Copier[Struct](type_, name)
+        self.encode, self.has_hooks, form = copier.encode, copier.has_hooks, copier.form
+        self._is_native = not (copier.has_hooks or form.has_hidden_defaults)
+        # Without an active version, old nodes may rely on what `omit_defaults` leaves out.
+        self._is_special = form.has_hooks or form.has_marked_fields or form.has_omitted_defaults
+        self._form = form
+        self.may_need_flag = self._is_special or form.has_zones
+        # For these types, a text that msgspec writes again as it is has all fields, and no others.
+        self._is_evident = self._is_native and not (self._is_special or form.has_decimals)
+        self._is_evident &= not can_lack_defaults(form.tree)
+
+    def __repr__(self) -> str:
+        return f'Arguments({self.type.__name__})'
+
+    def needs_flag(self, text: bytes) -> bool:
+        """Return False if a result of `encode` means the same without `EXACT`, to all releases."""
+        return self._is_special or (self._form.has_zones and b']"' in text)
+
+    def _as_exact(self, arguments: Struct) -> Struct:
+        return self.exact_type(**asdict(arguments))
+
+    def _decode_plain(self, text: str) -> Struct | None:
+        """The fast path of new calls: return the arguments if the text is ready for any log."""
+        if not self._is_native:
+            return None
+        try:
+            arguments: Struct = self._form.decode(text)
+        except (ValidationError, TypeError):
+            return None
+        own = encode(arguments) if self._is_evident else self._copier.encode_plain(arguments)
+        return arguments if own == text.encode() else None
+
+    def check(self, text: str, rules: Rules) -> None:
+        """Raise the errors of `decode`."""
+        if text.startswith(_START):
+            text = split_flag(text)[0]
+            if self._decode_plain(text) is None:
+                self._copier.decode(text)
+        elif self._decode_plain(text) is None:
+            self.decode(text, rules)
+
+    def decode(self, text: str | bytes, rules: Rules = CURRENT) -> Struct:
+        """Return the arguments of a new call."""
+        text, is_exact = split_flag(text)
+        if (arguments := self._decode_plain(text)) is not None:
+            return self._as_exact(arguments) if is_exact else arguments
+        if is_exact:
+            return self._as_exact(self._decode_exact(text))
+        try:
+            return self._copier.decode(text, rules.untyped)
+        except ValueError:
+            if self._form.is_native and not self.needs_flag(text.encode()):
+                self._form.decode(text)  # its error has the place as a path in the caller's JSON
+            raise
+
+    def _decode_exact(self, text: str) -> Struct:
+        checked = self._copier.decode(text)
+        return self._copier.restore(text) if self._form.has_hooks else checked
+
+    def restore(self, text: str | bytes, rules: Rules = CURRENT) -> Struct:
+        """Return the arguments of a log entry."""
+        if self._is_native and rules.has_schemas and type(text) is str and '"$' not in text:
+            try:  # the fast path, without flag and marks
+                arguments: Struct = self._form.decode(text)
+            except ValidationError:
+                pass
+            else:
+                return arguments
+        text, is_exact = split_flag(text)
+        if is_exact:
+            return self._as_exact(self._copier.restore(text))
+        return self._copier.restore(text, rules)
+
+    def describe(self, arguments: Struct, rules: Rules = CURRENT) -> bytes:
+        """Return the text of decoded arguments."""
+        if type(arguments) is self.type:
+            return self._copier.describe(arguments, rules)
+        return add_flag(self._copier.describe(self.type(**asdict(arguments))).decode()).encode()
+
+    def complete(self, text: str, rules: Rules = CURRENT) -> str:
+        """Return the log entry for a call that `decode` has accepted."""
+        if not text.startswith(_START) and self._decode_plain(text) is not None:
+            return text
+        if not rules.has_marks:
+            return self._copier.complete(self.without_marks(text), rules)
+        text, is_exact = split_flag(text)
+        if not is_exact:
+            return self._copier.complete(text, rules)
+        if self._decode_plain(text) is None:
+            text = self._copier.describe(self._copier.restore(text), rules.new).decode()
+        return add_flag(text)
+
+    def without_marks(self, text: str) -> str:
+        """Return a call as protocol version 3 has it: a time zone becomes an offset.
+
+        Raises `ValueError` if anything else would be lost.
+        """
+        text, is_exact = split_flag(text)
+        if not is_exact or not self.needs_flag(text.encode()):
+            return text
+        copier = self._copier
+        arguments = copier.restore(text)
+        try:
+            return copier.encode(arguments, LEGACY).decode()
+        except ValueError:  # perhaps only because `==` is the wrong question
+            plain = copier.describe(arguments, UNMARKED)
+            copy = copier.restore(copier.complete(plain.decode(), LEGACY), LEGACY)
+            if copier.describe(copy, UNMARKED) != plain:
+                raise
+        return (encode(copy) if self._form.is_native else plain).decode()
+
+    def encode_for_timer(self, arguments: Struct, rules: Rules) -> str:
+        """Return arguments that a command has made.
+
+        Snapshots contain this text. So the flag must depend on the value, and not on its type,
+        which differs between nodes during an upgrade.
+        """
+        text = self.encode(arguments, rules, is_complete=True).decode()
+        if rules.has_marks and self._is_special and self.complete(text, rules) != text:
+            return add_flag(text)
+        return text

@@ -1,0 +1,117 @@
+"""The forms of classes that are stored as other types; see `conversions` and `models`."""
+
+from collections.abc import Iterable, Sequence
+from functools import cached_property
+from pathlib import Path, PurePath
+from typing import Any
+
+from msgspec.structs import replace
+
+from consensual.objects.codec.conversions import Conversion, is_standard_text
+from consensual.objects.codec.forms import FindForm, Form, Misfit, Text, encode, split_object
+from consensual.objects.codec.models import explain_unstored
+from consensual.objects.codec.rules import Rules
+
+
+class Converted(Form):
+    """A type that is stored as another one; see `register_type`."""
+
+    def __init__(
+        self, annotation: Any, cls: type, conversion: Conversion[Any], find: FindForm
+    ) -> None:
+        super().__init__(annotation, cls.__name__)
+        self.cls, self.conversion, self._find = cls, conversion, find
+
+    @cached_property
+    def stored(self) -> Form:
+        """The form of the dumps. It is found late, because it can contain this one."""
+        return self._find(self.conversion.stored)
+
+    @property
+    def kinds(self) -> frozenset[str] | None:  # type: ignore[override]
+        """See `Form`."""
+        return self.stored.kinds
+
+    @property
+    def parts(self) -> Sequence[Form]:
+        """See `Form.parts`."""
+        return (self.stored,)
+
+    @property
+    def is_known(self) -> bool:
+        """See `Form.is_known`."""
+        return False
+
+    @property
+    def runs_code(self) -> bool:
+        """See `Form.runs_code`."""
+        return not is_standard_text(self.conversion)
+
+    @cached_property
+    def loaded_classes(self) -> set[type]:
+        """The classes that are known to be those of their copies."""
+        if self.runs_code or self.cls not in (Path, PurePath):
+            return {self.cls}
+        return {self.cls, type(self.cls())}  # a `Path` loads as a `PosixPath`
+
+    def write(self, value: Any, rules: Rules) -> Any:
+        """See `Form.write`."""
+        if not isinstance(value, self.cls):
+            raise self._wrong_class(value)
+        try:
+            state = self.stored.write(self.dump(value), rules)
+        except Misfit as error:
+            if error.steps[:1] == ['.items'] and isinstance(value, Iterable):
+                del error.steps[0]  # in the user's code, it is `queue[2]`, not `queue.items[2]`
+            raise
+        if type(value) not in self.loaded_classes:
+            copy = self.parse(encode(state), rules)
+            if type(copy) is not type(value):
+                raise self._wrong_class(value)
+        return state
+
+    def parse(self, text: Text, rules: Rules) -> Any:
+        """See `Form.parse`."""
+        return self.load(self.stored.read(text, rules))
+
+    def dump(self, value: Any) -> Any:
+        """Return what is stored for a value. Raises `Misfit`."""
+        try:
+            return self.conversion.dump(value)
+        except RecursionError:
+            raise
+        except Exception as error:
+            raise Misfit(f' contains {value!r:.200}, which cannot be stored: {error}') from error
+
+    def load(self, stored: Any) -> Any:
+        """Return the value for what was stored. Raises `Misfit`."""
+        try:
+            return self.conversion.load(stored)
+        except RecursionError:
+            raise
+        except Exception as error:
+            raise Misfit(f' cannot be loaded as {self.name}: {error!r}') from error
+
+
+class Model(Converted):
+    """A model of Pydantic; see `models.StoredModel`."""
+
+    @property
+    def runs_code(self) -> bool:
+        """See `Form.runs_code`."""
+        return not self.cls.__setstate__.__module__.startswith('pydantic.')
+
+    def write(self, value: Any, rules: Rules) -> Any:
+        """See `Form.write`."""
+        state = super().write(value, rules)
+        if rules.is_new and (reason := explain_unstored([value])):
+            raise Misfit(reason)
+        return state
+
+    def parse(self, text: Text, rules: Rules) -> Any:
+        """See `Form.parse`."""
+        stored = self.stored.read(text, rules)
+        if rules.is_untyped and stored.model__set is None:  # a field is set if the JSON has it
+            names = split_object(text).keys() & self.cls.model_fields.keys()
+            stored = replace(stored, model__set=dict.fromkeys(names, True))
+        return self.load(stored)

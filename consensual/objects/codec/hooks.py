@@ -1,0 +1,126 @@
+"""Restores records as they were, whatever their hooks say now.
+
+Hooks are `__post_init__`, and in an attrs class the validators, `__attrs_pre_init__` and
+`__attrs_post_init__`. They check the fields, or compute some of them. Example::
+
+    @dataclass
+    class Order:
+        due: date
+        created: float = field(init=False)
+
+        def __post_init__(self) -> None:
+            if self.due < date.today():
+                raise ValueError('too late')
+            self.created = time.time()
+
+An `Order` that one node has made must be the same on all others, also when they are started again
+tomorrow. One rule holds for each record: its hooks run, because they may set attributes that are
+not stored. Their errors are ignored, and a stored field that they change is put back.
+
+There are two exceptions. msgspec cannot make a `Struct` whose hook raises. And in data of earlier
+protocol versions, hooks have the effects that they had then; see `rules.HookChanges`.
+
+If no hook raises or changes a stored field, this is what msgspec's decoder does, many times faster.
+So `Copier.restore` tries that first.
+"""
+
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from enum import Enum
+from functools import cache, partial
+from typing import Any
+
+from msgspec import UNSET
+
+from consensual.objects.codec.canonical import CONSTANTS, describe_state
+from consensual.objects.codec.fields import Field
+from consensual.objects.codec.forms import Misfit, decode, encode
+from consensual.objects.codec.inspection import attributes_of, is_attrs, set_field
+from consensual.objects.codec.rules import CURRENT, LEGACY, Rules
+
+Hook = Callable[[Any], object]
+
+
+def run_hooks(hooks: Iterable[Hook], record: object, rules: Rules) -> None:
+    """Call hooks. Their errors are ignored unless the text is new: they have passed once."""
+    for hook in hooks:
+        if not rules.is_new:
+            with suppress(Exception):
+                hook(record)
+            continue
+        try:
+            hook(record)
+        except (TypeError, ValueError) as error:  # as msgspec does
+            raise Misfit(f': {error}') from error
+
+
+class Undo:
+    """Remembers the values of fields before the hooks of their record run."""
+
+    def __init__(self, values: dict[Field, Any], rules: Rules) -> None:
+        self._values, self._rules = values, rules
+        self._steps: dict[Field, list[Callable[[], object]]] = {}
+        self._texts: dict[Field, bytes] = {}
+        for field, value in values.items():
+            if type(value) not in CONSTANTS:  # a hook can change it in place
+                _remember(value, self._steps.setdefault(field, []))
+                self._texts[field] = text_of(field, value, rules)
+
+    def revert(self, record: object) -> list[Field]:
+        """Undo changes inside of the values. Return the fields that must be set again."""
+        changed = []
+        for field, value in self._values.items():
+            now = getattr(record, field.name, UNSET)
+            if now is value and field not in self._texts:
+                continue
+            # A value with the same JSON text stays, as with the decoder: a tuple for a list, say.
+            before = self._texts.get(field) or text_of(field, value, self._rules)
+            if text_of(field, now, self._rules) != before:
+                for step in self._steps.get(field, ()):
+                    step()
+                changed.append(field)
+        return changed
+
+
+def text_of(field: Field, value: object, rules: Rules) -> bytes:
+    """Return a JSON text that does not depend on the order of sets; b'' if there is none."""
+    form = field.form
+    try:
+        if not rules.is_legacy:
+            return encode(field.normalise(value, CURRENT))
+        if not form.is_native:
+            return encode(form.write(value, LEGACY))
+        text = encode(value)
+        if type(value) not in CONSTANTS and form.has_sets:
+            return encode(describe_state(value, decode(text)))
+    except (AttributeError, TypeError, ValueError, OverflowError):
+        return b''
+    return text
+
+
+def _remember(value: Any, undo: list[Callable[[], object]]) -> None:
+    """Add steps to `undo` that put back, in place, the present contents of a decoded value."""
+    kind: Any = type(value)
+    if kind in CONSTANTS or issubclass(kind, Enum):
+        return
+    items: Any = value
+    if kind in (dict, set):
+        undo += value.clear, partial(value.update, value.copy())
+        items = value.values() if kind is dict else value
+    elif kind in (list, bytearray):
+        undo += value.clear, partial(value.extend, value.copy())
+    elif not issubclass(kind, tuple | frozenset):
+        # Only the fields: other attributes may form a cycle.
+        own = attributes_of(value)
+        fields = {name: own[name] for name in _field_names(kind) if name in own}
+        undo += [partial(set_field, value, name, item) for name, item in fields.items()]
+        items = fields.values()
+    for item in items:
+        _remember(item, undo)
+
+
+@cache
+def _field_names(kind: Any) -> tuple[str, ...]:
+    if is_attrs(kind):
+        return tuple(field.name for field in kind.__attrs_attrs__)
+    return (*getattr(kind, '__struct_fields__', ()), *getattr(kind, '__dataclass_fields__', ()))

@@ -1,0 +1,255 @@
+"""The writer of protocol versions 1 to 3. What it writes and refuses must never change.
+
+Those versions left a native type to msgspec, and asked `==` whether a value had survived. A node
+must do the same while one of them is active, and when it applies their entries again: nodes compare
+their snapshots and their results, and a stored outcome has the text of its error.
+"""
+
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import cache, cached_property, partial
+from math import isfinite
+from typing import Any
+
+import msgspec
+from msgspec import UNSET, inspect, json, structs
+
+from consensual.objects.codec.canonical import (
+    SCALARS,
+    can_lack_defaults,
+    describe_state,
+    fill_in_defaults,
+)
+from consensual.objects.codec.comparison import Comparison
+from consensual.objects.codec.containers import Json
+from consensual.objects.codec.defaults import default_of
+from consensual.objects.codec.forms import (
+    ENCODING_ERRORS,
+    Form,
+    Misfit,
+    decode,
+    encode,
+    explain,
+    special_number,
+)
+from consensual.objects.codec.rules import LEGACY, Rules
+from consensual.objects.codec.scalars import Leaf
+
+
+class LegacyWriter:
+    """Writes the values of one form. The methods have the meanings of those of `Copier`.
+
+    restore: `Copier.restore`.
+    """
+
+    def __init__(
+        self, form: Form, name: str, restore: Callable[[bytes, Rules], Any], *, is_state: bool
+    ) -> None:
+        self._form, self._name, self._restore, self._is_state = form, name, restore, is_state
+        self._omitting = [each for each in form.tree if each.omits_defaults]
+        self._can_lack_defaults = form.is_native and can_lack_defaults(form.tree)
+        # Whether msgspec's own text is that of `describe`.
+        self._is_plain = not (form.has_sets or self._omitting or self._can_lack_defaults)
+
+    def encode(self, value: object, *, is_complete: bool) -> bytes:
+        """Return a value as JSON text. Raises `ValueError` if its copy is not equal to it."""
+        form = self._form
+        if not form.is_native:
+            return self._encode_by_form(value, is_complete=is_complete)
+        is_restored = is_complete and form.has_hooks
+        try:
+            text, copy = self._copy(value, LEGACY if is_restored else None)
+            if copy != value or (type(copy) is not type(value) and type(value) not in SCALARS):
+                raise self._inequality(value, copy)
+        except ValueError as error:
+            has_any = any(isinstance(it, Json) and not it.is_titled for it in form.tree)
+            if is_complete and not has_any:
+                raise
+            if not is_complete and isinstance(error.__cause__, TypeError):
+                return self._encode_by_form(value, is_complete=False)  # for a subclass of float
+            try:
+                with suppress(RecursionError):
+                    form.write(value, LEGACY.for_calls)
+            except Misfit as misfit:  # it knows the place
+                raise explain(self._name, misfit, is_state=self._is_state) from misfit.__cause__
+            raise
+        return self.describe(value) if is_complete and not self._is_plain else text
+
+    def _encode_by_form(self, value: object, *, is_complete: bool) -> bytes:
+        text = self._write(value, LEGACY.for_calls)
+        copy = self._restore(text, LEGACY if is_complete else LEGACY.new)
+        if self._write(copy, LEGACY.for_calls) != text:
+            raise self._inequality(value, copy)
+        if is_complete and self._form.has_floats:
+            # msgspec writes an int as it is, and another version of the type may be native.
+            return self._write(value, LEGACY)
+        return text
+
+    def _write(self, value: object, rules: Rules) -> bytes:
+        try:
+            return encode(self._form.write(value, rules))
+        except ENCODING_ERRORS as error:
+            raise explain(self._name, error, is_state=self._is_state) from error
+
+    def _copy(self, value: object, rules: Rules | None) -> tuple[bytes, Any]:
+        """Return msgspec's text and its value. rules: None to let msgspec alone decode it."""
+        try:
+            text = encode(value)
+            return text, self._form.decode(text) if rules is None else self._restore(text, rules)
+        except ENCODING_ERRORS as error:
+            if number := _find_special_number(value):
+                raise ValueError(self._name + special_number(number)) from error
+            if isinstance(error, ValueError) and str(error).startswith(self._name):
+                raise  # `restore` has named it
+            raise ValueError(f'{self._name}: {error}') from error
+
+    def _inequality(self, value: object, copy: object) -> ValueError:
+        if number := _find_special_number(value):
+            return ValueError(self._name + special_number(number))
+        return ValueError(
+            f'{self._name} is {value!r:.200}, but a copy would be {copy!r:.200}: use only types '
+            'that JSON can represent, and classes whose objects are equal to their copies'
+        )
+
+    def complete(self, text: bytes) -> bytes:
+        """Return a JSON text with all fields of its value."""
+        rules = (LEGACY if self._is_state else LEGACY.for_calls).completing
+        value, is_native = self._restore(text, rules), self._form.is_native
+        if self._can_lack_defaults:
+            fill_in_defaults(value)
+        if is_native and encode(value) == text and not self._omitting:
+            return text  # the order of its sets does not matter
+        complete = self.describe(value)
+        try:
+            # With `price: float = 0`, the default becomes 0.0, as if the caller had passed it.
+            return self.describe(self._restore(complete, LEGACY))
+        except ValueError:  # a default such as None does not fit to the type, so leave it out
+            if not is_native or self.describe(self._restore(text, rules)) != complete:
+                raise
+            return text
+
+    def describe(self, value: object) -> bytes:
+        """Return a value as JSON text with all fields, the same for equal values."""
+        if not self._form.is_native:
+            return self._write(value, LEGACY if self._is_state else LEGACY.for_calls)
+        if self._can_lack_defaults:
+            fill_in_defaults(value, as_they_are=self._is_state)
+        text = encode(value)
+        if self._form.has_sets or self._omitting:
+            return encode(describe_state(value, decode(text)))
+        return text
+
+    # The remaining methods are only for native forms.
+
+    def check_new(self, text: bytes) -> None:
+        """Raise `ValueError` if earlier releases would refuse a text, or lose one of its fields."""
+        value = self._form.decode(text)
+        if self._form.has_records and (lost := _find_lost_fields(value, text)):
+            raise ValueError(
+                f'{self._name}: {".".join(min(lost))} cannot be stored before protocol version 4 '
+                'is active: leave it out'
+            )
+
+    def try_decoder(self, text: bytes, rules: Rules) -> Any:
+        """Return msgspec's value of a stored text if that is the one that counts; else `UNSET`."""
+        form = self._form
+        value = form.decode(text)
+        if not rules.has_schemas and not (rules.keeps_numbers and form.has_floats):
+            return UNSET if form.has_records and _find_lost_fields(value, text) else value
+        own = form.encode_again(value) if rules.keeps_numbers else encode(value)
+        # The order of a set must not decide this, because it differs between nodes.
+        if own == text or (not self._is_plain and _describes(value, own, text)):
+            return value
+        return UNSET
+
+    def write_exact(self, value: object, rules: Rules) -> bytes:
+        """Return the text for a snapshot of a value that has exact types; see `exact_types`."""
+        text = encode(value)
+        if not self._form.has_sets:
+            return text
+        return encode(describe_state(value, decode(text), is_complete=rules.has_schemas))
+
+    def view(self, value: object, check: Callable[[str, Any, Any], None], rules: Rules) -> bytes:
+        """Return the text for a snapshot. check: compares the value with its copy."""
+        form, is_complete = self._form, rules.has_schemas
+        if (is_complete or rules.keeps_numbers) and self._can_lack_defaults:
+            fill_in_defaults(value, as_they_are=rules.keeps_numbers)
+        reading = rules if form.has_hooks or rules.keeps_numbers else None
+        text, copy = self._copy(value, reading)
+        check(self._name, value, copy)
+        if not (form.has_sets or self._has_raw or (is_complete and self._omitting)):
+            return text
+        # This also removes the line breaks from a `Raw`, which would end a line of the snapshot.
+        state = describe_state(
+            value, decode(text), is_complete=is_complete, may_add=partial(self._may_add, rules)
+        )
+        # The snapshot gets this state, and not the text that was checked. For most types, they
+        # differ only in the order of sets, which the decoder ignores.
+        if is_complete and (self._omitting or form.has_hooks):
+            Comparison().check(self._name, value, self._copy(state, reading)[1])
+        return encode(state)
+
+    @cached_property
+    def _has_raw(self) -> bool:
+        leaves = (each for each in self._form.tree if isinstance(each, Leaf))
+        return any(isinstance(each.info, inspect.RawType) for each in leaves)
+
+    def _may_add(self, rules: Rules, struct: type, name: str) -> bool:
+        types = (each.annotation for each in self._omitting if each.cls is struct)
+        return rules.keeps_numbers or all(_has_exact_default(each, name) for each in types)
+
+
+@cache
+def _has_exact_default(struct: Any, name: str) -> bool:
+    """Return whether the default of a field of a `Struct` would be the same in a copy.
+
+    With `price: float = 0`, it would be 0.0. So a snapshot leaves it out if `omit_defaults` is set.
+
+    struct: the class; a generic one with its arguments.
+    """
+    (field,) = (each for each in structs.fields(struct) if each.name == name)
+    if (default := default_of(field)) is None:
+        return False
+    value = default.make()
+    try:
+        Comparison().check(name, value, json.decode(json.encode(value), type=field.type))
+    except (TypeError, ValueError):
+        return False
+    return True
+
+
+def _find_lost_fields(value: object, text: bytes) -> set[tuple[str, ...]]:
+    again = encode(value)
+    return set() if again == text else {*_paths(decode(text))} - {*_paths(decode(again))}
+
+
+def _describes(value: Any, own: bytes, text: str | bytes) -> bool:
+    """Return whether a text has the normal form of `own`, the encoder's text for the value."""
+    try:
+        first, second = (describe_state(value, msgspec.json.decode(each)) for each in (own, text))
+    except (AttributeError, TypeError, ValueError):  # the text has another structure
+        return False
+    return encode(first) == encode(second)
+
+
+def _find_special_number(value: Any) -> float | None:
+    """Return an infinite number or NaN in a value that cannot be copied, or None."""
+    with suppress(*ENCODING_ERRORS):
+        parts = [msgspec.to_builtins(value, str_keys=True)]
+        for part in parts:  # it grows meanwhile
+            if isinstance(part, float) and not isfinite(part):
+                return part
+            if isinstance(part, dict | list | tuple | set | frozenset):
+                parts += part.values() if isinstance(part, dict) else part
+    return None
+
+
+def _paths(value: Any, path: tuple[str, ...] = ()) -> Iterator[tuple[str, ...]]:
+    """Yield the keys of a JSON value, each with those above it. Positions in lists are left out."""
+    if isinstance(value, dict):
+        for key, item in value.items():
+            yield (*path, key)
+            yield from _paths(item, (*path, key))
+    elif isinstance(value, list):
+        for item in value:
+            yield from _paths(item, path)

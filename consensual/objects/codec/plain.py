@@ -1,0 +1,168 @@
+"""The fast path of calls: tests whether msgspec writes a value as its form would.
+
+That holds for a *plain* value: it has exactly the annotated types, and needs no mark, tag or
+sorting. Any other value goes to the form. As in `dataclasses`, the test is generated once for each
+type, because a loop over the fields would take longer than all the rest of a call's encoding::
+
+    def test_0(value):
+        return type(value) is Item and type(value.name) is str and test_1(value.sizes)
+
+The source has only names of fields that are identifiers, and never a value.
+"""
+
+from collections.abc import Callable, Hashable
+from datetime import UTC, date, datetime, time
+from decimal import Decimal
+from keyword import iskeyword
+from math import isfinite
+from typing import Any
+from uuid import UUID
+
+from msgspec import inspect
+
+from consensual.objects.codec.canonical import class_defaults_of
+from consensual.objects.codec.containers import Collection, Items, Json, Mapping, Tuple
+from consensual.objects.codec.forms import Form
+from consensual.objects.codec.records import AttrsRecord, DictRecord, Record
+from consensual.objects.codec.scalars import Choice, Leaf
+from consensual.objects.codec.unions import Union
+
+_IS_UNMARKED = '({0}.tzinfo is None or {0}.tzinfo is UTC) and not {0}.fold'
+_LEAF_TESTS: dict[type, str] = {
+    inspect.NoneType: '{0} is None',
+    inspect.BoolType: 'type({0}) is bool',
+    inspect.IntType: 'type({0}) is int and {0}.bit_length() < 64',
+    inspect.FloatType: 'type({0}) is float and isfinite({0})',
+    inspect.StrType: 'type({0}) is str',
+    inspect.BytesType: 'type({0}) is bytes',
+    inspect.DecimalType: 'type({0}) is Decimal and {0}.is_finite()',
+    inspect.UUIDType: 'type({0}) is UUID',
+    inspect.DateType: 'type({0}) is date',
+    inspect.DateTimeType: f'type({{0}}) is datetime and {_IS_UNMARKED}',
+    inspect.TimeType: f'type({{0}}) is time and {_IS_UNMARKED}',
+}
+
+_LOOP = """
+    if type(value) is not {cls}:
+        return False
+    for {variables} in {items}:
+        if not ({test}):
+            return False
+    return True
+"""
+
+
+def find_plain_test(form: Form) -> Callable[[Any], bool]:
+    """Return a function that says whether a value is plain.
+
+    It raises `AttributeError` for a record that lacks a field, and `RecursionError` for a cycle.
+    """
+    if not form.is_native:
+        return lambda _: False
+    source = _Source()
+    name = source.define(form)
+    exec('\n'.join(source.functions), source.names)  # noqa: S102 - see the docstring of the module
+    test: Callable[[Any], bool] = source.names[name]
+    return test
+
+
+class _Source:
+    """The functions that test one tree of forms, and the names that they use."""
+
+    def __init__(self) -> None:
+        self.functions: list[str] = []
+        known = Decimal, UUID, date, datetime, time, isfinite, _is_json
+        self.names: dict[str, Any] = {'UTC': UTC} | {each.__name__: each for each in known}
+        self._defined: dict[Form, str] = {}
+
+    def define(self, form: Form) -> str:
+        """Add the function for a form, and return its name."""
+        if form not in self._defined:
+            name = self._defined[form] = f'test_{len(self._defined)}'  # now: it can call itself
+            self.functions.append(f'def {name}(value): {self._body(form)}')
+        return self._defined[form]
+
+    def _name(self, constant: object) -> str:
+        name = f'constant_{len(self.names)}'
+        self.names[name] = constant
+        return name
+
+    def _body(self, form: Form) -> str:
+        match form:
+            case Items(is_set=False, is_limited=False):
+                test = self._test(form.item, 'item')
+                cls = form.cls.__name__
+                return _LOOP.format(cls=cls, variables='item', items='value', test=test)
+            case Mapping(is_limited=False):
+                test = f'{self._key_test(form)} and {self._test(form.item, "item")}'
+                items = 'value.items()'
+                return _LOOP.format(cls='dict', variables='key, item', items=items, test=test)
+            case Collection():
+                return 'return False'
+            case Tuple():
+                tests = ['type(value) is tuple', f'len(value) == {len(form.parts)}']
+                tests += [self._test(it, f'value[{index}]') for index, it in enumerate(form.parts)]
+            case DictRecord():
+                tests = self._dict_tests(form)
+            case Record():
+                tests = self._record_tests(form)
+            case _:
+                tests = [self._test(form, 'value')]
+        return f'return {" and ".join(tests)}'
+
+    def _test(self, form: Form, value: str) -> str:
+        """Return the expression that tests another one."""
+        match form:
+            case Json():
+                return f'_is_json({value})'
+            case Choice() if all(isinstance(each, Hashable) for each in form.values):
+                classes = self._name({*map(type, form.values)})
+                choices = self._name({(type(each), each) for each in form.values})
+                return f'type({value}) in {classes} and (type({value}), {value}) in {choices}'
+            case Leaf() if not form.is_limited and type(form.info) in _LEAF_TESTS:
+                return _LEAF_TESTS[type(form.info)].format(value)
+            case Leaf():
+                return 'False'
+            case Union():
+                members = [each for each in form.members if isinstance(each, Json)] or form.members
+                return f'({" or ".join(self._test(each, value) for each in members)})'
+        return f'{self.define(form)}({value})'
+
+    def _key_test(self, form: Mapping) -> str:
+        if isinstance(form.key, Json):
+            return 'type(key) is str'
+        return self._test(form.key, 'key') if form.has_plain_keys else 'False'
+
+    def _record_tests(self, form: Record) -> list[str]:
+        if form.omits_defaults or isinstance(form, AttrsRecord) or form.has_descriptors:
+            return ['False']
+        tests = [f'type(value) is {self._name(form.cls)}']
+        for field in form.fields.values():
+            if field.prefers_values or not field.name.isidentifier() or iskeyword(field.name):
+                return ['False']
+            if field.name in class_defaults_of(form.cls):  # msgspec would leave those out
+                tests.append(f'{field.name!r} in value.__dict__')
+            tests.append(self._test(field.form, f'value.{field.name}'))
+        return tests
+
+    def _dict_tests(self, form: DictRecord) -> list[str]:
+        tests = ['type(value) is dict', f'{self._name({*form.fields})}.issuperset(value)']
+        for field in form.fields.values():
+            key = self._name(field.key)
+            test = self._test(field.form, f'value[{key}]')
+            tests.append(f'({test} if {key} in value else {not field.is_required})')
+        return tests
+
+
+def _is_json(value: Any) -> bool:
+    kind = type(value)
+    if kind is dict:
+        for key, item in value.items():
+            if type(key) is not str or not (type(item) is str or _is_json(item)):
+                return False
+        return True
+    if kind is list:
+        return all(map(_is_json, value))
+    if kind is int:
+        return bool(value.bit_length() < 64)
+    return isfinite(value) if kind is float else value is None or kind is str or kind is bool

@@ -1,0 +1,265 @@
+"""The forms of values that have no parts: numbers, strings, enums, dates and so on."""
+
+import re
+from collections.abc import Hashable
+from contextlib import suppress
+from datetime import UTC, date, datetime, time, timezone
+from decimal import Decimal
+from enum import Enum
+from math import isfinite
+from types import NoneType
+from typing import Any, Literal, get_args
+from uuid import UUID
+from zoneinfo import ZoneInfo
+
+import msgspec
+from msgspec import Raw, inspect
+
+from consensual.objects.codec.forms import (
+    KINDS,
+    Form,
+    Misfit,
+    Text,
+    decode,
+    difference,
+    encode,
+    special_number,
+)
+from consensual.objects.codec.inspection import LIMITS
+from consensual.objects.codec.rules import Rules
+
+BASIC: dict[type, type] = {
+    inspect.NoneType: NoneType,
+    inspect.BoolType: bool,
+    inspect.IntType: int,
+    inspect.FloatType: float,
+    inspect.StrType: str,
+}
+"""The scalars that JSON has, by their `msgspec.inspect` class."""
+
+
+_ALWAYS_EXACT: dict[type, type] = {
+    inspect.BytesType: bytes,
+    inspect.DateType: date,
+    inspect.UUIDType: UUID,
+}
+
+
+class Leaf(Form):
+    """A scalar whose text msgspec defines; or a union of scalars that msgspec tells apart.
+
+    info: the annotation, as `msgspec.inspect` describes it.
+    is_basic: JSON has this type.
+    is_limited: it has constraints.
+    """
+
+    def __init__(self, annotation: Any) -> None:
+        info: Any = inspect.type_info(annotation)
+        info = info.type if isinstance(info, inspect.Metadata) else info
+        self.info: Any = info
+        super().__init__(annotation, type(info).__name__.removesuffix('Type').lower())
+        self.is_basic = type(info) in BASIC or isinstance(info, inspect.LiteralType)
+        self.is_limited = _is_limited(info)
+        members = getattr(info, 'types', [info])
+        self.is_float = any(isinstance(each, inspect.FloatType) for each in members)
+        self.is_decimal = any(isinstance(each, inspect.DecimalType) for each in members)
+        unlimited = {type(each) for each in members if not _is_limited(each)}
+        self.verbatim = frozenset(BASIC[each] for each in unlimited & BASIC.keys()) - {float}
+        self._takes_any_float = inspect.FloatType in unlimited
+        self._always_exact = None if self.is_limited else _ALWAYS_EXACT.get(type(info))
+        self.kinds = frozenset({KINDS[BASIC.get(type(info), str)]})
+
+    def write(self, value: Any, rules: Rules) -> Any:
+        """See `Form.write`."""
+        kind = type(value)
+        if kind in self.verbatim or (kind is float and self._takes_any_float and isfinite(value)):
+            return value
+        if kind is self._always_exact:
+            return msgspec.to_builtins(value)
+        if isinstance(value, float) and not isinstance(value, Enum):
+            value = float(value)  # it can have a subclass, such as that of numpy
+            if not isfinite(value):
+                raise Misfit(special_number(value))
+        try:
+            copy = Leaf.parse(self, encode(value), rules)
+        except (TypeError, ValueError, OverflowError) as error:
+            reason = error.reason if isinstance(error, Misfit) else f': {error}'
+            raise Misfit(f' contains {value!r:.200}{reason}') from error
+        is_nan = type(copy) is Decimal and copy.is_nan()  # comparing 'sNaN' would raise
+        if is_nan or copy != value or (rules.is_exact and type(copy) is not kind):
+            raise Misfit(difference(value, copy))
+        if rules.is_result and kind is int and type(copy) is float:
+            return value
+        if rules.is_new and kind is Raw:  # a command gets its spelling
+            return value
+        return decode(encode(copy))
+
+    def parse(self, text: Text, rules: Rules) -> Any:
+        """See `Form.parse`."""
+        try:
+            value = self.decode(text)
+        except msgspec.ValidationError as error:
+            if rules.keeps_numbers and type(flag := decode(text)) is bool:
+                with suppress(msgspec.ValidationError):
+                    if type(self.decode(b'%d' % flag)) in (int, float):
+                        return flag
+            raise Misfit(f': {error}') from error
+        if rules.is_new and type(value) is Decimal and value.is_nan():
+            raise Misfit(
+                ': NaN cannot be stored: use None instead, with the type Optional[Decimal]'
+            )
+        return decode(text) if rules.keeps_numbers and type(value) is float else value
+
+
+def _is_limited(info: inspect.Type) -> bool:
+    return any(getattr(info, name, None) is not None for name in LIMITS)
+
+
+class Choice(Leaf):
+    """An enum, or a `Literal`.
+
+    values: those that it names.
+    """
+
+    def __init__(self, annotation: Any) -> None:
+        super().__init__(annotation)
+        if isinstance(self.info, inspect.EnumType):
+            self.name = self.info.cls.__name__
+            self.values = [*self.info.cls.__members__.values()]
+        else:
+            self.values = [*self.info.values]
+        self.kinds = frozenset(KINDS.get(type(value_of(it)), 'string') for it in self.values)
+        self._classes = {*map(type, self.values)}
+        self._states = {
+            (type(each), each): value_of(each) for each in self.values if isinstance(each, Hashable)
+        }
+
+    def write(self, value: Any, rules: Rules) -> Any:
+        """See `Form.write`."""
+        if type(value) in self._classes:
+            try:
+                return self._states[type(value), value]
+            except (KeyError, TypeError):  # such as a combination of flags
+                pass
+        return super().write(value, rules)
+
+
+def value_of(choice: object) -> object:
+    """Return the value of a member of an enum, and anything else as it is."""
+    return choice.value if isinstance(choice, Enum) else choice
+
+
+class EnumLiteral(Choice):
+    """A `Literal` with members of enums, such as `Literal[Kind.MAIL]`. JSON has their values."""
+
+    def __init__(self, annotation: Any) -> None:
+        self._by_value = {value_of(each): each for each in get_args(annotation)}
+        if len(self._by_value) < len(get_args(annotation)):
+            raise TypeError(f'two members of {annotation} have the same value')
+        super().__init__(Literal[*self._by_value])
+        self.values = [*self._by_value.values()]
+        self.is_basic = False
+
+    @property
+    def is_known(self) -> bool:
+        """See `Form.is_known`."""
+        return False
+
+    def write(self, value: Any, rules: Rules) -> Any:
+        """See `Form.write`."""
+        for state, choice in self._by_value.items():
+            is_comparable = type(value) is type(choice) or (
+                type(value) is type(state) and not rules.is_exact
+            )
+            if is_comparable and value == choice:
+                return state
+        raise Misfit(f' contains {value!r:.200}, but must be one of {self.values}')
+
+    def parse(self, text: Text, rules: Rules) -> Any:
+        """See `Form.parse`."""
+        return self._by_value[super().parse(text, rules)]
+
+
+_FOLD = '[_fold=1]'
+_MARKED = re.compile(r'([^\[]+)(?:\[([\w+./-]{1,255})\])?(\[_fold=1\])?', re.ASCII)
+
+_HOST_ZONE = 'localtime'
+"""The key of a zone that is another one on each host."""
+
+
+class Moment(Leaf):
+    """A `datetime` or `time`. Its `ZoneInfo` and `fold` are marks after the offset.
+
+    Example: "2026-10-25T02:30:00+01:00[Europe/Berlin][_fold=1]". The wall clock, the zone and
+    `fold` are the value. The offset follows from them, so it is only checked in a new text.
+    """
+
+    def __init__(self, annotation: Any) -> None:
+        super().__init__(annotation)
+        self.moment_class = datetime if isinstance(self.info, inspect.DateTimeType) else time
+
+    @property
+    def is_zoned(self) -> bool:
+        """See `Form.is_zoned`."""
+        return True
+
+    def write(self, value: Any, rules: Rules) -> Any:
+        """See `Form.write`."""
+        if rules.is_legacy or not isinstance(value, self.moment_class):
+            return super().write(value, rules)
+        is_usual = value.tzinfo is None or value.tzinfo is UTC
+        if is_usual and type(value) is self.moment_class and not (value.fold or self.is_limited):
+            return msgspec.to_builtins(value)
+        fold = _FOLD if value.fold and rules.has_marks else ''
+        key = zone_of(value)
+        if key is None or not rules.has_marks:
+            # In a repeated hour, Python finds a date unequal to all dates of other zones.
+            offset = value.utcoffset()
+            fixed = value.replace(tzinfo=None if offset is None else timezone(offset), fold=0)
+            if rules.drops_marks and isinstance(fixed, datetime) and offset and offset.seconds % 60:
+                fixed = fixed.astimezone(UTC)  # RFC 3339 has no seconds in an offset
+            return super().write(fixed, rules) + fold
+        super().write(value.replace(tzinfo=UTC), rules)  # checks the class and `tz=False`
+        return f'{value.isoformat()}[{key}]{fold}'
+
+    def parse(self, text: Text, rules: Rules) -> Any:
+        """See `Form.parse`."""
+        state = decode(text)
+        is_marked = rules.has_marks and isinstance(state, str) and state.endswith(']')
+        if not is_marked or (match := _MARKED.fullmatch(state)) is None:
+            return super().parse(text, rules)
+        stamp, key, fold = match[1], match[2], int(bool(match[3]))
+        if key is None:
+            return super().parse(encode(stamp), rules).replace(fold=fold)
+        if self.info.tz is False:
+            raise Misfit(f' has the time zone {key!r}, but must have none')
+        try:
+            written = self.moment_class.fromisoformat(stamp)
+        except ValueError as error:
+            raise Misfit(f': {stamp!r:.100} is not a valid {self.name}') from error
+        value = written.replace(tzinfo=_find_zone(key), fold=fold)
+        if written.tzinfo is None or not (rules.is_new or rules.is_untyped):
+            return value
+        for each in value, value.replace(fold=1):  # in a repeated hour, the offset tells which
+            if each.utcoffset() == written.utcoffset():
+                return each
+        raise Misfit(
+            f' is {stamp!r}, but {key} has another offset then: correct it, or install the same '
+            'time zone data everywhere'
+        )
+
+
+def zone_of(moment: datetime | time) -> str | None:
+    """Return the key by which other hosts find the time zone of a value; None if there is none."""
+    zone = moment.tzinfo
+    return zone.key if isinstance(zone, ZoneInfo) and zone.key != _HOST_ZONE else None
+
+
+def _find_zone(key: str) -> ZoneInfo:
+    if key != _HOST_ZONE:
+        with suppress(KeyError, ValueError, OSError):
+            return ZoneInfo(key)
+    raise Misfit(
+        f' has the time zone {key!r}, which this host does not know: all nodes and clients need '
+        'the same time zone data, such as that of the package tzdata'
+    )

@@ -1,0 +1,232 @@
+"""Time zones, and defaults that do not fit, are kept from protocol version 4 on."""
+
+import sys
+from dataclasses import dataclass, field, make_dataclass
+from datetime import datetime
+from decimal import Decimal
+from math import inf
+from pathlib import Path
+from typing import Any, NamedTuple
+from uuid import UUID, uuid4
+from zoneinfo import ZoneInfo
+
+import attrs
+import pytest
+
+from consensual import command, context, direct
+from consensual.objects.codec.comparison import FEW
+from consensual.objects.machine import ObjectMachine
+from tests.unit.objects.clusters import one_node, use_protocol
+from tests.unit.objects.holders import Replica, exactly
+
+BERLIN = ZoneInfo('Europe/Berlin')
+NINE = datetime(2026, 3, 28, 9, tzinfo=BERLIN)
+REPEATED = datetime(2026, 10, 25, 2, 30, fold=1, tzinfo=BERLIN)
+
+
+@pytest.mark.parametrize(
+    ('protocol', 'entry'),
+    [
+        (3, '{"value":"2026-10-25T02:30:00+01:00"}'),
+        (4, '{"$exact":true,"value":"2026-10-25T02:30:00+01:00[Europe/Berlin][_fold=1]"}'),
+    ],
+)
+def test_entry_has_the_zone_once_all_nodes_read_it(protocol: int, entry: str) -> None:
+    assert Replica(datetime, protocol=protocol).send(REPEATED) == entry
+
+
+def test_caller_with_json_can_name_a_zone_and_gets_an_offset() -> None:
+    replica = Replica(datetime)
+    replica.apply(replica.admit('{"value":"2026-10-25T02:30:00+01:00[Europe/Berlin]"}'))
+    assert exactly(replica.state.values) == exactly([REPEATED])
+    assert replica.machine.queries['get']({}) == ['2026-10-25T02:30:00+01:00']
+
+
+@pytest.mark.parametrize('zone', ['Mars/Olympus', 'Europe', '../UTC', 'localtime', 'Asia/Tokyo'])
+def test_zone_that_is_unknown_or_contradicts_the_offset_is_refused(zone: str) -> None:
+    with pytest.raises(ValueError, match=zone):
+        Replica(datetime).admit(f'{{"value":"2026-03-28T09:00:00+01:00[{zone}]"}}')
+
+
+def test_committed_zone_that_this_host_lacks_is_named() -> None:
+    replica = Replica(datetime)
+    with pytest.raises(ValueError, match="'Europe/Atlantis', which this host does not know"):
+        replica.apply(replica.send(NINE).replace('Berlin', 'Atlantis'))
+
+
+@dataclass
+class Calendar:
+    days: list[datetime] = field(default_factory=list)
+
+    @command
+    def add(self, day: datetime) -> None:
+        self.days.append(day)
+
+    @command
+    def plan(self) -> None:
+        direct(self.add)(NINE)
+        context().call_later(0, self.add, NINE)
+
+    @command(when=lambda self: len(self.days) == 3)
+    def zones(self) -> set[str]:
+        return {str(each.tzinfo) for each in self.days}
+
+
+@pytest.mark.parametrize(('protocol', 'zone'), [(3, 'UTC+01:00'), (4, 'Europe/Berlin')])
+@pytest.mark.asyncio
+async def test_calls_inside_of_commands_follow_the_active_version(
+    protocol: int, zone: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    use_protocol(monkeypatch, protocol)
+    async with one_node(calendar := Calendar()):
+        await calendar.add(NINE)
+        await calendar.plan()
+        assert await calendar.zones() == {zone}
+
+
+@pytest.mark.asyncio
+async def test_initial_state_keeps_its_zones() -> None:
+    async with one_node(calendar := Calendar([REPEATED])):
+        assert exactly(calendar.days) == exactly([REPEATED])
+
+
+@pytest.mark.asyncio
+async def test_entry_has_no_marks_while_no_version_is_active(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr('consensual.raft.node.describe', lambda *_: None)
+    async with one_node(calendar := Calendar()):
+        await calendar.add(NINE)
+        assert str(calendar.days[0].tzinfo) == 'UTC+01:00'
+
+
+@dataclass
+class Part:
+    size: int = 0
+
+
+@dataclass
+class Booking:
+    seats: list[int]
+    price: Decimal = 0  # type: ignore[assignment]
+    part: Part = None  # type: ignore[assignment]
+    limit: float = inf
+    row: int = ''  # type: ignore[assignment]
+
+
+@pytest.mark.parametrize('size', [1, FEW + 1])
+def test_defaults_that_do_not_fit_are_captured(size: int) -> None:
+    replica = Replica(Booking)
+    replica.state.values.append(Booking([1] * size))
+    assert exactly(replica.restore(replica.capture())) == exactly([Booking([1] * size)])
+    assert replica.machine.snapshot()['parts']['']['values'][0] == {
+        'seats': [1] * size,
+        'price': '0',
+        'part': None,
+        'limit': 'inf',
+        'row': '',
+        '$as': {'price': 'default', 'limit': 'float', 'row': 'json'},
+    }
+
+
+def test_json_that_leaves_out_such_defaults_ends_no_snapshots() -> None:
+    replica = Replica(Booking)
+    add: Any = replica.machine.processors['add']
+    assert '$as' not in add(add.decode(replica.admit('{"value":{"seats":[]}}')))
+    assert exactly(replica.restore(replica.capture())) == exactly([Booking([], Decimal(0))])
+
+
+@pytest.mark.parametrize(
+    ('protocol', 'fields'),
+    [
+        (4, '"price":"NaN"'),
+        (4, r'"price":"s\u004eaN"'),
+        (4, '"price":null'),
+        (4, '"row":"a","$as":{"row":"json"}'),
+        (4, '"limit":"nan","$as":{"limit":"float"}'),
+        (3, '"price":"NaN"'),
+        (3, '"part":null'),
+        (3, '"row":"","$as":{"row":"json"}'),
+    ],
+)
+def test_json_that_could_not_be_stored_is_refused(protocol: int, fields: str) -> None:
+    with pytest.raises(ValueError, match=r'value'):
+        Replica(Booking, protocol=protocol).admit(f'{{"value":{{"seats":[],{fields}}}}}')
+
+
+@pytest.mark.asyncio
+async def test_versions_agree_on_marks_until_the_new_one_is_active() -> None:
+    part = make_dataclass('Part', [('colour', str, '')], bases=(Part,))
+    later = make_dataclass('Booking', [('part', part, None), ('tax', Decimal, 0)], bases=(Booking,))
+    old = Replica(Booking)
+    new = Replica(later, old.active)
+    assert new.send(later([])) == old.send(Booking([]))
+    old.state.values.append(Booking([]))
+    new.state.values.append(later([]))
+    assert new.capture() == old.capture()
+    await new.activate()
+    assert exactly(new.restore(new.capture())) == exactly([later([])])
+
+
+def test_default_that_is_corrected_later_reads_as_its_annotation() -> None:
+    before, after = (make_dataclass('It', [('price', Decimal, it)]) for it in (0, Decimal(1)))
+    old = Replica(before)
+    old.state.values.append(before())
+    assert exactly(Replica(after).restore(old.capture())) == exactly([after(Decimal(0))])
+
+
+@attrs.define
+class Secret:
+    _uses: int = 0
+
+
+@pytest.mark.parametrize(
+    ('type_', 'value', 'protocol'),
+    [(Secret, '{"_uses":2}', 3), (Secret, '{"_uses":2}', 1), (Secret | Booking, '{}', 1)],
+)
+def test_json_that_an_earlier_release_would_not_read_is_refused(
+    type_: Any, value: str, protocol: int
+) -> None:
+    Replica(type_).admit(text := f'{{"value":{value}}}')
+    with pytest.raises(ValueError, match='value'):
+        Replica(type_, protocol=protocol).admit(text)
+
+
+class Point(NamedTuple):
+    x: int
+    label: str = None  # type: ignore[assignment]
+
+
+@dataclass(eq=False)
+class Stamped:
+    tag: UUID = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.tag = uuid4()
+
+
+@pytest.mark.parametrize('other', [str, Path])
+def test_other_types_do_not_change_what_is_accepted(other: Any) -> None:
+    replica, stamped = Replica(tuple[Point | None, Stamped, other | None]), Stamped()
+    assert exactly(replica.add(((1, None), stamped, None))) == exactly((Point(1), stamped, None))
+
+
+@pytest.mark.skipif(sys.version_info < (3, 14), reason='annotations are evaluated at once')
+def test_annotation_can_name_a_later_class_without_quotes() -> None:
+    @dataclass
+    class Shop:
+        last: Later | None = None  # noqa: F821
+
+        def is_new(self, item: Later) -> bool:  # noqa: F821
+            return item != self.last
+
+        @command(when=is_new)
+        def add(self, item: Later) -> Later:  # noqa: F821
+            return item
+
+    @dataclass
+    class Later:
+        name: str
+
+    assert 'add' in ObjectMachine(Shop()).commands
+    assert direct(Shop().add)(Later('a')) == Later('a')
