@@ -41,6 +41,7 @@ class RemoteObject:
             # Prefer the name in `def` to an alias, which an older version on the nodes may lack.
             original = method.function.__name__
             action = original if find_method(type_, original) is method else name
+            method = method.remote
             found: Any = Target(caller, prefix + action, method)
             caller.methods[prefix + action] = method
         elif function is not None and hasattr(function, AT_CALLER):
