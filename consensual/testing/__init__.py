@@ -2,6 +2,7 @@
 
 Importing this package needs neither Hypothesis nor pytest. Three submodules must be imported
 separately: `strategies` needs Hypothesis, and `plugin` and `conformance` need pytest.
+`SimulatedClient` needs aiohttp, so it is not in `__all__`.
 """
 
 from typing import TYPE_CHECKING
@@ -39,6 +40,7 @@ if TYPE_CHECKING:
     from consensual.testing.simulation.network import LinkConditions, Network
     from consensual.testing.simulation.node import SimulatedNode
     from consensual.testing.simulation.process import Process
+    from consensual.testing.simulation.simulated_client import SimulatedClient as SimulatedClient
     from consensual.testing.simulation.simulation import InvariantsBroken, Simulation
     from consensual.testing.simulation.virtual_clock import Deadlock, VirtualClock
     from consensual.testing.traces.recorder import Trace, TraceRecorder
@@ -73,6 +75,7 @@ else:
             'Result': 'consensual.testing.linearizability.check',
             'Returned': 'consensual.testing.linearizability.history',
             'ScheduledFault': 'consensual.testing.faults.schedules',
+            'SimulatedClient': 'consensual.testing.simulation.simulated_client',
             'SimulatedNode': 'consensual.testing.simulation.node',
             'Simulation': 'consensual.testing.simulation.simulation',
             'Trace': 'consensual.testing.traces.recorder',

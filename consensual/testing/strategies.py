@@ -79,7 +79,7 @@ def commands(
 
 @with_old_names
 def any_faults(
-    names: Sequence[str] = NAMES, *, spare_nodes: Sequence[str] = ()
+    names: Sequence[str] = NAMES, *, spare_nodes: Sequence[str] = (), clients: Sequence[str] = ()
 ) -> SearchStrategy[AnyFault]:
     """Return a strategy for faults and membership changes.
 
@@ -87,8 +87,10 @@ def any_faults(
 
     names: the names of the cluster's members.
     spare_nodes: names of further nodes, which may be added to the cluster.
+    clients: names of clients, which may be cut off, paused and killed.
     """
     name = st.sampled_from((LEADER, *names))
+    process = st.sampled_from((LEADER, *names, *clients))
     any_name = st.sampled_from((*names, *spare_nodes))
     seconds = st.sampled_from((0.3, 0.05, 1.0, 2.5, 5.0))
     probability = st.sampled_from((0.0, 0.05, 0.3))
@@ -98,12 +100,12 @@ def any_faults(
     group = st.lists(any_name, min_size=1, unique=True).map(tuple)
     # The arguments are in the order of each fault's fields.
     return st.one_of(
-        st.builds(faults.Crash, name, seconds, st.sampled_from((True, True, True, False))),
-        st.builds(faults.Isolate, name, seconds, directions, st.booleans()),
+        st.builds(faults.Crash, process, seconds, st.sampled_from((True, True, True, False))),
+        st.builds(faults.Isolate, process, seconds, directions, st.booleans()),
         st.builds(faults.Partition, st.tuples(group, group), seconds, st.booleans()),
         st.builds(faults.CutOneWay, any_name, any_name, seconds),
         st.builds(faults.Disturb, noise, seconds),
-        st.builds(faults.Pause, name, seconds),
+        st.builds(faults.Pause, process, seconds),
         st.builds(faults.SlowDown, name, st.sampled_from((0.005, 0.02, 0.1)), seconds),
         st.builds(faults.SetClockRate, any_name, st.sampled_from((1.0, 0.5, 2.0, 1.1))),
         st.builds(faults.Stop, name, seconds),
@@ -127,17 +129,20 @@ def schedules(
     names: Sequence[str] = NAMES,
     *,
     spare_nodes: Sequence[str] = (),
+    clients: Sequence[str] = (),
     seconds: float = 10.0,
     most: int = 12,
 ) -> SearchStrategy[list[ScheduledFault]]:
     """Return a strategy for fault schedules, sorted by time, for `schedule_faults`.
 
-    names, spare_nodes: see `any_faults`.
+    names, spare_nodes, clients: see `any_faults`.
     seconds: the latest time at which a fault may start.
     most: the maximum number of faults.
     """
     times = st.floats(0.0, seconds).map(lambda at: round(at, 3))
-    scheduled = st.builds(ScheduledFault, times, any_faults(names, spare_nodes=spare_nodes))
+    scheduled = st.builds(
+        ScheduledFault, times, any_faults(names, spare_nodes=spare_nodes, clients=clients)
+    )
     return st.lists(scheduled, max_size=most).map(
         lambda schedule: sorted(schedule, key=lambda fault: fault.at)
     )

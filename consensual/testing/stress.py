@@ -9,7 +9,6 @@ two sessions; one that is applied after it was reported as not done; and one tha
 """
 
 from collections.abc import Callable, Mapping
-from functools import partial
 from itertools import count
 from random import Random
 from typing import Any
@@ -155,10 +154,8 @@ class _Load:
         return self.random.choice(running) if running and self.simulation.now < self.end else None
 
     def new_command(self) -> CommandKey:
-        """Return a unique command, and record it as submitted."""
-        key = 'issue', f'[{next(self._names)},{self._history}]'
-        self.checker.record_submission(key)
-        return key
+        """Return a unique command."""
+        return 'issue', f'[{next(self._names)},{self._history}]'
 
     def submit_anywhere(self) -> None:
         """Call `submit` with a random node."""
@@ -189,10 +186,9 @@ class _Load:
     def submit(self, node: SimulatedNode) -> None:
         """Submit a few commands at once in the session of a node, if it is running."""
         for _ in range(self.random.randint(1, 3) if node.is_running else 0):
-            action, text = key = self.new_command()
+            action, text = self.new_command()
             call = node.call(node.node.execute(action, json.decode(text), timeout=TIMEOUT))
             call.on_end(self.checker.check_error_type)
-            call.on_end(partial(self.checker.check_outcome, node.life.checker, key))
 
 
 class _Session(Struct, eq=False):
@@ -226,7 +222,9 @@ class _RemoteClient:
 
     def submit(self) -> None:
         """Submit a new command. Earlier ones may still be in progress."""
-        self._attempt(_Command(self._load.new_command()))
+        key = self._load.new_command()
+        self._load.checker.record_client_submission(key)
+        self._attempt(_Command(key))
 
     def _attempt(self, command: _Command) -> None:
         command.attempts += 1

@@ -2,7 +2,7 @@
 
 import pytest
 
-from consensual.testing.simulation.node import with_limits
+from consensual.testing.simulation.observed_node import with_limits
 from tests.support.core_values import SETTINGS
 
 RESULT_LIMIT = SETTINGS.result_limit

@@ -5,7 +5,7 @@ lost.
 """
 
 import ssl
-from asyncio import Event, Future, get_running_loop, timeout, wait
+from asyncio import Event, Future, Timeout, get_running_loop, timeout, wait
 from collections.abc import Callable, Mapping
 
 from aiohttp import BasicAuth
@@ -106,24 +106,34 @@ class ClientConnection:
         Raises `Unreachable`.
         """
         try:
-            if (credentials := BasicAuth.from_url(self.url)) is not None:  # for example, of a proxy
-                headers = {'Authorization': credentials.encode(), **headers}
             is_tls = self.url.scheme == 'https'  # a busy node delays the TLS handshake
             async with timeout(OPEN_TIMEOUT if is_tls else CONNECT_TIMEOUT) as limit:
-                http = await open_http(self.url / CLIENT_PATH, context)
-                limit.reschedule(self._loop.time() + OPEN_TIMEOUT)
+                await self._dial(context, headers, limit)
                 try:
-                    await http.upgrade(await http.request({**headers, **UPGRADE}), self._connection)
                     self._send([])  # the node responds with its first message
                     await self._is_ready.wait()
                 except BaseException:
-                    http.abort()
+                    self._connection.abort()
                     raise
         except (OSError, ValueError) as error:
             raise Unreachable(f'{self.url}: {explain(error, self.url)}') from error
         if not self.is_open:
             reason = self._connection.close_reason or 'the connection was lost'
             raise Unreachable(f'{self.url} closed the connection: {reason}')
+
+    async def _dial(
+        self, context: ssl.SSLContext | None, headers: Mapping[str, str], limit: Timeout
+    ) -> None:
+        """Give the connection its transport. Extend `limit` when the node's host has accepted."""
+        if (credentials := BasicAuth.from_url(self.url)) is not None:  # for example, of a proxy
+            headers = {'Authorization': credentials.encode(), **headers}
+        http = await open_http(self.url / CLIENT_PATH, context)
+        try:
+            limit.reschedule(self._loop.time() + OPEN_TIMEOUT)
+            await http.upgrade(await http.request({**headers, **UPGRADE}), self._connection)
+        except BaseException:
+            http.abort()
+            raise
 
     def put(self, request: Request, size: int) -> None:
         """Queue a request for `flush`. A large request or a full message is sent at once.

@@ -6,13 +6,13 @@ cluster applies a command once even if the client sends it again: see `ClientSes
 
 from asyncio import CancelledError, Future, Task, ensure_future, get_running_loop, sleep, wait
 from collections import deque
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from inspect import iscoroutine
 from operator import attrgetter
 from time import perf_counter
-from typing import Any
+from typing import Any, TypeVar
 
 import msgspec
 from aiohttp import web
@@ -67,6 +67,8 @@ from consensual.raft.errors import (
 from consensual.raft.handlers import Outcome
 from consensual.raft.parameters import decode
 
+Served = TypeVar('Served')
+
 MAX_LOOP_TIME = 0.005
 """Seconds for which queries may block the event loop at a time."""
 
@@ -79,9 +81,12 @@ class QueryBudget:
 
     It decides which queries may start in the present loop iteration. Without a limit, if 200
     clients send 50 queries each, the node could send no heartbeat until all queries are done.
+
+    clock: returns seconds. The clock of uvloop would not do: it stands still during an iteration.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, clock: Callable[[], float] = perf_counter) -> None:
+        self._clock = clock
         self._end: float | None = None  # when the iteration's time is up; None before any query
         self._tasks = 0
         self._waiting: deque[Future[None]] = deque()
@@ -91,7 +96,7 @@ class QueryBudget:
 
     def has_room(self) -> bool:
         """Return whether another query may start in this iteration. The first one always may."""
-        now = perf_counter()
+        now = self._clock()
         if self._end is None:
             self._end = now + MAX_LOOP_TIME
             self._schedule()
@@ -150,16 +155,22 @@ class ClientServer:
 
     access: checks each connection before anything is read from it.
     unread: backpressure; counts the responses that clients have not read yet. All routes share it.
+    clock: measures how long queries block the event loop, in seconds.
     """
 
     def __init__(
-        self, node: 'raft.Node', access: Access, *, unread: Backpressure | None = None
+        self,
+        node: 'raft.Node',
+        access: Access,
+        *,
+        unread: Backpressure | None = None,
+        clock: Callable[[], float] = perf_counter,
     ) -> None:
         self._node = node
         self._access = access
         self._backpressure = Backpressure() if unread is None else unread
-        self._budget = QueryBudget()
-        self._clients: set[_Client] = set()
+        self._budget = QueryBudget(clock)
+        self._clients: dict[_Client, None] = {}  # ordered, so that simulations are reproducible
         self._is_draining = False
         self._watch_task: Task[None] | None = None
 
@@ -199,14 +210,21 @@ class ClientServer:
         if 'Origin' in request.headers:  # only browsers send this header
             return error_response(403, 'connections from web pages are not allowed')
         check_upgrade(request)
+        return await self.accept(lambda connection: serve_connection(request, connection, {}))
+
+    async def accept(self, carry: Callable[[Connection], Awaitable[Served]]) -> Served:
+        """Serve a client whose access was checked.
+
+        carry: gives the connection its transport, and returns when the connection has ended.
+        """
         if self._watch_task is None:
             self._watch_task = get_running_loop().create_task(self._watch())
         client = _Client(self._node, self._backpressure, self._budget)
-        self._clients.add(client)
+        self._clients[client] = None
         try:
-            return await serve_connection(request, client.connection, {})
+            return await carry(client.connection)
         finally:  # aiohttp cancels this handler when the connection is lost
-            self._clients.discard(client)
+            del self._clients[client]
             cancelling = get_running_loop().create_task(client.cancel())
             while not cancelling.done():
                 with suppress(CancelledError):  # aiohttp may cancel the handler a second time
@@ -250,7 +268,7 @@ class _Client:
         # (None for a query), and the number of characters of the parameters.
         self._in_flight: dict[int, tuple[PendingCommand | PendingRound | None, int]] = {}
         self._size = 0  # characters of all parameters in `_in_flight`
-        self._tasks: set[Future[Any]] = set()
+        self._tasks: dict[Future[Any], None] = {}  # in the order of their starts
         self._watches: dict[int, Future[Any]] = {}  # those of `_tasks` that wait for a change
         self.connection = Connection(
             f'{node.url}: the connection of a client',
@@ -455,8 +473,8 @@ class _Client:
 
     def _start_task(self, work: Awaitable[Any]) -> 'Future[Any]':
         task = ensure_future(work)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        self._tasks[task] = None
+        task.add_done_callback(self._tasks.pop)
         return task
 
     # responses

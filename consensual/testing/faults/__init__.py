@@ -7,6 +7,7 @@ any part of a schedule is a valid schedule, too. See `schedules` for how to inje
 Most faults have two fields:
 
 name: the name of the node; `LEADER` for the node that is the leader when the fault starts.
+    `Isolate`, `Pause` and `Crash` also take the name of a client.
 seconds: how long the fault lasts, in virtual time.
 """
 
@@ -52,7 +53,7 @@ class Partition(Fault, frozen=True):
 
 
 class Isolate(Fault, frozen=True):
-    """Cut one node off from all others.
+    """Cut one node or client off from all others.
 
     ways: 'in' to lose messages to the node, 'out' to lose messages from it, 'both' for all.
     is_refusing: see `Partition`.
@@ -65,10 +66,12 @@ class Isolate(Fault, frozen=True):
 
     def inject(self, simulation: Simulation) -> None:
         """See `Fault`."""
-        node = find_running(simulation, self.name)
+        node = find_running(simulation, self.name) or simulation.world.clients.get(self.name)
         if node is None:
             return
-        others = [name for name in simulation.names if name != node.name]
+        others = [
+            name for name in (*simulation.names, *simulation.world.clients) if name != node.name
+        ]
         inward = [(other, node.name) for other in others]
         outward = [(node.name, other) for other in others]
         links = {'both': inward + outward, 'in': inward, 'out': outward}[self.ways]
@@ -118,7 +121,7 @@ class Pause(Fault, frozen=True):
 
     def inject(self, simulation: Simulation) -> None:
         """See `Fault`."""
-        if node := find_running(simulation, self.name):
+        if node := find_running(simulation, self.name) or simulation.world.clients.get(self.name):
             node.pause(self.seconds)
 
 
@@ -167,6 +170,14 @@ class Crash(Fault, frozen=True):
         if node := find_running(simulation, self.name):
             node.crash()
             _restart_later(simulation, node, self.seconds, with_disk=self.with_disk)
+        elif (client := simulation.world.clients.get(self.name)) and client.is_up:
+            client.crash()
+
+            def restart() -> None:
+                if simulation.world.clients[self.name] is client:  # nothing else has restarted it
+                    client.restart()
+
+            call_later(simulation, self.seconds, restart)
 
 
 def _restart_later(

@@ -50,7 +50,12 @@ def schedule_faults(simulation: Simulation, schedule: Schedule) -> None:
 
 @with_old_names
 def draw_schedule(
-    random: Random, names: Sequence[str], seconds: float, *, spare_nodes: Sequence[str] = ()
+    random: Random,
+    names: Sequence[str],
+    seconds: float,
+    *,
+    spare_nodes: Sequence[str] = (),
+    clients: Sequence[str] = (),
 ) -> list[ScheduledFault]:
     """Generate a random schedule of faults and membership changes, for `schedule_faults`.
 
@@ -60,6 +65,8 @@ def draw_schedule(
     names: the names of the cluster's members, at least two.
     seconds: the length of the schedule. Faults start within it, and may end later.
     spare_nodes: names of further nodes, which may be added to the cluster and get faults, too.
+    clients: names of clients, which are cut off, paused and killed. The faults of the nodes are the
+        same with and without them.
     """
     generator = _FaultGenerator(random, names, spare_nodes)
     mean_pause = random.choice((0.3, 0.7, 1.5))
@@ -74,6 +81,12 @@ def draw_schedule(
             at += pause
             schedule.append(ScheduledFault(round(at, 4), fault))
         at += random.expovariate(1 / mean_pause)
+    if clients:
+        at = 0.0
+        while (at := at + random.expovariate(1 / mean_pause)) < seconds:
+            fault = generator.generate_for_client(random.choice(clients))
+            schedule.append(ScheduledFault(round(at, 4), fault))
+        schedule.sort(key=lambda scheduled: scheduled.at)
     # The last burst may go on after the end.
     return [scheduled for scheduled in schedule if scheduled.at < seconds]
 
@@ -125,6 +138,17 @@ class _FaultGenerator:
         weights, generators = zip(*self._kinds, strict=True)
         fault: AnyFault = self._random.choices(generators, weights)[0]()
         return fault
+
+    def generate_for_client(self, name: str) -> AnyFault:
+        """Generate one fault of a client."""
+        seconds = self._sample_duration()
+        match self._random.choice(('crash', 'pause', 'both', 'in', 'out')):
+            case 'crash':
+                return faults.Crash(name, seconds)
+            case 'pause':
+                return faults.Pause(name, seconds)
+            case ways:
+                return faults.Isolate(name, seconds, ways, is_refusing=self._sample_bool())
 
     def generate_burst(self) -> list[tuple[float, AnyFault]]:
         """Generate scenarios that follow each other quickly; return their faults.

@@ -13,15 +13,15 @@ A `CommandKey` is the name and the parameters of a command.
 import json
 import logging
 from collections import Counter
-from collections.abc import Callable
-from typing import Any
+from collections.abc import Callable, Mapping
+from typing import Any, TypeVar
 
 import msgspec
 
 from consensual.raft import Context, Snapshot
 from consensual.raft.errors import ConsensualError, LeaseLost, NodeStopped, ProcessorFailed
 from consensual.raft.interfaces import EXPIRE
-from consensual.raft.records import Incarnation, NoOp
+from consensual.raft.records import Incarnation, NoOp, Program
 from consensual.raft.sansio import (
     Effects,
     Event,
@@ -35,7 +35,7 @@ from consensual.raft.sansio import (
     State,
 )
 from consensual.testing.invariants import command_invariants, raft_invariants
-from consensual.testing.invariants.fingerprint import difference, fingerprint
+from consensual.testing.invariants.fingerprint import difference, fingerprint, visible_state
 from consensual.testing.invariants.records import (
     Application,
     Applied,
@@ -51,6 +51,8 @@ from consensual.testing.invariants.records import (
 from consensual.testing.linearizability.history import NotDone, outcome_of
 from consensual.testing.simulation.call import Call, ProcessCrashed
 from consensual.testing.simulation.disk import Disk
+
+Item = TypeVar('Item')
 
 MOST_VIOLATIONS = 5
 """How many violations of one invariant are recorded. Often one bug causes many of them."""
@@ -80,14 +82,13 @@ class InvariantChecker:
     broken: the violations, in the order in which they were detected.
     hints: notes for the error of a failed test, about behaviour that is allowed but often a
         mistake. The key is the command name or the lock that a note is about.
-    knows_all_submissions: False after `SimulatedNode.spawn`, whose code may submit commands that
-        are not counted here. Two invariants are not checked then: see `_check_count`.
+    compares_states: False to compare only the results of commands, which takes about half the time.
     """
 
     def __init__(self, now: Callable[[], float], note: Callable[[str], None]) -> None:
         self.broken: list[InvariantViolation] = []
         self.hints: dict[str, str] = {}
-        self.knows_all_submissions = True
+        self.compares_states = True
         self.world_history = WorldHistory()
         self._now = now
         self._note = note
@@ -116,14 +117,16 @@ class InvariantChecker:
         """Record that a command was submitted."""
         self.world_history.submitted[key] += 1
 
-    def check_outcome(self, node_checker: 'NodeChecker', key: CommandKey, call: Call[Any]) -> None:
-        """Check the result or the error with which a node has ended the call of a command."""
-        error = call.error
-        if error is None:
-            self.check_acknowledgement(node_checker, key, fingerprint(call.result()))
-        elif isinstance(error, ProcessorFailed | LeaseLost):  # applied: this is its result
+    def record_client_submission(self, key: CommandKey) -> None:
+        """Record that a client's caller submitted a command, however often the client sends it."""
+        self.world_history.sent_by_clients.add(key)
+        self.record_submission(key)
+
+    def check_failure(self, node_checker: 'NodeChecker', key: CommandKey, error: Exception) -> None:
+        """Check the error with which a node has ended the call of a command."""
+        if isinstance(error, ProcessorFailed | LeaseLost):  # applied: this is its result
             # The cause is None if the error came from a snapshot, which has only its text.
-            cause = error.__cause__
+            cause = None if self.world_history.has_versions else error.__cause__
             self.check_acknowledgement(node_checker, key, cause and fingerprint(cause))
         elif isinstance(outcome_of(error), NotDone):
             self.check_rejection(key, error)
@@ -137,7 +140,8 @@ class InvariantChecker:
         result: the fingerprint of the reported result; None if it is not known.
         """
         node_checker.acknowledged[key] += 1
-        if node_checker.acknowledged[key] > node_checker.applied[key]:
+        keys = self.world_history.spellings_of(key)
+        if _total(node_checker.acknowledged, keys) > _total(node_checker.applied, keys):
             self.report(
                 'acknowledged_is_applied',
                 f'{node_checker.name} reported {_command_text(key)} as applied, but has not '
@@ -147,9 +151,11 @@ class InvariantChecker:
             # Commands with the same name and parameters cannot be distinguished here. So the n-th
             # acknowledgement counts for the n-th index at which such a command was applied, and
             # each result must have occurred at least as often as it was reported.
-            history = self.world_history.clusters[node_checker.applied_in[key]]
-            reported, indices = history.reported_results[key], sorted(history.key_indices[key])
-            reported.append(result)
+            logged = next(each for each in reversed(keys) if each in node_checker.applied_in)
+            history = self.world_history.clusters[node_checker.applied_in[logged]]
+            history.reported_results[key].append(result)
+            reported = _joined(history.reported_results, keys)
+            indices = sorted(_joined(history.key_indices, keys))
             history.acknowledged.add(indices[min(len(reported), len(indices)) - 1])
             outcomes = [history.applied[index].outcome for index in indices]
             if result is not None and reported.count(result) > outcomes.count(result):
@@ -161,6 +167,8 @@ class InvariantChecker:
 
     def check_error_type(self, call: Call[Any]) -> None:
         """Check that a call of a node ended with a result or a documented error."""
+        if call.is_cancelled:
+            return
         if call.error is not None and not isinstance(call.error, (ConsensualError, ProcessCrashed)):
             self.report('calls_end_as_documented', f'{call.what}: {call.error!r}')
 
@@ -181,19 +189,21 @@ class InvariantChecker:
         reason: the end of the violation's text: why, or by which call, the command was rejected.
         """
         # A leader submits the command `EXPIRE` by itself, so its submissions are not counted.
-        if not self.knows_all_submissions or key[0] == EXPIRE:
+        if key[0] == EXPIRE:
             return
         past = self.world_history
-        allowed = past.submitted[key] - past.rejected[key]
+        keys = past.spellings_of(key)
+        submitted = _total(past.submitted, keys)
+        allowed = submitted - _total(past.rejected, keys)
         # Clusters are compared one by one: a cluster that a node formed by `solo` starts with the
         # node's old log, so the same command counts in both.
-        indices = [cluster.key_indices.get(key, ()) for cluster in past.clusters.values()]
+        indices = [_joined(cluster.key_indices, keys) for cluster in past.clusters.values()]
         times_applied = max(map(len, indices), default=0)
-        if times_applied > past.submitted[key]:
+        if times_applied > submitted:
             self.report(
                 'applied_as_often_as_submitted',
                 f'{_command_text(key)} was applied at the indexes {max(indices, key=len)}, but '
-                f'submitted {past.submitted[key]} times',
+                f'submitted {submitted} times',
             )
         elif times_applied > allowed:
             self.report(
@@ -212,6 +222,7 @@ class NodeChecker:
     applied: for each command, how often it was applied on this node.
     acknowledged: for each command, how often this node reported it to a caller as applied.
     applied_in: for each command, the id of the cluster in which this node last applied it.
+    program: the version that is active for the node's state machine, if that is told of versions.
     is_watching: False to check nothing.
     state: the state of the node's core; None before its start.
     """
@@ -223,6 +234,7 @@ class NodeChecker:
         self.applied: Counter[CommandKey] = Counter()
         self.applied_in: dict[CommandKey, str] = {}
         self.acknowledged: Counter[CommandKey] = Counter()
+        self.program: Program | None = None
         self.is_watching = True
         self.state: State | None = None
         self._checker = checker
@@ -239,6 +251,11 @@ class NodeChecker:
 
     def __repr__(self) -> str:
         return f'NodeChecker({self.name}, {self.state!r})'
+
+    @property
+    def compares_states(self) -> bool:
+        """See `InvariantChecker`."""
+        return self._checker.compares_states
 
     def report_failed_snapshot(self, error: Exception) -> None:
         """Report a violation: the state machine's `snapshot` method raised an error."""
@@ -374,6 +391,10 @@ class NodeChecker:
 
     # commands
 
+    def record_rewrite(self, action: str, before: str, after: str) -> None:
+        """Record that the node has rewritten the parameters of a command for the log."""
+        self._checker.world_history.record_rewrite((action, before), (action, after))
+
     def begin_to_apply(self, context: Context, action: str) -> None:
         """Record which command is about to be applied. Commands are applied one after another."""
         core = self.state
@@ -402,7 +423,7 @@ class NodeChecker:
         """Check all invariants after a command was applied.
 
         outcome: the fingerprint of the command's result.
-        state: the fingerprint of the state after the command.
+        state: the fingerprint of the state after the command; None if it was not read.
         inputs: the `OutsideInputs` of the command, such as clocks that it has read.
         has_raised: whether the result is an exception.
         """
@@ -411,14 +432,17 @@ class NodeChecker:
         (context, key), self._applying = self._applying, None
         cluster_id = self.state.cluster_id
         history = self._checker.world_history.clusters[cluster_id]
-        applied = Applied(context.term, context.time, key, outcome, state, self._step)
-        application = Application(context.index, applied, history, *self._last_applied_at, inputs)
-        before = history.steps.get((context.index, (self._step or 0) - 1))
-        before = before or history.last_applied(context.index - 1)
-        if has_raised and before and before.state != state and not self._checker.broken:
+        applied = Applied(context.term, context.time, key, outcome, state, self._step, has_raised)
+        has_versions = self._checker.world_history.has_versions
+        application = Application(
+            context.index, applied, history, *self._last_applied_at, inputs, has_versions
+        )
+        step = history.steps.get((context.index, (self._step or 0) - 1))
+        before = step.state if step else history.state_at(context.index - 1, self.program)
+        if has_raised and before not in (None, state) and not self._checker.broken:
             self._checker.hints[key[0]] = (
                 f'{_command_text(key)} raised {outcome}, but has changed the state before that, '
-                f'from {before.state} to {state}. Changes made before an exception are kept. So '
+                f'from {before} to {state}. Changes made before an exception are kept. So '
                 'check everything first, and then change the object'
             )
         self._last_applied_at = context.index, context.time
@@ -432,6 +456,22 @@ class NodeChecker:
             if text is not None:
                 self._checker.report(invariant.__name__, f'{self.name} {text}')
 
+    def check_activated_state(self, state: Any) -> None:
+        """Check that all nodes have the same state after `program` was activated."""
+        if self.state is None or not self.is_watching:
+            return
+        history, own = (
+            self._checker.world_history.clusters[self.state.cluster_id],
+            fingerprint(state),
+        )
+        first = history.activate(self.last_applied, self.program, own)
+        if first != own and not history.is_restored_wrongly:
+            self._checker.report(
+                'applied_is_the_same_everywhere',
+                f'{self.name} has the state {own} after a new version was activated, but the first '
+                f'node had {first}',
+            )
+
     def check_unchanged_state(self, state: Any) -> None:
         """Check that the state is still the one after the last command: queries must not change it.
 
@@ -440,11 +480,11 @@ class NodeChecker:
         if self.state is None or not self.is_watching or self._applying is not None:
             return
         history = self._checker.world_history.clusters[self.state.cluster_id]
-        last, now = history.last_applied(self.last_applied), fingerprint(state)
-        if last is not None and last.state != now and not history.is_restored_wrongly:
+        last, now = history.state_at(self.last_applied, self.program), fingerprint(state)
+        if last not in (None, now) and not history.is_restored_wrongly:
             self._checker.report(
                 'applied_is_the_same_everywhere',
-                f'{self.name} has the state {now}, but after the last command it was {last.state}: '
+                f'{self.name} has the state {now}, but after the last command it was {last}: '
                 'only commands may change the state, not queries',
             )
 
@@ -462,7 +502,7 @@ class NodeChecker:
             return self._checker.report('restored_is_what_was_taken', text)
         history = self._checker.world_history.clusters[self.state.cluster_id]
         history.last_restored = self.name
-        taken = json.loads(snapshot.data)['state']
+        taken = visible_state(json.loads(snapshot.data)['state'])
         if fingerprint(state) != fingerprint(taken):
             history.is_restored_wrongly = True
             self._checker.report(
@@ -501,3 +541,11 @@ class _Handler(logging.Handler):
 
 def _command_text(key: CommandKey) -> str:
     return f'{key[0]}({key[1]})'
+
+
+def _total(counts: Counter[CommandKey], keys: list[CommandKey]) -> int:
+    return sum(counts[key] for key in keys)
+
+
+def _joined(lists: Mapping[CommandKey, list[Item]], keys: list[CommandKey]) -> list[Item]:
+    return [item for key in keys for item in lists.get(key, ())]

@@ -75,7 +75,9 @@ def applied_is_the_same_everywhere(application: Application) -> str | None:
         return f'applied {applied} at index {index}, but {first} was applied there first'
     if application.cluster_history.is_restored_wrongly:
         return None  # differences follow from that error, which was already reported
-    if first.outcome != applied.outcome:
+    # Another version may word an error differently: real nodes compare only that a command failed.
+    may_differ = application.has_versions and first.has_raised and applied.has_raised
+    if first.outcome != applied.outcome and not may_differ:
         text = (
             f'is not deterministic: {_command_text(application)} at index {index} returned '
             f'{applied.outcome}, but {first.outcome} on the first node that applied it'

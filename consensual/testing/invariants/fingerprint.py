@@ -27,6 +27,20 @@ def fingerprint(value: Any) -> object:
     return text if len(text) <= LENGTH_LIMIT else _abridged(text)
 
 
+def visible_state(snapshot: Any) -> Any:
+    """Return the snapshot of an `ObjectMachine` without its unused parts, for short messages.
+
+    Any other snapshot is returned as it is.
+    """
+    match snapshot:
+        case {'has_initial_state': True, 'parts': dict(parts), 'locks': dict(locks)}:
+            state = parts[''] if [*parts] == [''] else parts
+            if any(locks.values()):
+                return {'object': state, '@locks.': locks}
+            return state
+    return snapshot
+
+
 def difference(before: Any, after: Any) -> str:
     """Return the first place where two values differ, with the values there.
 

@@ -22,7 +22,7 @@ progress, and all members have the same log and have applied it."""
 
 
 def settle(simulation: Simulation) -> None:
-    """End all faults, start all nodes, and check that calls end and clusters make progress.
+    """End all faults, start all processes, and check that calls end and clusters make progress.
 
     Schedules of faults end, too. Failures are recorded as invariant violations, which
     `Simulation.check` and the end of the `with` block raise. A cluster that has lost the data of a
@@ -35,11 +35,7 @@ def settle(simulation: Simulation) -> None:
     checker = simulation.world.checker
     simulation.settled += 1
     simulation.heal()
-    for node in simulation:
-        if not node.is_up or node.disk.has_failed:  # after a failed write, recover from the disk
-            node.restart()
-        elif not node.is_running:
-            node.start()
+    _start_all(simulation)
     if not simulation.run_until(lambda: not _open_calls(simulation), CALL_TIMEOUT):
         checker.report(
             'every_call_ends', f'not done after {CALL_TIMEOUT:g} s: {_open_calls(simulation)}'
@@ -56,9 +52,22 @@ def settle(simulation: Simulation) -> None:
         checker.report('restored_is_what_was_taken', difference)
 
 
+def _start_all(simulation: Simulation) -> None:
+    for node in simulation:
+        if not node.is_up or node.disk.has_failed:  # after a failed write, recover from the disk
+            node.restart()
+        elif not node.is_running:
+            node.start()
+    for client in [*simulation.world.clients.values()]:
+        if not client.is_up:
+            client.restart()
+
+
 def _open_calls(simulation: Simulation) -> list[str]:
     """Return the descriptions of all calls that have not ended."""
-    return [call.what for node in simulation if node.is_up for call in node.life.calls]
+    calls = [call for node in simulation if node.is_up for call in node.life.calls]
+    calls += [call for client in simulation.world.clients.values() for call in client.open_calls]
+    return [call.what for call in calls]
 
 
 def _describe_loss(simulation: Simulation) -> str:

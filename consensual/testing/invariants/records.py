@@ -21,6 +21,7 @@ from consensual.raft.records import (
     Configuration,
     Incarnation,
     Payload,
+    Program,
     Reconfiguration,
     VoterGroups,
     payload_count,
@@ -44,6 +45,7 @@ class Applied(Struct, frozen=True):
     step: None if the log names this handler. Otherwise a built-in command has run it, as a timer or
         at the end of a lease. Then this counts the handlers that the same command ran before it,
         and `key` has no parameters.
+    has_raised: whether `outcome` is that of an exception.
     """
 
     term: int
@@ -52,6 +54,7 @@ class Applied(Struct, frozen=True):
     outcome: object
     state: object
     step: int | None = None
+    has_raised: bool = False
 
 
 class ClusterHistory:
@@ -71,6 +74,8 @@ class ClusterHistory:
         that the entry was committed.
     applied: the results of commands on the first node that applied them, by command index.
     steps: the same for handlers that built-in commands have run, by index and `Applied.step`.
+    activated: the fingerprint of the state after a version was activated, which can add attributes.
+        By the number of commands that were applied before, and that version.
     snapshots: by the last index that a snapshot covers: the checksum of its data, and a fingerprint
         of the client sessions in it.
     commands: the index at which a command was first applied, by session and sequence number. These
@@ -92,6 +97,7 @@ class ClusterHistory:
         self.committed: dict[int, tuple[Entry, int]] = {}
         self.applied: dict[int, Applied] = {}
         self.steps: dict[tuple[int, int], Applied] = {}
+        self.activated: dict[tuple[int, Program | None], object] = {}
         self.snapshots: dict[int, tuple[int, object]] = {}
         self.commands: dict[tuple[int, int], int] = {}
         self.key_indices: defaultdict[CommandKey, list[int]] = defaultdict(list)
@@ -156,6 +162,22 @@ class ClusterHistory:
         position = bisect_right(self._applied_indexes, index)
         return self.applied[self._applied_indexes[position - 1]] if position else None
 
+    def activate(self, index: int, program: Program | None, state: object) -> object:
+        """Record the state after a version was activated behind the command at `index`.
+
+        Returns the state on the first node that did so.
+        """
+        position = bisect_right(self._applied_indexes, index)
+        return self.activated.setdefault((position, program), state)
+
+    def state_at(self, index: int, program: Program | None) -> object | None:
+        """Return the state at a command index, where `program` is active; None if it is unknown."""
+        last = self.last_applied(index)
+        if last is None:
+            return None
+        position = bisect_right(self._applied_indexes, index)
+        return self.activated.get((position, program), last.state)
+
     def last_configuration_index(self, index: int) -> int:
         """Return the index of the last committed configuration at or before `index`, or 0."""
         position = bisect_right(self._configuration_indexes, index)
@@ -187,6 +209,9 @@ class ClusterHistory:
             if index in older.applied:
                 applied = self.apply(index, older.applied[index])
                 self.key_indices[applied.key].append(index)
+        for (position, program), state in older.activated.items():
+            if position <= len(self.applied):
+                self.activated[position, program] = state
         self.commands |= {
             command: index for command, index in older.commands.items() if index <= last
         }
@@ -215,6 +240,8 @@ class WorldHistory:
     truncated: the incarnations whose disks lack entries that they have acknowledged.
     submitted, rejected: how often a command was submitted, and how often it was reported as not
         done.
+    sent_by_clients: the commands whose submissions a client counts, and not the receiving node.
+    has_versions: the nodes have run several versions of the application.
     snapshots_taken, snapshots_installed: how many snapshots the nodes took themselves, and how many
         they received from a leader.
     """
@@ -230,6 +257,22 @@ class WorldHistory:
         self.submitted: Counter[CommandKey] = Counter()
         self.rejected: Counter[CommandKey] = Counter()
         self.snapshots_taken = self.snapshots_installed = 0
+        self.sent_by_clients: set[CommandKey] = set()
+        self.has_versions = False
+        self._spellings: dict[CommandKey, list[CommandKey]] = {}
+
+    def spellings_of(self, key: CommandKey) -> list[CommandKey]:
+        """Return the keys that count as the same command, including this one."""
+        return self._spellings.get(key) or [key]
+
+    def record_rewrite(self, before: CommandKey, after: CommandKey) -> None:
+        """Record that a node has rewritten a command for the log, for example to add defaults."""
+        spellings = self.spellings_of(before)
+        if after not in spellings:
+            self._spellings[before] = spellings
+            for key in self.spellings_of(after):
+                spellings.append(key)
+                self._spellings[key] = spellings
 
     def is_durable_at(self, incarnation: Incarnation, index: int, term: int) -> bool:
         """Return whether an incarnation has an entry on its disk, or had it before a loss.
@@ -279,6 +322,7 @@ class Application(Struct):
     last_index, last_time: the index and the time of the command that the node applied before this
         one.
     inputs: the `OutsideInputs` of the command: clocks, random numbers and global variables.
+    has_versions: see `WorldHistory`.
     """
 
     index: int
@@ -287,6 +331,7 @@ class Application(Struct):
     last_index: int
     last_time: float
     inputs: object = ''
+    has_versions: bool = False
 
 
 class Turn(Struct):

@@ -6,10 +6,11 @@ fingerprint is a text that is equal for equal values.
 
 import json
 from collections.abc import Callable
+from typing import Any
 from zlib import crc32
 
 from consensual.raft import Snapshot
-from consensual.testing.invariants.fingerprint import fingerprint
+from consensual.testing.invariants.fingerprint import fingerprint, visible_state
 from consensual.testing.invariants.records import ClusterHistory, Turn
 
 
@@ -42,10 +43,10 @@ def snapshot_is_of_what_was_applied(turn: Turn) -> str | None:
             f'has a snapshot with {snapshot.configuration}, of index and term {position}, but the '
             f'committed one is {known}, at index {configuration_index}'
         )
-    return _check_data(snapshot, history)
+    return _check_data(snapshot, history, has_versions=turn.world_history.has_versions)
 
 
-def _check_data(snapshot: Snapshot, history: ClusterHistory) -> str | None:
+def _check_data(snapshot: Snapshot, history: ClusterHistory, *, has_versions: bool) -> str | None:
     """Check the state machine's state and the client sessions in a snapshot."""
     index, checksum = snapshot.index, crc32(snapshot.data)
     if snapshot.checksum != checksum:
@@ -56,14 +57,16 @@ def _check_data(snapshot: Snapshot, history: ClusterHistory) -> str | None:
         return None  # the same data was already checked on another node
     try:
         data = json.loads(snapshot.data)
-        state, sessions = fingerprint(data['state']), fingerprint(data['sessions'])
+        if has_versions:
+            _drop_error_texts(data['sessions'])
+        state, sessions = fingerprint(visible_state(data['state'])), fingerprint(data['sessions'])
     except (ValueError, LookupError, TypeError) as error:
         return f'has a snapshot up to index {index} that cannot be decoded: {error!r}'
-    applied = history.last_applied(history.last_command_index(index))
-    if applied is not None and applied.state != state and not history.is_restored_wrongly:
+    expected = history.state_at(history.last_command_index(index), snapshot.configuration.program)
+    if expected not in (None, state) and not history.is_restored_wrongly:
         return (
             f'has a snapshot up to index {index} with the state {state}, but the state there was '
-            f'{applied.state}'
+            f'{expected}'
         )
     _, first_sessions = history.snapshots.setdefault(index, (checksum, sessions))
     if first_sessions != sessions:
@@ -72,6 +75,13 @@ def _check_data(snapshot: Snapshot, history: ClusterHistory) -> str | None:
             f'snapshot of that index has {first_sessions}'
         )
     return None
+
+
+def _drop_error_texts(sessions: list[dict[str, Any]]) -> None:
+    """Keep only that a command has failed: another version may word the error differently."""
+    for session in sessions:
+        for outcome in session['outcomes']:
+            outcome['error'] = 'error' in outcome
 
 
 def snapshots_never_go_back(turn: Turn) -> str | None:

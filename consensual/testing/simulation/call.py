@@ -16,13 +16,13 @@ RESULT_TIMEOUT = 120.0
 
 
 class ProcessCrashed(Exception):
-    """The node's process crashed before the call returned. The call may have taken effect."""
+    """The process crashed before the call returned. The call may have taken effect."""
 
     __module__ = 'consensual.testing'
 
 
 class Call(Generic[Result]):
-    """Call of a method of a simulated node. It runs in the node's process.
+    """Call of a method, or a task, in the process of a simulated node or client.
 
     It makes progress only while virtual time passes. To get the result, call `result()`, which
     lets virtual time pass until the call is done, or use `await`. Both work in ordinary tests and
@@ -52,6 +52,7 @@ class Call(Generic[Result]):
         # that it waits for.
         self._waiters: list[tuple[Process, asyncio.Future[None]]] = []
         self._is_done = False
+        self._is_started = self._is_cancel_requested = False
 
     def __repr__(self) -> str:
         return f'Call({self.what}: {self._outcome()})'
@@ -65,6 +66,21 @@ class Call(Generic[Result]):
     def is_done(self) -> bool:
         """Whether the call has returned or raised, or its process has crashed."""
         return self._is_done
+
+    @property
+    def is_cancelled(self) -> bool:
+        """Whether `cancel` has ended the call. `result` then raises `CancelledError`."""
+        return self._is_cancel_requested and isinstance(self.error, CancelledError)
+
+    def cancel(self) -> None:
+        """Cancel the call, as `Task.cancel` does. Does nothing if it is done.
+
+        Its cleanup runs while virtual time passes. A cancelled command may still be applied.
+        """
+        if not self._is_done:
+            self._is_cancel_requested = True
+            if self._is_started:  # otherwise the task would end without entering `_run`
+                self._task.cancel()
 
     def result(self, limit: float = RESULT_TIMEOUT) -> Result:
         """Let virtual time pass until the call is done, and return its result.
@@ -105,6 +121,11 @@ class Call(Generic[Result]):
             self._callbacks.append(callback)
 
     async def _run(self) -> None:
+        self._is_started = True
+        if self._is_cancel_requested:
+            self._coroutine.close()
+            self._end(None, CancelledError())
+            return
         try:
             value = await self._coroutine
         except CancelledError as error:
@@ -114,7 +135,8 @@ class Call(Generic[Result]):
         except (KeyboardInterrupt, SystemExit):
             raise  # the user or the test runner ends the whole process
         except BaseException as error:  # noqa: BLE001 - `result` raises it
-            self._end(None, error)
+            if self._process.is_alive:  # after a real crash, no cleanup could have raised
+                self._end(None, error)
         else:
             self._end(value, None)
 

@@ -24,11 +24,13 @@ class Environment:
     checker: records all violations of invariants.
     history: the calls of `execute` and `query`, with their outcomes.
     trace: the inputs and outputs of all nodes, for a replay; None if tracing is off.
+    clients: the latest `SimulatedClient` of each name.
     time_zones: yields the time zone of each new node; see `TIME_ZONES`.
     lock_holders: for each lock name, the nodes that are inside `SimulatedCluster.lock` now: a dict
         from fencing token to node name.
     initial_state: the state of the first replicated object that was created; None if there is none.
         The objects of all nodes start with this state; see `SimulatedObject`.
+    first_schema: the schema of that object.
     make_disk: creates the disk of a new node, with the parameters of `Disk`. Replace it to test
         other disks.
     limits: replace those in the `Settings` of each node, by field name. Set them before the first
@@ -59,9 +61,11 @@ class Environment:
         self.checker = InvariantChecker(lambda: self.timeline.now, self.note)
         self.history = History(lambda: self.timeline.now)
         self.trace = Trace() if is_traced else None
+        self.clients: dict[str, Any] = {}  # naming their class would close an import cycle
         self.time_zones = cycle(TIME_ZONES)
         self.lock_holders: defaultdict[str, dict[int, str]] = defaultdict(dict)
         self.initial_state: dict[str, Any] | None = None
+        self.first_schema = ''
         self.make_disk: Callable[..., Disk] = Disk
         self.limits: Mapping[str, int] = {}
 

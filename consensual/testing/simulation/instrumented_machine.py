@@ -10,19 +10,23 @@ import inspect
 import os
 import time
 from asyncio import CancelledError
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Generator, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
+from msgspec import structs
+
+from consensual.objects.machine import MethodMachine
 from consensual.raft import Context, Processor, StateMachine, SupportsSnapshot
 from consensual.raft import parameters as codec
 from consensual.raft.errors import InvalidParameters
-from consensual.raft.handlers import handler_of, names_for_schema, with_conditional_forms
-from consensual.raft.interfaces import MachineHooks, hooks_of, is_being_cancelled
-from consensual.raft.schema.compatibility import describe_names
+from consensual.raft.handlers import handler_of, with_conditional_forms
+from consensual.raft.interfaces import hooks_of, is_being_cancelled
+from consensual.raft.records import Program
 from consensual.testing.invariants.checker import NodeChecker
-from consensual.testing.invariants.fingerprint import fingerprint
+from consensual.testing.invariants.fingerprint import fingerprint, visible_state
 from consensual.testing.invariants.outside_inputs import OutsideInputs
 
 Machine = StateMachine | Mapping[str, Processor]
@@ -44,6 +48,8 @@ def instrument(
 
     time_zone: the value of TZ while a command runs; '' to leave TZ as it is.
     """
+    if isinstance(machine, MethodMachine):
+        return InstrumentedObjectMachine(machine, checker, machine, time_zone)
     if isinstance(machine, SupportsSnapshot):
         return InstrumentedSnapshotMachine(machine, checker, machine, time_zone)
     return InstrumentedMachine(machine, checker, time_zone)
@@ -92,11 +98,9 @@ class InstrumentedMachine:
             action: self._instrument(action, processor) for action, processor in processors.items()
         }
         self.queries: Mapping[str, Processor] = getattr(machine, 'queries', {})
-        # Only timers get their hook: the node knows the commands by their names, without types.
-        self.consensual_hooks = MachineHooks(
-            shape=describe_names(names_for_schema(processors)) if processors else '',
-            encode_call=(hooks_of(machine) or MachineHooks()).encode_call,
-        )
+        self.consensual_hooks = hooks = hooks_of(machine)
+        if hooks is not None and hooks.use is not None and checker.is_watching:
+            self.consensual_hooks = structs.replace(hooks, use=partial(self._activate, hooks.use))
         self._take_snapshot: Callable[[], Any] = getattr(machine, 'snapshot', lambda: None)
 
     def __repr__(self) -> str:
@@ -114,15 +118,14 @@ class InstrumentedMachine:
             self.machine.reset()
 
     def encode(self, action: str, parameters: Any) -> str:
-        """Return the parameters of a command as the log will have them; '' if they are invalid."""
-        if action not in self.processors:
+        """Return the parameters of a command as JSON text; '' if they are invalid."""
+        if not isinstance(action, str) or action not in self.processors:
             return ''
         handler = handler_of(self.processors[action])
         try:
-            text = codec.encode(action, parameters, handler.size_limit)
+            return codec.encode(action, parameters, handler.size_limit)
         except InvalidParameters:  # `Node.execute` raises the same error, which the caller gets
             return ''
-        return handler.empty if text.strip() == 'null' else text
 
     def abandon(self) -> None:
         """Close the coroutines of the last async command, because the process was killed.
@@ -159,9 +162,55 @@ class InstrumentedMachine:
             self._report(fingerprint(result))
             return result
 
-        # `complete` and `narrow` would rewrite the parameters for the active version, but the
-        # checker recognises a command by the text that `encode` has returned for it.
-        return replace(handler, function=call, complete=None, narrow=None)
+        self._checker.record_rewrite(action, 'null', handler.empty)
+        return replace(
+            handler,
+            function=call,
+            complete=self._report_rewrites(action, handler.complete),
+            narrow=self._report_rewrites(action, handler.narrow),
+        )
+
+    def _report_rewrites(
+        self, action: str, rewrite: Callable[..., str] | None
+    ) -> Callable[..., str] | None:
+        """Wrap `complete` or `narrow`, because the checker recognises a command by its text."""
+        if rewrite is None:
+            return None
+
+        def call(text: str, *arguments: str) -> str:
+            rewritten = rewrite(text, *arguments)
+            self._checker.record_rewrite(action, text, rewritten)
+            return rewritten
+
+        return call
+
+    def _activate(
+        self,
+        use: Callable[..., Awaitable[None] | None],
+        program: Program | None,
+        *,
+        is_restoring: bool = False,
+    ) -> Awaitable[None] | None:
+        """Call `MachineHooks.use`, and report the state, to which a version can add attributes."""
+        conversion = use(program, is_restoring=is_restoring)
+        is_upgrade = self._checker.program is not None and not is_restoring
+
+        def report() -> None:
+            self._checker.program = program
+            if is_upgrade:
+                self._report_state(self._checker.check_activated_state)
+
+        if conversion is None:
+            report()
+            return None
+
+        async def convert() -> None:
+            await conversion
+            report()
+
+        converting = convert()
+        self._last_awaitables = conversion, converting
+        return converting
 
     async def _await_and_report(self, result: Awaitable[Any]) -> Any:
         try:
@@ -186,7 +235,10 @@ class InstrumentedMachine:
                 outcome, fingerprint(state), self._inputs, has_raised=has_raised
             )
 
-        self._report_state(report)
+        if self._checker.compares_states:
+            self._report_state(report)
+        else:
+            self._checker.end_to_apply(outcome, None, self._inputs, has_raised=has_raised)
 
     def _report_state(self, report: Callable[[Any], None]) -> None:
         """Call `report` with the present state.
@@ -198,7 +250,7 @@ class InstrumentedMachine:
         except Exception as error:  # noqa: BLE001 - an error of the test's code, which is reported
             self._checker.report_failed_snapshot(error)
         else:
-            report(state)
+            report(visible_state(state))
 
 
 class InstrumentedSnapshotMachine(InstrumentedMachine):
@@ -225,5 +277,17 @@ class InstrumentedSnapshotMachine(InstrumentedMachine):
     def restore(self, value: Any) -> None:
         """Restore the state machine from a snapshot, and report its new state."""
         self._snapshotting.restore(value)
+        if self._checker.is_watching:
+            self._report_state(self._checker.check_restored_state)
+
+
+class InstrumentedObjectMachine(InstrumentedSnapshotMachine):
+    """Wrapper of the state machine of a replicated object, which is restored in chunks."""
+
+    machine: MethodMachine
+
+    def restore_in_steps(self, value: Any) -> Generator[None, None, None]:
+        """Like `restore`; see `RestoresInSteps`."""
+        yield from self.machine.restore_in_steps(value)
         if self._checker.is_watching:
             self._report_state(self._checker.check_restored_state)

@@ -23,6 +23,9 @@ from consensual.testing.simulation.virtual_clock import VirtualClock
 LATENCY = 0.004
 """The longest latency of an undisturbed link, in seconds."""
 
+RETRANSMISSION_DELAY = 0.2
+"""Seconds after which the connection of a client sends lost data again."""
+
 CHUNK_SIZE = 28 << 10
 """The largest chunk of a message that a slow link sends at once, in bytes; see `_Queue`."""
 
@@ -109,6 +112,10 @@ class Network:
         """Return whether a link is cut."""
         return link in self._cuts
 
+    def is_refusing(self, link: Link) -> bool:
+        """Return whether at least one `cut` of a link is refusing."""
+        return any(self._cuts.get(link, ()))
+
     def mend(self, links: Iterable[Link]) -> None:
         """Undo the latest `cut` of each link. A link that was cut twice must be mended twice."""
         for link in links:
@@ -187,6 +194,17 @@ class Network:
         for _ in range(2 if is_duplicated else 1):
             self._transmit(link, exchange, self._deliver_request, exchange)
 
+    def sample_stream_times(self, link: Link, size: int) -> tuple[float, float]:
+        """Return the seconds to send `size` bytes on a client's connection, and their latency."""
+        noise, random = self._conditions(link), self._random(link)
+        latency = random.random() * LATENCY + random.random() * noise.delay
+        return size / noise.bandwidth if noise.bandwidth else 0.0, latency
+
+    def sample_loss(self, link: Link) -> bool:
+        """Return whether a packet is lost now: the link is cut, or drops it at random."""
+        drop = self._conditions(link).drop
+        return link in self._cuts or (drop > 0 and self._random(link).random() < drop)
+
     def _deliver_request(self, exchange: 'Exchange') -> None:
         target = self._endpoints.get(exchange.target)
         if target is None:  # its host refuses the connection, which the sender learns later
@@ -229,7 +247,7 @@ class Network:
         be lost at random: see `LinkConditions.drop`.
         """
         noise, random = self._conditions(link), self._random(link)
-        is_lost = link in self._cuts or (noise.drop > 0 and random.random() < noise.drop)
+        is_lost = self.sample_loss(link)
         seconds = random.random() * LATENCY
         if noise.delay:
             seconds += random.random() * noise.delay
@@ -272,7 +290,7 @@ class Network:
                 deliver(content)
             return
         self.lost += 1
-        if any(self._cuts.get(link, ())):  # at least one `cut` of the link is refusing
+        if self.is_refusing(link):
             exchange.end(ReceiverUnavailable(f'the link from {link[0]} to {link[1]} is cut'))
 
     def _random(self, link: Link) -> Random:

@@ -1,128 +1,33 @@
 """`SimulatedNode`: a real node on a simulated process and disk, with methods that inject faults.
 
 The name and the disk outlive a crash. Each start is a new run of the node, called a `Life`: a new
-`Node` in a new process. `SimulatedCluster` stands in for `Cluster`, to run an application's own
-code in a simulation.
+`Node` in a new process.
 """
 
-from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Mapping
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from dataclasses import dataclass, field
+from collections.abc import Callable, Collection, Coroutine, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
-from msgspec.structs import replace
 from yarl import URL
 
-from consensual._handles.handle import Handle
 from consensual.raft import Node, NodeStatus
 from consensual.raft import parameters as codec
 from consensual.raft.calls.waiting import CONDITIONAL
-from consensual.raft.sansio import Recorder, Settings, State
+from consensual.raft.errors import ProgramOutdated
+from consensual.raft.sansio import Recorder, State
 from consensual.testing.invariants.checker import NodeChecker
-from consensual.testing.linearizability.history import Returned, outcome_of
 from consensual.testing.simulation.call import Call
 from consensual.testing.simulation.disk import Disk
 from consensual.testing.simulation.environment import Environment
-from consensual.testing.simulation.instrumented_machine import InstrumentedMachine, instrument
+from consensual.testing.simulation.instrumented_machine import instrument
+from consensual.testing.simulation.life import Life
 from consensual.testing.simulation.network import Endpoint, NetworkSender, url_of
-from consensual.testing.simulation.process import Process
-from consensual.testing.simulation.simulated_object import (
-    SimulatedObject,
-    UnpreparedBackend,
-    is_replicated_object,
-)
+from consensual.testing.simulation.observed_node import Node as ObservedNode
+from consensual.testing.simulation.observed_node import with_limits
+from consensual.testing.simulation.process import Process, description_of
+from consensual.testing.simulation.simulated_cluster import ObservedBackend, SimulatedCluster
+from consensual.testing.simulation.simulated_object import SimulatedObject, is_replicated_object
 from consensual.testing.traces.recorder import RecorderPair
-
-
-@dataclass(slots=True, eq=False)
-class Life:
-    """One run of a node's process, from its start to a crash.
-
-    It has all that a crash destroys: the node, its process, its state machine, open calls.
-    """
-
-    node: Node
-    process: Process
-    machine: InstrumentedMachine
-    checker: NodeChecker
-    # An ordered set: the calls that have not ended yet, in the order in which they started.
-    calls: dict[Call[Any], None] = field(default_factory=dict)
-    paused_until: float = 0.0  # the virtual time at which `SimulatedNode.pause` ends
-
-    @property
-    def made(self) -> Any:
-        """What the test's `make_machine` returned: a state machine, or a replicated object."""
-        machine = self.machine.machine
-        return machine.instance if isinstance(machine, SimulatedObject) else machine
-
-    def end(self) -> None:
-        """Kill the process, and end all open calls."""
-
-        def end_calls() -> None:
-            self.machine.abandon()
-            for call in [*self.calls]:  # a copy, because each call that ends is removed
-                call.end_by_crash()
-
-        if isinstance(self.machine.machine, SimulatedObject):
-            self.machine.machine.disconnect()
-        self.process.kill(end_calls)
-
-
-def description_of(context: dict[str, Any]) -> str:
-    """Describe an unhandled exception, from the `context` of asyncio's exception handler.
-
-    The task is left out, because its text has memory addresses, which differ from run to run.
-    """
-    return f'unhandled exception {context.get("exception")!r}: {context.get("message")}'
-
-
-class SimulatedCluster(Handle):
-    """Stand-in for a `Cluster` on one simulated node, with its `state`, its `node` and its locks.
-
-    state: the replicated object. Its `@command` and `@query` methods go through the node.
-    node: the real `Node` inside the simulated one.
-    """
-
-    def __init__(self, life: 'Life', world: 'Environment') -> None:
-        machine, node = life.machine.machine, life.node
-        if not isinstance(machine, SimulatedObject):
-            raise TypeError(f'{machine!r} has no cluster: only replicated objects have one')
-        self.state: Any = machine.instance
-        self.node = node
-        self._world = world
-        # The application may submit commands directly to `node`, where the checker misses them.
-        world.checker.knows_all_submissions = False
-        super().__init__(UnpreparedBackend(node, world.timeout))
-
-    def __repr__(self) -> str:
-        return f'SimulatedCluster({self.node!r})'
-
-    def lock(
-        self, name: str, *, ttl: float = 10.0, timeout: float | None = None
-    ) -> AbstractAsyncContextManager[int]:
-        """See `Cluster.lock`. If two holders overlap and the test fails, its error names them."""
-        return self._observed(name, super().lock(name, ttl=ttl, timeout=timeout))
-
-    @asynccontextmanager
-    async def _observed(
-        self, name: str, lock: AbstractAsyncContextManager[int]
-    ) -> AsyncIterator[int]:
-        """Hold `lock`, and record a hint if an earlier holder is still inside its `async with`."""
-        holders = self._world.lock_holders[name]
-        async with lock as token:
-            for earlier, node in holders.items():
-                self._world.checker.hints[f'lock {name}'] = (
-                    f'{node} still worked with the lock {name!r} and the token {earlier} when '
-                    f'{self.node.url.host} got the lock with the token {token}: it had been paused '
-                    'or cut off. So what the lock protects must reject a lower token than the last'
-                )
-            holders[token] = self.node.url.host or ''
-            try:
-                yield token
-            finally:
-                del holders[token]
-
 
 if TYPE_CHECKING:  # `SimulatedNode` without a parameter means `SimulatedNode[Any]`
     from typing_extensions import TypeVar as TypeVarWithDefault
@@ -133,16 +38,6 @@ if TYPE_CHECKING:  # `SimulatedNode` without a parameter means `SimulatedNode[An
 else:
     Made = TypeVar('Made')
 Result = TypeVar('Result')
-
-
-def with_limits(limits: Mapping[str, int]) -> type[Node]:
-    """Return a class of nodes that have other internal limits: fields of `Settings`, by name."""
-
-    class LimitedNode(Node):
-        def __init__(self, url: URL, *, settings: Settings, **options: Any) -> None:
-            super().__init__(url, settings=replace(settings, **limits), **options)
-
-    return LimitedNode
 
 
 class SimulatedNode(Generic[Made]):
@@ -173,9 +68,15 @@ class SimulatedNode(Generic[Made]):
         self._make_machine = make_machine
         self._clock_rate, self._lag = 1.0, 0.0
         self._time_zone = next(world.time_zones)
+        self._changes: Collection[str] = ()
+        self._hold = False
         self._life: Life | None = None
+        # These two belong to `_life`, and are None unless it has a replicated object.
+        self._backend: ObservedBackend | None = None
+        self._cluster: SimulatedCluster | None = None
         self.disk = self._new_disk(world.write_time)
         self._start_life()
+        self.start()
 
     def __repr__(self) -> str:
         what = self._life.node if self._life is not None else 'crashed'
@@ -213,11 +114,14 @@ class SimulatedNode(Generic[Made]):
 
     @property
     def cluster(self) -> 'Cluster[Made]':
-        """A stand-in for `Cluster`, for coroutines that run in `call`.
+        """The `Cluster` of this run, for coroutines that run in `call` or `spawn`.
 
-        It has only `state`, `node`, `watch`, `lease`, `lock` and `run_exclusively`.
+        Raises `TypeError` unless the node has a replicated object.
         """
-        return cast('Cluster[Made]', SimulatedCluster(self.life, self._world))
+        made = self.life.made
+        if self._cluster is None:
+            raise TypeError(f'{made!r} has no cluster: only replicated objects have one')
+        return self._cluster
 
     @property
     def status(self) -> NodeStatus:
@@ -236,7 +140,7 @@ class SimulatedNode(Generic[Made]):
 
         coroutine: what the method returned, or a coroutine of the test that awaits such methods.
         """
-        return self._call_unchecked(getattr(coroutine, '__name__', 'call'), coroutine)
+        return self.life.spawn(getattr(coroutine, '__name__', 'call'), coroutine)
 
     def execute(
         self,
@@ -254,18 +158,12 @@ class SimulatedNode(Generic[Made]):
         request: what the history records as the request, for the `Model` that is passed to
             `check`; (action, parameters) by default.
         """
-        checker, node_checker = self._world.checker, self.life.checker
         text = self.life.machine.encode(action, parameters)
         if text and parameters is not None:
             parameters = codec.decode(text)  # a copy, as the caller may change the original
-        key = action, text
-        checker.record_submission(key)
-        coroutine = self.node.execute(action, parameters, timeout=timeout)
+        execute = partial(self.node.execute, action, parameters, timeout=timeout)
         recorded = (action, parameters) if request is None else request
-        call = self._call_recorded(f'execute {action}', coroutine, client, recorded)
-        if self._world.is_watched:
-            call.on_end(partial(checker.check_outcome, node_checker, key))
-        return call
+        return self.life.call_command(action, self._prepared(action, execute), recorded, client)
 
     def execute_when(
         self, action: str, parameters: Any = None, *, timeout: float | None = None
@@ -279,9 +177,7 @@ class SimulatedNode(Generic[Made]):
             return await self.execute(action + CONDITIONAL, parameters, timeout=timeout)
 
         text = codec.encode(action, parameters)
-        return self.call(
-            self.node.conditions.execute(action, text, send, timeout, None, self._world.timeout)
-        )
+        return self.call(self.node.conditions.execute(action, text, send, timeout))
 
     def query(
         self,
@@ -297,56 +193,40 @@ class SimulatedNode(Generic[Made]):
         timeout, client, request: see `execute`.
         """
         recorded = (name, parameters) if request is None else request
-        coroutine = self.node.query(name, parameters, timeout=timeout)
-        check_read = self._read_check()
-        call = self._call_recorded(f'query {name}', coroutine, client, recorded, is_query=True)
-        call.on_end(check_read)
-        return call
+        query = partial(self.node.query, name, parameters, timeout=timeout)
+        return self.life.call_query(name, self._prepared(name, query), recorded, client)
+
+    async def _prepared(self, action: str, send: Callable[[], Coroutine[Any, Any, Any]]) -> Any:
+        """Make a call by name when a `Cluster` would accept the method of that name."""
+        if self._backend is not None:
+            await self._backend.prepare(action)
+        return await send()
 
     def ensure_linearizable(self, *, timeout: float = 5.0) -> Call[None]:
         """Wait until the node may serve a linearizable read; see `Node.ensure_linearizable`."""
-        check_read = self._read_check()
+        check_read = self.life.read_check()
         coroutine = self.node.ensure_linearizable(timeout=timeout)
-        call = self._call_checked('ensure_linearizable', coroutine)
+        call = self.life.call_node('ensure_linearizable', coroutine)
         call.on_end(check_read)
         return call
-
-    def _read_check(self) -> Callable[[Call[Any]], None]:
-        """Return a callback to check that a read sees all commands acknowledged so far (§8)."""
-        life, world_history = self.life, self._world.checker.world_history
-        cluster_id = life.node.status.cluster_id or ''
-        acknowledged_index = world_history.clusters[cluster_id].acknowledged_index
-
-        def check(call: Call[Any]) -> None:
-            status = life.node.status
-            # If the node has joined another cluster meanwhile, the indexes cannot be compared.
-            is_comparable = call.error is None and status.cluster_id == cluster_id
-            if is_comparable and status.applied_index < acknowledged_index:
-                self._world.checker.report(
-                    'read_sees_what_was_acknowledged',
-                    f'{self.name} served a read with the state at index {status.applied_index}, '
-                    f'although index {acknowledged_index} was acknowledged before the read',
-                )
-
-        return check
 
     # membership, snapshots, start and stop
 
     def solo(self) -> Call[str | None]:
         """Leave the cluster, if any, and form a new one of this node only; see `Node.solo`."""
-        return self._call_checked('solo', self.node.solo())
+        return self.life.call_node('solo', self.node.solo())
 
     def attach_nodes(self, *names: str, timeout: float = 30.0) -> Call[str | None]:
         """Add nodes to this node's cluster; see `Node.attach_nodes`."""
         coroutine = self.node.attach_nodes(list(map(url_of, names)), timeout=timeout)
-        call = self._call_checked(f'attach {names}', coroutine)
+        call = self.life.call_node(f'attach {names}', coroutine)
         call.on_end(self._change_check(names, ()))
         return call
 
     def detach_nodes(self, *names: str, timeout: float = 30.0) -> Call[str | None]:
         """Remove nodes from this node's cluster; see `Node.detach_nodes`."""
         coroutine = self.node.detach_nodes(list(map(url_of, names)), timeout=timeout)
-        call = self._call_checked(f'detach {names}', coroutine)
+        call = self.life.call_node(f'detach {names}', coroutine)
         call.on_end(self._change_check((), names))
         return call
 
@@ -379,44 +259,49 @@ class SimulatedNode(Generic[Made]):
 
     def detach(self) -> Call[str | None]:
         """Leave the cluster. A node that has already left erases its data; see `Node.detach`."""
-        return self._call_checked('detach itself', self.node.detach())
+        return self.life.call_node('detach itself', self.node.detach())
 
     def take_snapshot(self) -> Call[None]:
         """Take a snapshot of the state machine, and compact the log; see `Node.take_snapshot`."""
-        return self._call_checked('take a snapshot', self.node.take_snapshot())
+        return self.life.call_node('take a snapshot', self.node.take_snapshot())
 
     def transfer_leadership(self, name: str | None = None) -> Call[str | None]:
         """Make another node the leader; see `Node.transfer_leadership`."""
         coroutine = self.node.transfer_leadership(None if name is None else url_of(name))
-        return self._call_checked(f'transfer to {name}', coroutine)
+        return self.life.call_node(f'transfer to {name}', coroutine)
 
     def start(self) -> Call[None]:
         """Start the node after `stop`, with the same state machine. See `restart` for crashes."""
+        return self._start(may_be_outdated=False)
+
+    def _start(self, *, may_be_outdated: bool) -> Call[None]:
         life = self.life
 
         def update(call: Call[None]) -> None:
             self.is_running = call.error is None and self._life is life  # no crash since
-            life.checker.check_start(call.error)
+            if not (may_be_outdated and isinstance(call.error, ProgramOutdated)):
+                life.checker.check_start(call.error)
+            has_versions = self._world.checker.world_history.has_versions
+            if self.is_running and self._backend is not None and has_versions:
+                self._backend.preparation.begin()  # as `Cluster.start` does
 
-        call = self._call_checked('start', self.node.start())
+        call = self.life.call_node('start', self.node.start())
         call.on_end(update)
         return call
 
     def stop(self) -> Call[None]:
         """Stop the node, without a crash. A leader first hands over its leadership."""
         self.is_running = False
-        return self._call_checked('stop', self.node.stop())
+        return self.life.call_node('stop', self.node.stop())
 
     def spawn(self, what: str, coroutine: Coroutine[Any, Any, Result]) -> Call[Result]:
         """Run a coroutine of the test in the node's process, where it may use `node`.
 
-        The coroutine may raise any exception. The checker cannot count the commands that it sends,
-        so it stops checking `refused_is_never_applied` and `applied_as_often_as_submitted`.
+        The coroutine may raise any exception. `settle` waits for it, so `cancel` an endless one.
 
         what: a description of the call, for messages.
         """
-        self._world.checker.knows_all_submissions = False
-        return self._call_unchecked(what, coroutine)
+        return self.life.spawn(what, coroutine)
 
     # faults
 
@@ -448,6 +333,24 @@ class SimulatedNode(Generic[Made]):
             )
             self.disk = disk or self._new_disk(self.disk.write_time)
         self._start_life()
+        self.start()
+
+    def restart_with(
+        self, make_machine: Callable[[], Any], *, changes: Collection[str] = (), hold: bool = False
+    ) -> Call[None]:
+        """Restart the node with another version of the application: an upgrade, or a rollback.
+
+        make_machine: replaces that of the `Simulation` for this node, also at later restarts.
+        changes, hold: see `Node.from_url`.
+
+        Returns the start, which raises `ProgramOutdated` if a real node would. The node then stays
+        stopped, and `settle` reports it unless it was restarted with a compatible version.
+        """
+        self.crash()
+        self._make_machine, self._changes, self._hold = make_machine, changes, hold
+        self._world.checker.world_history.has_versions = True
+        self._start_life()
+        return self._start(may_be_outdated=True)
 
     def crash_at_write(
         self,
@@ -481,21 +384,10 @@ class SimulatedNode(Generic[Made]):
 
     def pause(self, seconds: float | None = None) -> None:
         """Suspend the process, as SIGSTOP does, for some seconds or until `resume` is called."""
-        life, now = self.life, self._world.timeline.now
-        life.process.pause()
-        until = float('inf') if seconds is None else now + seconds
-        life.paused_until = max(life.paused_until, until)
-        if seconds is not None:
-            self._world.timeline.call_later(seconds, self._resume_if_due, life)
-
-    def _resume_if_due(self, life: Life) -> None:
-        """Resume the process, unless a later call of `pause` lasts longer."""
-        if self._world.timeline.now >= life.paused_until:
-            life.process.resume()
+        self.life.process.pause(seconds)
 
     def resume(self) -> None:
         """Resume the process after `pause`."""
-        self.life.paused_until = 0.0
         self.life.process.resume()
 
     def slow_down(self, lag: float) -> None:
@@ -536,10 +428,10 @@ class SimulatedNode(Generic[Made]):
         process.set_clock_rate(self._clock_rate)
         made: Any = self._make_machine()
         if is_replicated_object(made):
-            made = SimulatedObject(made, self, world)
+            made = SimulatedObject(made, world)
         machine = instrument(made, checker, self._time_zone)
         is_mapping = isinstance(machine.machine, Mapping)
-        node = (with_limits(world.limits) if world.limits else Node).from_url(
+        node = with_limits(world.limits, ObservedNode if world.is_watched else Node).from_url(
             self.url,
             sender=NetworkSender(world.network, name, process),
             state_machine=None if is_mapping else machine,
@@ -552,11 +444,18 @@ class SimulatedNode(Generic[Made]):
             random=random,
             recorder=self._recorder(checker),
             peers=list(map(url_of, self.peers)),
+            changes=self._changes,
+            hold=self._hold,
         )
-        self._life = Life(node, process, machine, checker)
+        if isinstance(node, ObservedNode):
+            node.report_to(world.checker, checker, machine)
+        life = self._life = Life(world, node, process, machine, checker)
+        self._backend = self._cluster = None
+        if isinstance(made, SimulatedObject):
+            self._backend = ObservedBackend(life, made)
+            self._cluster = SimulatedCluster(life, self._backend, made, self.start, self.stop)
         world.network.connect(Endpoint(name, node, process))
         world.note(f'{name} starts, life {self.lives}')
-        self.start()
 
     def _recorder(self, checker: NodeChecker) -> Recorder | None:
         world = self._world
@@ -564,39 +463,3 @@ class SimulatedNode(Generic[Made]):
         if not world.is_watched:
             return traced
         return RecorderPair(traced, checker) if traced is not None else checker
-
-    def _call_recorded(
-        self,
-        what: str,
-        coroutine: Coroutine[Any, Any, Result],
-        client: str,
-        request: Any,
-        *,
-        is_query: bool = False,
-    ) -> Call[Result]:
-        """Start a call and record it in the history. Only a query may raise undocumented errors."""
-        history = self._world.history
-        number = history.begin(client or self.name, request)
-
-        def record_end(call: Call[Any]) -> None:
-            error = call.error
-            history.end(number, Returned(call.result()) if error is None else outcome_of(error))
-
-        start_call = self._call_unchecked if is_query else self._call_checked
-        call = start_call(what, coroutine)
-        call.on_end(record_end)
-        return call
-
-    def _call_checked(self, what: str, coroutine: Coroutine[Any, Any, Result]) -> Call[Result]:
-        """Start a call of a method of `Node`, and check that it raises only documented errors."""
-        call = self._call_unchecked(what, coroutine)
-        if self._world.is_watched:
-            call.on_end(self._world.checker.check_error_type)
-        return call
-
-    def _call_unchecked(self, what: str, coroutine: Coroutine[Any, Any, Result]) -> Call[Result]:
-        life = self.life
-        call = Call(f'{self.name}: {what}', coroutine, life.process, self._world.timeline)
-        life.calls[call] = None
-        call.on_end(lambda call: life.calls.pop(call, None))
-        return call

@@ -31,6 +31,9 @@ _ROUNDING_TOLERANCE = 1e-7
 _MOST_ITERATIONS_AFTER_KILL = 10_000
 """How many iterations the tasks of a killed process may take to end. Then they are abandoned."""
 
+_MOST_CANCELLATIONS = 20
+"""How often the tasks of a killed process are cancelled. Then they are abandoned."""
+
 THREAD_TIME = 0.3
 """The longest duration of a call in an executor, in seconds. Half take less than 0.02 s."""
 
@@ -46,6 +49,7 @@ class Process(AbstractEventLoop):
     random: determines how long calls in an executor take.
     on_error: called for each unhandled exception, with the dict that asyncio's handlers receive.
     is_alive: False after `kill`.
+    on_kill: an ordered set of functions that `kill` calls first.
     """
 
     def __init__(
@@ -59,12 +63,14 @@ class Process(AbstractEventLoop):
     ) -> None:
         self.name = name
         self.is_alive = True
+        self.on_kill: dict[Callable[[], None], None] = {}
         self._timeline = timeline
         self._random = random or Random(name)  # noqa: S311 - reproducible
         self._on_error = on_error
         self._ready: deque[Handle] = deque()
         self._is_iteration_scheduled = False
         self._is_paused = False
+        self._paused_until = 0.0  # the virtual time at which the longest `pause` ends
         self._lag = 0.0
         self._next_iteration_at = (
             0.0  # the next iteration starts at this virtual time or later: see `run`
@@ -80,13 +86,21 @@ class Process(AbstractEventLoop):
 
     # faults
 
-    def pause(self) -> None:
-        """Run no callbacks until `resume`, as after SIGSTOP. The clock goes on."""
+    def pause(self, seconds: float | None = None) -> None:
+        """Run no callbacks for some seconds, or until `resume`, as after SIGSTOP. Time goes on."""
         self._is_paused = True
+        until = float('inf') if seconds is None else self._timeline.now + seconds
+        self._paused_until = max(self._paused_until, until)
+        if seconds is not None:
+            self._timeline.call_later(seconds, self._resume_if_due)
+
+    def _resume_if_due(self) -> None:
+        if self._timeline.now >= self._paused_until:
+            self.resume()
 
     def resume(self) -> None:
         """Run callbacks again, first those that came due during the pause."""
-        self._is_paused = False
+        self._is_paused, self._paused_until = False, 0.0
         self._schedule_iteration()
 
     def slow_down(self, lag: float) -> None:
@@ -117,6 +131,8 @@ class Process(AbstractEventLoop):
         then: called after the process has ended.
         """
         self.is_alive = False
+        for callback in [*self.on_kill]:
+            callback()
         if _get_running_loop() is self:
             self._is_paused = True  # so that this iteration ends with the present callback
             return self._timeline.call_later(0.0, self.kill, then)
@@ -129,13 +145,22 @@ class Process(AbstractEventLoop):
             for handle in self._ready:
                 if not _is_task_step(handle):
                     handle.cancel()
-            for task in sorted(asyncio.all_tasks(self), key=_creation_order):
-                task.cancel()
-            for _ in range(_MOST_ITERATIONS_AFTER_KILL):
-                if not self._ready:
+            # A cleanup that awaits would never end, so cancel it, too.
+            for _ in range(_MOST_CANCELLATIONS):
+                tasks = sorted(asyncio.all_tasks(self), key=_creation_order)
+                for task in tasks:
+                    task.cancel()
+                if not self._run_until_idle() or not tasks:
                     break
-                self._run_ready()
         then()
+
+    def _run_until_idle(self) -> bool:
+        """Run iterations until no callback is ready; return False if that does not happen."""
+        for _ in range(_MOST_ITERATIONS_AFTER_KILL):
+            if not self._ready:
+                return True
+            self._run_ready()
+        return False
 
     # time
 
@@ -313,6 +338,14 @@ class Process(AbstractEventLoop):
         self._timers.pop(id(timer), None)
 
 
+def description_of(context: dict[str, Any]) -> str:
+    """Describe an unhandled exception, from the `context` of asyncio's exception handler.
+
+    The task is left out, because its text has memory addresses, which differ from run to run.
+    """
+    return f'unhandled exception {context.get("exception")!r}: {context.get("message")}'
+
+
 def _creation_order(task: 'Task[Any]') -> tuple[int, str]:
     """Return a key that sorts tasks by age: asyncio names them Task-1, Task-2 and so on.
 
@@ -323,9 +356,10 @@ def _creation_order(task: 'Task[Any]') -> tuple[int, str]:
 
 
 def _is_task_step(handle: Handle) -> bool:
-    """Return whether the handle runs the next step of a task."""
-    callback = handle._callback  # type: ignore[attr-defined]  # noqa: SLF001
-    return isinstance(getattr(callback, '__self__', None), Task)
+    """Return whether the handle runs the next step of a task, or reports the end of one."""
+    callback, arguments = handle._callback, handle._args  # type: ignore[attr-defined]  # noqa: SLF001
+    subjects = getattr(callback, '__self__', None), *(arguments or ())
+    return any(isinstance(subject, Task) for subject in subjects)
 
 
 def _run_call(future: 'Future[Result]', call: Callable[[], Result]) -> None:

@@ -4,34 +4,17 @@ A *replicated object* has methods that are decorated with `@command` or `@query`
 attributes with such methods. As in a `Cluster`, calls of these methods go through the node.
 """
 
-from collections.abc import Callable, Coroutine, Generator, Mapping
-from dataclasses import replace
-from functools import partial
+from collections.abc import Awaitable, Mapping
 from typing import TYPE_CHECKING, Any
-from weakref import WeakKeyDictionary
 
-import msgspec
-
-from consensual._handles.locks.strategy import PREFIX
-from consensual._handles.methods import ClusterHandle
 from consensual._parts import has_methods
-from consensual.machines import Lock
-from consensual.objects.backend import NodeBackend
+from consensual.objects.active_schema import find_active_schema
 from consensual.objects.decimal_context import describe_context
-from consensual.objects.machine import MethodMachine
-from consensual.objects.methods import Method
-from consensual.raft import Node
-from consensual.raft.calls.waiting import CONDITIONAL
-from consensual.raft.chunks import Divided
-from consensual.raft.handlers import handler_of
+from consensual.objects.machine import MethodMachine, ObjectMachine, State
 from consensual.raft.records import Program
 
 if TYPE_CHECKING:
     from consensual.testing.simulation.environment import Environment
-    from consensual.testing.simulation.node import SimulatedNode
-
-_contexts: WeakKeyDictionary['Environment', str] = WeakKeyDictionary()
-"""The `decimal` context of each simulation: that at the start of its first node, as in a log."""
 
 
 def is_replicated_object(made: object) -> bool:
@@ -61,110 +44,37 @@ def object_machine(instance: object, initial_state: Any = None) -> MethodMachine
     return machine
 
 
-class UnpreparedBackend(NodeBackend):
-    """The backend of a node whose object has its initial state from the start."""
+class SimulatedObject(ObjectMachine):
+    """The state machine of a `Cluster`, with an initial state that needs no command.
 
-    def __init__(self, node: Node, timeout: float) -> None:
-        self.node, self.timeout = node, timeout
-        self.conditions, self.leases = node.conditions, node.lease_holder
-
-    async def prepare(self, name: str) -> None:
-        """Do nothing."""
-
-
-class SimulatedObject(MethodMachine):
-    """State machine of a replicated object, from one start of a simulated node to its crash.
-
-    All nodes start with the state of the first object that was created, as in a `Cluster`.
+    All nodes start with the state of the first object of the simulation, as if its node had sent
+    the first command. So the log has only the commands of the test.
 
     instance: the object, whose methods can be called while the node runs.
-    locks: the state machine behind `SimulatedCluster.lock`. Its commands start with `PREFIX`.
     """
 
-    def __init__(self, instance: object, node: 'SimulatedNode', world: 'Environment') -> None:
+    def __init__(self, instance: object, world: 'Environment') -> None:
         super().__init__(instance)
         self.instance = instance
-        self.locks = Lock(prefix=PREFIX)
-        for action, function in self.locks.processors.items():
-            self.processors[PREFIX + action] = function
-        self.queries |= {PREFIX + name: query for name, query in self.locks.queries.items()}
-        self._node = node
-        self._timeout = world.timeout
         if world.initial_state is None:
-            world.initial_state = self.initial
-        environment = _contexts.setdefault(world, describe_context())
-        self._program = Program(shape=self.shape, environment=environment)
-        self.begin_with(world.initial_state)
-        for part in self.parts:
-            part.connect(self)
-        # A simulated node does not `complete` the arguments of a command. So the hooks of their
-        # classes have not run yet, and each node must decode them, and not only restore them.
-        for action, method in self._commands.items():
-            handler = handler_of(self.processors[action])
-            self.processors[action] = replace(handler, decode=method.packer.decode)
-
-    def view(self) -> Any:
-        """Return the state for a snapshot: the object's, and that of the locks if they are used."""
-        state, locks = super().view(), self.locks.snapshot()
-        if not any(locks.values()):  # not only their time: it is 0 at the start of a simulation
-            return state
-        return Divided({'object': state, PREFIX: locks})
-
-    def restore_in_steps(self, value: Any) -> Generator[None, None, None]:
-        """Replace the state by that of a snapshot."""
-        locks = None
-        if isinstance(value, dict) and PREFIX in value:
-            value, locks = value['object'], value[PREFIX]
-        yield from super().restore_in_steps(value)
-        self.locks.reset()
-        if locks is not None:
-            self.locks.restore(locks)
+            world.initial_state, world.first_schema = self.initial, self.shape
+        self._first_state: State = world.initial_state
+        self._first_schema = world.first_schema
+        if self.shape == self._first_schema:
+            self.begin_with(self._first_state)
+        else:
+            world.checker.world_history.has_versions = True
 
     def reset(self) -> None:
-        """Return to the initial state. Snapshots are those of a cluster with this version."""
+        """Return to the initial state. Another version gets that in `use`."""
         super().reset()
-        self.use(self._program)
-        self.locks.reset()
+        self.has_initial_state = self.shape == self._first_schema
 
-    def disconnect(self) -> None:
-        """End the connection of the object's methods to the node, which has crashed."""
-        for part in self.parts:
-            part.disconnect()
-
-    @property
-    def handle(self) -> ClusterHandle:
-        """The stand-in for the `Cluster`; see `Caller`."""
-        return self._node.cluster
-
-    def call(
-        self, action: str, method: Method, packed: Any, timeout: float | None = None
-    ) -> Coroutine[Any, Any, Any]:
-        """Run a decorated method through the node, and record it in the simulation's history.
-
-        See `Caller` for the parameters. Each attempt of a conditional command is recorded.
-        """
-        coroutine = self._call(action, method, packed, timeout)
-        # `SimulatedNode.call` shows the name in messages.
-        coroutine.__name__ = action  # type: ignore[attr-defined]
-        return coroutine
-
-    async def _call(self, action: str, method: Method, packed: Any, timeout: float | None) -> Any:
-        node = self._node
-        if method.when is not None:
-            text = bytes(packed).decode()
-            send = partial(self._submit, node.execute, action=action + CONDITIONAL, packed=packed)
-            group = method.condition_key(text)
-            call = node.node.conditions.execute(action, text, send, timeout, group, self._timeout)
-        else:
-            submit = node.execute if method.is_command else node.query
-            call = self._submit(submit, timeout, action, packed)
-        return method.unpack_result(await call)
-
-    async def _submit(
-        self, submit: Callable[..., Any], timeout: float | None, action: str, packed: Any
-    ) -> Any:
-        arguments = msgspec.json.decode(packed)
-        seconds = self._timeout if timeout is None else timeout
-        return await submit(
-            action, arguments, request=(action, *arguments.values()), timeout=seconds
-        )
+    def use(self, program: Program | None, *, is_restoring: bool = False) -> Awaitable[None] | None:
+        """See `MachineHooks.use`. The first active version says which attributes all nodes have."""
+        conversion = super().use(program, is_restoring=is_restoring)
+        if program is not None and not is_restoring and not self.has_initial_state:
+            schema = find_active_schema(self._first_schema, program.shape)
+            self._replace(schema.downgrade_state(self._first_state))
+            self.has_initial_state = True
+        return conversion

@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Generic, Self
+from typing import TYPE_CHECKING, Generic, Self
 
 from consensual._compat import with_old_names
 from consensual.testing import hash_order
@@ -24,6 +24,9 @@ from consensual.testing.simulation.node import Made, SimulatedNode
 from consensual.testing.simulation.simulated_object import plain_machine
 from consensual.testing.simulation.virtual_clock import Deadlock, VirtualClock
 from consensual.testing.traces.recorder import save_failure_trace
+
+if TYPE_CHECKING:
+    from consensual.testing.simulation.simulated_client import Main, SimulatedClient
 
 SHOWN_VIOLATIONS = 3
 """How many violations of each invariant `InvariantsBroken` prints. The rest are counted."""
@@ -83,6 +86,7 @@ class Simulation(Generic[Made]):
     may_lose_majority: set it to True to let faults erase the disks of so many voters that the
         cluster can never continue. This tests that such a cluster acknowledges nothing. By default,
         a fault does not erase a disk that the majority needs.
+    clients: the latest client of each name; see `client`.
     heals: how often `heal` was called. A fault that swaps disks stops when this number changes.
     settled: how often `settle` was called. A schedule of faults stops when this number changes.
     remarks: texts that `explain` adds as notes to the error of a failed test.
@@ -118,6 +122,7 @@ class Simulation(Generic[Made]):
         )
         self._world.network.on_failure = self._report_failure
         self._nodes: dict[str, SimulatedNode[Made]] = {}
+        self.clients: Mapping[str, SimulatedClient] = self._world.clients
         self.may_lose_majority = False
         self.heals = self.settled = 0
         self.remarks: list[str] = []
@@ -202,8 +207,7 @@ class Simulation(Generic[Made]):
 
         Raises `ValueError` when the name is invalid or in use.
         """
-        if name in self._nodes:
-            raise ValueError(f'node {name!r} already exists')
+        self._check_unused(name)
         if url_of(name).authority != name:
             raise ValueError(f'invalid node name {name!r}: use a host name in lower case')
         node = self._nodes[name] = SimulatedNode(self._world, name, self._make_machine, [*peers])
@@ -236,6 +240,33 @@ class Simulation(Generic[Made]):
         """
         names = _names_of(nodes)
         return [self.add(name, peers=names) for name in names]
+
+    def client(
+        self, name: str = '', *, main: 'Main | None' = None, timeout: float | None = None
+    ) -> 'SimulatedClient':
+        """Start a process with an open `Client`, whose seeds are all nodes. Needs the extra `http`.
+
+        name: for partitions and faults. Default: c1, c2, ….
+        main: an async function that gets the client. It runs at each start of the process, like a
+            worker under a supervisor. If it raises, the test fails.
+        timeout: see `Client`. Default: that of the simulation.
+
+        Raises `ValueError` when the name is in use, or there are no nodes yet.
+        """
+        from consensual.testing.simulation import simulated_client  # noqa: PLC0415 - needs aiohttp
+
+        name = name or f'c{len(self._world.clients) + 1}'
+        self._check_unused(name)
+        if not self._nodes:
+            raise ValueError('a client needs nodes to connect to: call start_cluster() first')
+        seconds = self._world.timeout if timeout is None else timeout
+        return simulated_client.SimulatedClient(self._world, self._nodes, name, main, seconds)
+
+    def _check_unused(self, name: str) -> None:
+        if name in self._nodes:
+            raise ValueError(f'node {name!r} already exists')
+        if name in self._world.clients:
+            raise ValueError(f'client {name!r} already exists')
 
     # time
 
@@ -273,15 +304,16 @@ class Simulation(Generic[Made]):
         return self._world.network.partition(named, is_refusing=is_refusing)
 
     def isolate(self, name: str, *, is_refusing: bool = False) -> list[Link]:
-        """Cut a node off from all others. Returns the links that were cut.
+        """Cut a node or a client off from all others. Returns the links that were cut.
 
         is_refusing: see `Network.cut`.
 
         Raises `ValueError` when there is no such node.
         """
-        if name not in self._nodes:
-            raise ValueError(f'there is no node {name!r}: use one of {self.names}')
-        others = [other for other in self._nodes if other != name]
+        names = [*self._nodes, *self._world.clients]
+        if name not in names:
+            raise ValueError(f'there is no node {name!r}: use one of {names}')
+        others = [other for other in names if other != name]
         return self.partition([name], others, is_refusing=is_refusing)
 
     def heal(self) -> None:
@@ -298,6 +330,8 @@ class Simulation(Generic[Made]):
             node.slow_down(0.0)
             if node.is_up:
                 node.resume()
+        for client in self._world.clients.values():
+            client.resume()
 
     # results
 
@@ -354,8 +388,10 @@ class Simulation(Generic[Made]):
 
         See `invariants.restoration`. The check needs new, independent state machines, so it runs
         only if `make_machine` is a class. A function could count its calls, for example, or return
-        the same object again.
+        the same object again. It is skipped after an upgrade, as no one class has applied the log.
         """
+        if self._world.checker.world_history.has_versions:
+            return None
         if not isinstance(self._make_machine, type) or not self.applied:
             return None
         return find_forgotten_state(
@@ -364,10 +400,13 @@ class Simulation(Generic[Made]):
 
     def remember_commands(self) -> None:
         """Let the pytest plugin apply the commands in other processes, too; see `hash_order`."""
-        hash_order.remember(self._make_machine, self.applied, self._world.initial_state)
+        if not self._world.checker.world_history.has_versions:
+            hash_order.remember(self._make_machine, self.applied, self._world.initial_state)
 
     def close(self) -> None:
-        """End the processes of all nodes. Calling it again does nothing."""
+        """End the processes of all nodes and clients. Calling it again does nothing."""
+        for client in self._world.clients.values():
+            client.crash()
         for node in self._nodes.values():
             node.crash()
 

@@ -251,7 +251,10 @@ IN_USE = (
         ),
         'the meaning of a command depends on its index (docs/design.md §4)',
         0,
-        killed_by=(SIMULATION, 'test_changed_meaning_is_the_same_after_a_restart'),
+        killed_by=(
+            'tests/unit/testing/test_versions.py',
+            'test_changed_meaning_is_the_same_after_a_restart',
+        ),
     ),
     Mutant(
         'defaults_can_change',

@@ -40,19 +40,6 @@ def found(cluster: MixedCluster, version: Version) -> None:
     )
 
 
-def test_changed_meaning_is_the_same_after_a_restart(cluster: MixedCluster) -> None:
-    """The node restores a snapshot, and applies the entries after it."""
-    version = Version(2, 3)
-    found(cluster, version)
-    cluster.run(12.0)
-    assert cluster.nodes['c'].disk.snapshot_index > 0
-    cluster.start('c', version)
-    cluster.run(5.0)
-    cluster.clock.run(2.0)
-    cluster.check()
-    assert cluster.life_of('c').numbers == cluster.life_of('a').numbers != set()
-
-
 def test_command_is_sent_only_after_its_program_is_committed(cluster: MixedCluster) -> None:
     """A leader has appended the new program and was cut off, so c could go back to the old one.
 

@@ -5,10 +5,13 @@ import decimal
 import time
 from contextlib import closing
 from dataclasses import dataclass, field
+from itertools import count
+from typing import Any
 
 import pytest
 
 from consensual import Cluster, command, query
+from consensual.raft import Node
 from consensual.raft.errors import InvalidParameters, ProcessorFailed
 from consensual.testing import InvariantsBroken, ProcessCrashed, Simulation, check, faults, settle
 from consensual.testing.models import Counter as CounterModel
@@ -199,3 +202,70 @@ def test_only_a_replicated_object_has_a_cluster() -> None:
         (node,) = simulation.start_cluster(1)
         with pytest.raises(TypeError, match='only replicated objects have one'):
             _ = node.cluster
+
+
+def test_cluster_of_a_node_has_the_whole_interface() -> None:
+    with Simulation(Counter) as simulation:
+        node, *_ = simulation.start_cluster(3)
+        cluster = node.cluster
+        assert isinstance(cluster, Cluster)
+        node.call(cluster.stop()).result()
+        assert not node.is_running
+        node.call(cluster.start()).result()
+        node.call(cluster.ready()).result()
+        assert node.call(cluster.object(Counter).add(1)).result() == 1
+        assert not node.call(cluster.verify()).result().differing
+        assert node.call(cluster.problems()).result() == []
+
+
+def test_command_that_is_applied_twice_is_found_in_a_spawned_task(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    execute = Node.execute
+
+    async def execute_twice(node: Node, *command: Any, **options: Any) -> Any:
+        await execute(node, *command, **options)
+        return await execute(node, *command, **options)
+
+    monkeypatch.setattr(Node, 'execute', execute_twice)
+    with closing(Simulation(Counter)) as simulation:
+        (node,) = simulation.start_cluster(1)
+        node.spawn('add', node.cluster.node.execute('add', {'amount': 1})).result()
+        assert [each.invariant for each in simulation.broken] == ['applied_as_often_as_submitted']
+
+
+@dataclass
+class Ticket:
+    number: int = field(default_factory=count().__next__)
+
+
+class Office:
+    @command
+    def file(self, ticket: Ticket) -> int:
+        return ticket.number
+
+
+def test_default_is_filled_in_once_by_the_node_that_sends_the_command() -> None:
+    with Simulation(Office) as simulation:
+        calls = [node.execute('file', {'ticket': {}}) for node in simulation.start_cluster(3)]
+        settle(simulation)
+        assert len({call.result() for call in calls}) == 3
+
+
+@pytest.mark.parametrize('has_started', [False, True])
+def test_spawned_task_can_be_cancelled(has_started: bool) -> None:
+    async def work(counter: Counter) -> None:
+        try:
+            await asyncio.Event().wait()
+        finally:
+            await counter.add(1)
+
+    with Simulation(Counter) as simulation:
+        (node,) = simulation.start_cluster(1)
+        task = node.spawn('work', work(node.machine))
+        if has_started:
+            simulation.run(0.1)
+        task.cancel()
+        settle(simulation)
+        assert task.is_cancelled
+        assert node.machine.total == has_started

@@ -1,0 +1,241 @@
+"""`SimulatedClient`: the real `Client` in a simulated process. This module needs aiohttp.
+
+Only the socket and the HTTP request that opens a connection are replaced; see `streams`. Framing,
+pings, sessions, the search for the leader and the server on the node are those of production.
+"""
+
+from asyncio import FIRST_COMPLETED, Future, sleep, wait
+from collections.abc import Callable, Coroutine, Mapping
+from functools import partial
+from typing import Any, TypeVar
+
+from yarl import URL
+
+from consensual._net.access import Access
+from consensual._net.backpressure import TOTAL_LIMIT, Backpressure
+from consensual._net.framing import Connection
+from consensual.http.client.client import Client, Kind, PendingCall
+from consensual.http.client.connection import ClientConnection
+from consensual.http.client.server import ClientServer
+from consensual.raft import parameters as codec
+from consensual.raft.errors import ConsensualError
+from consensual.testing.linearizability.history import Returned, Unknown, outcome_of
+from consensual.testing.simulation.call import Call
+from consensual.testing.simulation.environment import Environment
+from consensual.testing.simulation.life import Life
+from consensual.testing.simulation.network import LATENCY
+from consensual.testing.simulation.node import SimulatedNode
+from consensual.testing.simulation.observed_node import check_unfinished, keys_of
+from consensual.testing.simulation.process import Process, description_of
+from consensual.testing.simulation.simulated_cluster import request_of
+from consensual.testing.simulation.streams import StreamEnd, open_stream
+
+Result = TypeVar('Result')
+
+Main = Callable[['SimulatedClient'], Coroutine[Any, Any, object]]
+"""The program of a client's process."""
+
+
+class SimulatedClient(Client):
+    """An open `Client` with a process of its own, from `Simulation.client`.
+
+    Its methods run in that process: `client.call(client.execute('add', 1)).result()`. Its commands
+    and linearizable queries are recorded in the simulation's history.
+
+    name: its name in partitions, faults and the history.
+    lives: how many times a process with this name was started.
+    main: the call that runs the function `main`; None if the client has none.
+    """
+
+    _SCHEMES = ('simulation',)
+
+    def __init__(
+        self,
+        world: Environment,
+        nodes: Mapping[str, SimulatedNode],
+        name: str,
+        main: Main | None,
+        timeout: float,
+    ) -> None:
+        self.name = name
+        self.lives: int = world.clients[name].lives + 1 if name in world.clients else 1
+        random = world.random(f'client {name} {self.lives}')
+        super().__init__([node.url for node in nodes.values()], timeout=timeout, random=random)
+        self._world, self._nodes = world, nodes
+        self._start_again = partial(SimulatedClient, world, nodes, name, main, timeout)
+        self._process = Process(  # type: ignore[abstract]  # abstract only in typeshed
+            world.timeline,
+            name,
+            origin=random.random() * 1e5,
+            random=world.random(f'threads of {name} {self.lives}'),
+            on_error=lambda context: self._report_failure(description_of(context)),
+        )
+        self._spawned: dict[Call[Any], None] = {}  # an ordered set of those that have not ended
+        world.clients[name] = self
+        world.note(f'{name} starts, life {self.lives}')
+        self.spawn('open', self.__aenter__())
+        self.main = None if main is None else self.spawn('main', main(self))
+        if self.main is not None:
+            self.main.on_end(self._check_main)
+
+    def __repr__(self) -> str:
+        return f'SimulatedClient({self.name!r}, life {self.lives})'
+
+    @property
+    def is_up(self) -> bool:
+        """Whether the process has not crashed."""
+        return self._process.is_alive
+
+    @property
+    def open_calls(self) -> list[Call[Any]]:
+        """The calls of `call` and `spawn` that have not ended, without `main`."""
+        return [call for call in self._spawned if call is not self.main]
+
+    def call(self, coroutine: Coroutine[Any, Any, Result]) -> Call[Result]:
+        """Run a method of this client or its proxies, or a coroutine that awaits such methods."""
+        return self.spawn(getattr(coroutine, '__name__', 'call'), coroutine)
+
+    def spawn(self, what: str, coroutine: Coroutine[Any, Any, Result]) -> Call[Result]:
+        """Like `call`, with a description for messages. Raises `RuntimeError` after a crash."""
+        if not self.is_up:
+            coroutine.close()
+            raise RuntimeError(
+                f'this process of {self.name} has crashed: use the client that restart() returns, '
+                f'or simulation.clients[{self.name!r}]'
+            )
+        call = Call(f'{self.name}: {what}', coroutine, self._process, self._world.timeline)
+        self._spawned[call] = None
+        call.on_end(lambda call: self._spawned.pop(call, None))
+        return call
+
+    # faults
+
+    def crash(self) -> None:
+        """End the process at once, as `kill -9` does: its leases stay until they expire."""
+
+        def end_calls() -> None:
+            for call in [*self._spawned]:
+                call.end_by_crash()
+
+        if self.is_up:
+            self._world.note(f'{self.name} crashes')
+            self._process.kill(end_calls)
+
+    def restart(self) -> 'SimulatedClient':
+        """Crash the process with this name; return the client of a new one, which runs `main`."""
+        self._world.clients[self.name].crash()
+        return self._start_again()
+
+    def pause(self, seconds: float | None = None) -> None:
+        """Suspend the process, as SIGSTOP does, for some seconds or until `resume` is called."""
+        self._process.pause(seconds)
+
+    def resume(self) -> None:
+        """Resume the process after `pause`."""
+        self._process.resume()
+
+    # what the simulation replaces
+
+    def _make_name(self) -> str:
+        return f'{self._random.getrandbits(128):032x}'
+
+    async def _connect(self, url: URL) -> ClientConnection:
+        connection = _SimulatedConnection(
+            url, self._handle_response, self._handle_connection_update
+        )
+        connection.dial = partial(self._dial, self._nodes[url.authority])
+        await connection.open(None, {})
+        return connection
+
+    async def _dial(self, node: SimulatedNode) -> StreamEnd:
+        """Return a connection that the node has accepted. Raises `ConnectionError`."""
+        if not (node.is_running and self.is_up):
+            await sleep(LATENCY)
+            raise ConnectionRefusedError(f'{node.name} is not running')
+        life, accepted = node.life, self._process.create_future()
+        near, far = open_stream(self._world, self._process, life.process)
+        near.send(lambda: life.process.create_task(_serve(life, far, accepted)))
+        try:
+            await wait([accepted, near.closed], return_when=FIRST_COMPLETED)
+        except BaseException:
+            near.abort()
+            raise
+        if near.is_closing():
+            raise ConnectionResetError(f'{node.name} has reset the connection')
+        return near
+
+    # what the simulation observes
+
+    def _start_call(
+        self, kind: Kind, name: str, text: str, timeout: float, **options: Any
+    ) -> PendingCall:
+        call = super()._start_call(kind, name, text, timeout, **options)
+        if kind == 'command':
+            self._count(call)
+        is_of_test = call.round is None and not name.startswith('@')
+        if kind in ('command', 'linearizable query') and is_of_test:
+            self._record(call)
+        return call
+
+    def _count(self, call: PendingCall) -> None:
+        """Let the checker see that each command is applied at most once, and never if refused."""
+        checker = self._world.checker
+        keys = [(call.name, call.text)] if call.round is None else keys_of(call.round)
+        for key in keys:
+            checker.record_client_submission(key)
+
+        def check(future: 'Future[Any]') -> None:
+            error = None if future.cancelled() else future.exception()
+            # A plain `ConsensualError` says that the result of an applied command cannot be sent.
+            if error is not None and type(error) is not ConsensualError:
+                finished = 0 if call.round is None else len(call.round.outcomes)
+                check_unfinished(checker, keys[finished:], error)
+
+        call.future.add_done_callback(check)
+
+    def _record(self, call: PendingCall) -> None:
+        history = self._world.history
+        if self._world.initial_state is None:  # the nodes have a state machine, and no object
+            number = history.begin(self.name, (call.name, codec.decode(call.text)))
+        else:
+            number = history.begin(self.name, request_of(call.name, call.text))
+
+        def record_end(future: 'Future[Any]') -> None:
+            if future.cancelled():
+                history.end(number, Unknown('cancelled'))
+            elif (error := future.exception()) is not None:
+                history.end(number, outcome_of(error))
+            else:
+                history.end(number, Returned(future.result()))
+
+        call.future.add_done_callback(record_end)
+
+    def _check_main(self, call: Call[Any]) -> None:
+        if isinstance(call.error, Exception) and self.is_up:
+            self._report_failure(f'main raised {call.error!r}')
+
+    def _report_failure(self, text: str) -> None:
+        if self._world.is_watched:
+            self._world.checker.report('no_client_fails', f'{self.name}: {text}')
+
+
+class _SimulatedConnection(ClientConnection):
+    dial: Callable[[], Coroutine[Any, Any, StreamEnd]]
+
+    async def _dial(self, *_: Any, **__: Any) -> None:
+        (await self.dial()).attach(self._connection)
+
+
+async def _serve(life: Life, end: StreamEnd, accepted: 'Future[None]') -> None:
+    """Serve a client in the process of a node, until the connection has ended."""
+
+    async def carry(connection: Connection) -> None:
+        end.attach(connection)
+        end.send(partial(accepted.set_result, None))
+        await wait([connection.ended])
+
+    if life.server is None:
+        clock = life.process.time
+        unread = Backpressure(TOTAL_LIMIT, clock=clock)
+        life.server = ClientServer(life.node, Access(), unread=unread, clock=clock)
+    await life.server.accept(carry)

@@ -1,0 +1,144 @@
+"""`SimulatedCluster`: the handle and the backend of a `Cluster`, on a simulated node."""
+
+from collections.abc import AsyncIterator, Callable, Coroutine
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from typing import Any
+
+import msgspec
+
+from consensual._handles.methods import MethodCaller
+from consensual.objects.backend import NodeBackend
+from consensual.objects.cluster import Cluster, NodeHandle
+from consensual.objects.preparation import Preparation
+from consensual.raft import parameters as codec
+from consensual.testing.simulation.call import Call
+from consensual.testing.simulation.life import Life
+from consensual.testing.simulation.simulated_object import SimulatedObject
+
+
+def request_of(action: str, text: str) -> tuple[Any, ...]:
+    """Return the call of an object's method as the history has it: its name and its arguments."""
+    arguments = msgspec.json.decode(text)
+    if isinstance(arguments, dict):
+        return action, *arguments.values()
+    return action, arguments
+
+
+class DeferredPreparation(Preparation):
+    """A `Preparation` that takes effect when a second version of the application appears.
+
+    Before that, it has nothing to store or to reject, and its reads would only change the run of
+    each seed.
+    """
+
+    def __init__(self, life: Life, machine: SimulatedObject) -> None:
+        super().__init__(life.node, machine, timeout=life.world.timeout)
+        self._past = life.world.checker.world_history
+
+    def allows(self, command: str) -> bool:
+        """See `Preparation`."""
+        return not self._past.has_versions or super().allows(command)
+
+    def _check_command(self, command: str) -> None:
+        if self._past.has_versions:
+            super()._check_command(command)
+
+
+class ObservedBackend(NodeBackend):
+    """Runs the calls of methods in the node's process, and records them in the history."""
+
+    def __init__(self, life: Life, machine: SimulatedObject) -> None:
+        super().__init__(life.node, DeferredPreparation(life, machine), timeout=life.world.timeout)
+        self._life = life
+
+    async def execute(self, action: str, parameters: Any, *, timeout: float) -> Any:
+        """See `NodeBackend`."""
+        if action.startswith('@'):  # of a lock, which the test's model does not know
+            return await super().execute(action, parameters, timeout=timeout)
+        request = request_of(action, codec.encode(action, parameters))
+        coroutine = super().execute(action, parameters, timeout=timeout)
+        return await _follow(self._life.call_command(action, coroutine, request))
+
+    async def query(self, name: str, parameters: Any, **options: Any) -> Any:
+        """See `NodeBackend`."""
+        if name.startswith('@'):
+            return await super().query(name, parameters, **options)
+        request = request_of(name, codec.encode(name, parameters))
+        coroutine = super().query(name, parameters, **options)
+        return await _follow(self._life.call_query(name, coroutine, request))
+
+
+async def _follow(call: Call[Any]) -> Any:
+    """Await a call from any event loop, and pass a cancellation on to it."""
+    try:
+        return await call
+    finally:
+        call.cancel()
+
+
+class _NamingCaller(MethodCaller):
+    """Names each coroutine after its method, for the messages of `SimulatedNode.call`."""
+
+    def call(
+        self, action: str, method: Any, packed: Any, timeout: float | None = None
+    ) -> Coroutine[Any, Any, Any]:
+        coroutine = super().call(action, method, packed, timeout)
+        coroutine.__name__ = action  # type: ignore[attr-defined]
+        return coroutine
+
+
+class SimulatedCluster(Cluster[Any]):
+    """A `Cluster` whose node the simulation has assembled. It lasts until the process crashes.
+
+    start, stop: those methods of the `SimulatedNode`.
+    """
+
+    def __init__(
+        self,
+        life: Life,
+        backend: ObservedBackend,
+        machine: SimulatedObject,
+        start: Callable[[], Call[None]],
+        stop: Callable[[], Call[None]],
+    ) -> None:
+        NodeHandle.__init__(self, backend, machine.instance)
+        self._owning_loop = None  # the simulation starts and stops the node
+        self._world, self._start_node, self._stop_node = life.world, start, stop
+        for part in machine.parts:
+            part.connect(_NamingCaller(self, backend))
+
+    def __repr__(self) -> str:
+        return f'SimulatedCluster({self.node!r})'
+
+    async def start(self) -> None:
+        """See `Cluster.start`."""
+        await self._start_node()
+
+    async def stop(self) -> None:
+        """See `Cluster.stop`."""
+        await self._stop_node()
+
+    def lock(
+        self, name: str, *, ttl: float = 10.0, timeout: float | None = None
+    ) -> AbstractAsyncContextManager[int]:
+        """See `Cluster.lock`. If two holders overlap and the test fails, its error names them."""
+        return self._observed(name, super().lock(name, ttl=ttl, timeout=timeout))
+
+    @asynccontextmanager
+    async def _observed(
+        self, name: str, lock: AbstractAsyncContextManager[int]
+    ) -> AsyncIterator[int]:
+        """Hold `lock`, and record a hint if an earlier holder is still inside its `async with`."""
+        holders = self._world.lock_holders[name]
+        async with lock as token:
+            for earlier, node in holders.items():
+                self._world.checker.hints[f'lock {name}'] = (
+                    f'{node} still worked with the lock {name!r} and the token {earlier} when '
+                    f'{self.node.url.host} got the lock with the token {token}: it had been paused '
+                    'or cut off. So what the lock protects must reject a lower token than the last'
+                )
+            holders[token] = self.node.url.host or ''
+            try:
+                yield token
+            finally:
+                del holders[token]
