@@ -7,6 +7,7 @@ import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
+from consensual.testing.deployment.soak import run_deployment
 from consensual.testing.soak import Report, draw_plan, run_plan
 
 PROGRESS_INTERVAL = 5.0
@@ -51,10 +52,22 @@ def main(arguments: Sequence[str] | None = None) -> int:
         metavar='DIRECTORY',
         help='directory for the trace of a violation (default: the current directory)',
     )
+    soak.add_argument(
+        '--clients',
+        action='store_true',
+        help='simulate a deployment instead: real clients, collections, locks and jobs, whose '
+        'callers retry, are cancelled and fail (needs the extra "http")',
+    )
     options = parser.parse_args(arguments)
     if not options.traces.is_dir():
         parser.error(f'--traces: {options.traces} is not a directory')
-    return _run_soak(options.from_seed, options.seeds, options.seconds, options.traces)
+    return _run_soak(
+        options.from_seed,
+        options.seeds,
+        options.seconds,
+        options.traces,
+        has_clients=options.clients,
+    )
 
 
 def _positive(kind: Callable[[str], float]) -> Callable[[str], float]:
@@ -71,35 +84,47 @@ def _positive(kind: Callable[[str], float]) -> Callable[[str], float]:
     return parse
 
 
-def _run_soak(first: int, count: int, seconds: float, trace_directory: Path) -> int:
+def _run_cluster(seed: int, seconds: float, trace: Path | None = None) -> Report:
+    """Simulate the plan of a seed. Save its trace if a path is given."""
+    plan = draw_plan(seed, seconds)
+    if trace is None:
+        return run_plan(plan)
+    simulation = plan.simulate(is_traced=True)
+    report = run_plan(plan, simulation=simulation)
+    simulation.save_trace(trace)
+    return report
+
+
+def _run_soak(
+    first: int, count: int, seconds: float, trace_directory: Path, *, has_clients: bool
+) -> int:
     """Run `count` simulations from the seed `first` on, print the results, return the status."""
+    run = run_deployment if has_clients else _run_cluster
+    options = f'--seconds {seconds:.10g}' + (' --clients' if has_clients else '')
     total, start = Report(), time.perf_counter()
     last_progress, seed = start, first
     try:
         for seed in range(first, first + count):
-            plan = draw_plan(seed, seconds)
-            report = run_plan(plan)
+            report = run(seed, seconds)
             total.add(report)
             if report.broken:
                 print(total, *total.broken, sep='\n')
                 # Repeat the simulation for a trace. The first run did not record one, to be faster.
                 path = trace_directory / f'soak-{seed}.trace'
-                simulation = plan.simulate(is_traced=True)
-                run_plan(plan, simulation=simulation)
-                simulation.save_trace(path)
+                run(seed, seconds, path)
                 print(f'violations: {len(total.broken)}')
                 print(f'to see the trace: python -m consensual replay {path}')
-                print(f'to repeat it: {_soak_command(seed, 1, seconds)}')
+                print(f'to repeat it: {_soak_command(seed, 1, options)}')
                 return 1
             if time.perf_counter() > last_progress + PROGRESS_INTERVAL:
                 last_progress = time.perf_counter()
                 print(f'… {seed + 1 - first} of {count}: {total}', file=sys.stderr, flush=True)
     except KeyboardInterrupt:
         remaining = first + count - seed
-        print(f'{total}\nto continue: {_soak_command(seed, remaining, seconds)}', flush=True)
+        print(f'{total}\nto continue: {_soak_command(seed, remaining, options)}', flush=True)
         return 130  # as a shell reports a process that SIGINT has ended
     except Exception:
-        print(f'seed {seed} crashed; to repeat it: {_soak_command(seed, 1, seconds)}', flush=True)
+        print(f'seed {seed} crashed; to repeat it: {_soak_command(seed, 1, options)}', flush=True)
         raise
     elapsed = time.perf_counter() - start
     print(total)
@@ -108,12 +133,9 @@ def _run_soak(first: int, count: int, seconds: float, trace_directory: Path) -> 
     return 0
 
 
-def _soak_command(seed: int, seeds: int, seconds: float) -> str:
+def _soak_command(seed: int, seeds: int, options: str) -> str:
     """Return the command that runs `seeds` simulations, the first one with the seed `seed`."""
-    return (
-        f'python -m consensual.testing soak --from-seed {seed} --seeds {seeds} '
-        f'--seconds {seconds:.10g}'
-    )
+    return f'python -m consensual.testing soak --from-seed {seed} --seeds {seeds} {options}'
 
 
 if __name__ == '__main__':

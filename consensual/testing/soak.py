@@ -309,22 +309,26 @@ def run_plan(plan: Plan, *, simulation: Simulation | None = None) -> Report:
         result = check(simulation.history, KeyValue(), max_steps=SEARCH_STEPS)
         if isinstance(result, Violation):
             simulation.world.checker.report('linearizable', str(result))
-        world_history = simulation.world.checker.world_history
-        seconds = simulation.now - started
-        return Report(
-            seeds=1,
-            seconds=seconds,
-            node_seconds=seconds * len(simulation.names),
-            steps=simulation.timeline.steps,
-            faults=len(plan.schedule),
-            messages=simulation.network.carried,
-            acknowledged=clients.acknowledged,
-            read=clients.read,
-            changes=sum(cluster.changes for cluster in world_history.clusters.values()),
-            taken=world_history.snapshots_taken,
-            installed=world_history.snapshots_installed,
-            undecided=int(isinstance(result, Undecided)),
-            broken=[*simulation.broken],
-        )
+        report = report_of(simulation, simulation.now - started, len(plan.schedule))
+        report.acknowledged, report.read = clients.acknowledged, clients.read
+        report.undecided = int(isinstance(result, Undecided))
+        return report
     finally:
         simulation.close()
+
+
+def report_of(simulation: Simulation, seconds: float, faults: int) -> Report:
+    """Return the results of one run, without those that only its clients know."""
+    world_history = simulation.world.checker.world_history
+    return Report(
+        seeds=1,
+        seconds=seconds,
+        node_seconds=seconds * len(simulation.names),
+        steps=simulation.timeline.steps,
+        faults=faults,
+        messages=simulation.network.carried,
+        changes=sum(cluster.changes for cluster in world_history.clusters.values()),
+        taken=world_history.snapshots_taken,
+        installed=world_history.snapshots_installed,
+        broken=[*simulation.broken],
+    )

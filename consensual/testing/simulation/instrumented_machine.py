@@ -22,7 +22,7 @@ from consensual.objects.machine import MethodMachine
 from consensual.raft import Context, Processor, StateMachine, SupportsSnapshot
 from consensual.raft import parameters as codec
 from consensual.raft.errors import InvalidParameters
-from consensual.raft.handlers import handler_of, with_conditional_forms
+from consensual.raft.handlers import declared_in, handler_of, with_conditional_forms
 from consensual.raft.interfaces import hooks_of, is_being_cancelled
 from consensual.raft.records import Program
 from consensual.testing.invariants.checker import NodeChecker
@@ -153,7 +153,9 @@ class InstrumentedMachine:
                 with _local_time(self._time_zone), self._inputs.recorded():
                     result = processor(parameters, **keywords)
             except (Exception, CancelledError, SystemExit) as error:
-                self._report(fingerprint(error), has_raised=True)
+                # A declared exception arrives wrapped, and its caller gets it as the cause.
+                raised = error.__cause__ if declared_in(error) else error
+                self._report(fingerprint(raised), has_raised=True)
                 raise
             if inspect.isawaitable(result):  # an async handler has no result yet
                 reporting = self._await_and_report(result)

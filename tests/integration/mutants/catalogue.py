@@ -9,6 +9,7 @@ For mutants that the simulator cannot kill, with the reasons, see `survivors`.
 from tests.integration.mutants.access import ACCESS
 from tests.integration.mutants.backups import BACKED_UP
 from tests.integration.mutants.batches import BATCHES
+from tests.integration.mutants.callers import CALLERS
 from tests.integration.mutants.compaction import SENDING, TAKING
 from tests.integration.mutants.elections import DURABLE, ELECTIONS
 from tests.integration.mutants.files import FILES
@@ -27,7 +28,17 @@ from tests.integration.mutants.slow_links import SLOW_LINKS
 from tests.integration.mutants.snapshots import COMPACTED
 from tests.integration.mutants.waiting import SCHEDULED, WAITING
 
-MUTANTS = (*ELECTIONS, *DURABLE, *LOGS, *MEMBERS, *SERVICES, *COMPACTED, *NOTICED, *WAITING)
+MUTANTS = (
+    *ELECTIONS,
+    *DURABLE,
+    *LOGS,
+    *MEMBERS,
+    *SERVICES,
+    *COMPACTED,
+    *NOTICED,
+    *WAITING,
+    *CALLERS,
+)
 TESTED = (
     *TAKING,
     *SENDING,

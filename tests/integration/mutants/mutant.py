@@ -52,6 +52,7 @@ class Mutant(Struct, frozen=True):
         mutants do not need them, and their seeds in `found_at.toml` are for runs without them.
     breaks: an invariant of `tests.unit.simulation.workshop`. That scenario then runs in place of
         the soak test, and only a violation of this invariant kills the mutant.
+    has_clients: the scenario for `breaks` is the soak test with `--clients`.
     """
 
     name: str
@@ -62,10 +63,13 @@ class Mutant(Struct, frozen=True):
     killed_by: tuple[str, str] = ('', '')
     has_stress: bool = False
     breaks: str = ''
+    has_clients: bool = False
 
     @property
     def scenario(self) -> str:
-        """What the simulator runs: 'plain', 'stress' or 'workshop'."""
+        """What the simulator runs: 'plain', 'stress', 'workshop' or 'clients'."""
+        if self.has_clients:
+            return 'clients'
         return 'workshop' if self.breaks else 'stress' if self.has_stress else 'plain'
 
     @property

@@ -5,8 +5,10 @@
 
 import json
 import sys
+from collections.abc import Callable
 
-from consensual.testing import Simulation
+from consensual.testing import InvariantViolation, Simulation
+from consensual.testing.deployment.soak import run_deployment
 from consensual.testing.soak import draw_plan, run_plan
 from tests.unit.simulation import workshop
 
@@ -37,10 +39,12 @@ def find_broken(seeds: list[int], seconds: float, *, has_stress: bool) -> dict[s
     return {}
 
 
-def find_in_workshop(seeds: list[int], invariant: str) -> dict[str, object]:
+def find_invariant(
+    play: Callable[[int], list[InvariantViolation]], seeds: list[int], invariant: str
+) -> dict[str, object]:
     """Like `find_broken`. invariant: the only one that counts; '' for all."""
     for seed in seeds:
-        for broken in workshop.play(seed)[1]:
+        for broken in play(seed):
             if invariant in ('', broken.invariant):
                 return {'seed': seed, 'invariant': broken.invariant, 'text': broken.text}
     return {}
@@ -54,7 +58,11 @@ def check_steps(simulation: Simulation) -> None:
 if __name__ == '__main__':
     scenario, invariant, seconds, *seeds = sys.argv[1:]
     if scenario == 'workshop':
-        found = find_in_workshop([*map(int, seeds)], invariant)
+        found = find_invariant(lambda seed: workshop.play(seed)[1], [*map(int, seeds)], invariant)
+    elif scenario == 'clients':
+        found = find_invariant(
+            lambda seed: run_deployment(seed, float(seconds)).broken, [*map(int, seeds)], invariant
+        )
     else:
         found = find_broken([*map(int, seeds)], float(seconds), has_stress=scenario == 'stress')
     sys.stdout.write(json.dumps(found))

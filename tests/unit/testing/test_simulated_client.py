@@ -7,14 +7,17 @@ from random import Random
 import pytest
 from hypothesis import find, settings
 
-from consensual import Client, LockLost, OutcomeUnknown, prepare
+from consensual import Client, LockLost, OutcomeUnknown, command, prepare
 from consensual.machines import KeyValueStore
 from consensual.raft.errors import NoLeader
 from consensual.testing import (
     LinkConditions,
     ProcessCrashed,
+    Raised,
+    Returned,
     Simulation,
     check,
+    check_commands,
     draw_schedule,
     faults,
     models,
@@ -158,3 +161,39 @@ def test_hypothesis_finds_faults_of_clients() -> None:
         random=Random(1),
     )
     assert isinstance(fault, faults.Crash | faults.Pause | faults.Isolate)
+
+
+class SoldOut(Exception):
+    pass
+
+
+class Kiosk(Counter):
+    @command(raises=SoldOut)
+    def buy(self, item: str) -> None:
+        self.total += 1
+        raise SoldOut(item)
+
+
+def test_declared_exception_reaches_nodes_and_a_client_that_retries() -> None:
+    with Simulation(Kiosk, snapshot_every=1) as simulation:
+        n1, n2, _ = simulation.start_cluster(3)
+        with pytest.raises(SoldOut, match='tea'):
+            n2.call(n2.cluster.state.buy('tea')).result()
+        client = simulation.client()
+        client.call(client.object(Kiosk).add(0)).result()
+        simulation.network.cut([('n1', 'c1')])
+        call = client.call(client.object(Kiosk).buy('milk'))
+        assert simulation.run_until(lambda: n2.machine.total == 2)
+        assert not call.is_done
+        n1.crash()
+        with pytest.raises(SoldOut, match='milk'):
+            call.result()
+        settle(simulation)
+        assert n1.machine.total == 2
+        outcomes = [type(each.outcome) for each in simulation.history]
+        assert outcomes == [Raised, Returned, Raised]
+
+
+@pytest.mark.more
+def test_check_commands_accepts_a_declared_exception() -> None:
+    check_commands(Kiosk, [('buy', 'tea')])

@@ -1,0 +1,61 @@
+"""Mutants of the callers' side, which `python -m consensual.testing soak --clients` kills."""
+
+from tests.integration.mutants.mutant import Edit, Mutant
+
+JOBS = '../_handles/jobs.py'
+
+CALLERS = (
+    Mutant(
+        'periodic_job_goes_on_without_its_lock',
+        Edit(JOBS, ' and not self._end.is_stopping:', ' and self._end._canceller.count < 2:'),
+        'no run of a job starts without the lock, even if the last one swallowed a cancellation',
+        200,
+        also=Edit(JOBS, 'if self._locks.is_lost(token):', 'if False:'),
+        breaks='no_run_without_the_lock',
+        has_clients=True,
+    ),
+    Mutant(
+        'former_holder_is_cancelled_only_once',
+        Edit(
+            'calls/holding.py',
+            'self._timer.set(self._task.get_loop().time() + CLEANUP_TIME)',
+            'pass',
+        ),
+        'a job or body that has lost its lock is cancelled until it ends',
+        200,
+        breaks='cancelled_until_it_ends',
+        has_clients=True,
+    ),
+    Mutant(
+        'condition_raises_from_old_state',
+        Edit(
+            'driver/requests/clients.py',
+            'if not is_condition or isinstance(error, ClusterError | NodeStopped):',
+            'if True:',
+        ),
+        'a condition never fails a call from old state',
+        200,
+        breaks='calls_end_as_documented',
+        has_clients=True,
+    ),
+    Mutant(
+        'barrier_counts_a_dead_caller',
+        Edit('../collections/barrier.py', 'self.unconfirmed = dict(self.confirming)', 'pass'),
+        'a round opens when each party has confirmed after the last arrival',
+        200,
+        breaks='barrier_needs_all_parties',
+        has_clients=True,
+    ),
+    Mutant(
+        'client_resends_under_a_new_number',
+        Edit(
+            '../http/client/client.py',
+            'self._waiting.extendleft(reversed(lost))  # at the front, in the same order',
+            'for call in lost: call.session = None; self._submit(call)',
+        ),
+        'a command keeps its number when it is sent again (thesis §6.3)',
+        200,
+        breaks='applied_as_often_as_submitted',
+        has_clients=True,
+    ),
+)
