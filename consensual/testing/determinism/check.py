@@ -15,6 +15,7 @@ from consensual.objects.timer_log import TimerLog
 from consensual.raft import Context, Lease
 from consensual.raft.calls.waiting import CONDITIONAL
 from consensual.raft.handlers import handler_of
+from consensual.raft.records import RELEASE
 from consensual.testing.determinism import definitions
 from consensual.testing.determinism.cached_state import find_cached, find_cached_state
 from consensual.testing.determinism.comparison import find_difference
@@ -206,6 +207,10 @@ class _Caller:
     async def lock(self, _name: str, **_: Any) -> AsyncIterator[int]:
         """Yield a new token: there is no other caller."""
         yield next(self._numbers)
+
+    async def find_protocol_version(self) -> int:
+        """Return that of this release, as in a new cluster."""
+        return RELEASE
 
     async def watch(self, query: Any, /, *args: Any, **kwargs: Any) -> AsyncIterator[Any]:
         """Yield the present result of a query: no other caller could change it."""

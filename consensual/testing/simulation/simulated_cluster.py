@@ -104,8 +104,9 @@ class SimulatedCluster(Cluster[Any]):
         NodeHandle.__init__(self, backend, machine.instance)
         self._owning_loop = None  # the simulation starts and stops the node
         self._world, self._start_node, self._stop_node = life.world, start, stop
+        self._method_caller = _NamingCaller(self, backend)
         for part in machine.parts:
-            part.connect(_NamingCaller(self, backend))
+            part.connect(self._method_caller)
 
     def __repr__(self) -> str:
         return f'SimulatedCluster({self.node!r})'

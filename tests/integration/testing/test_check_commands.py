@@ -13,6 +13,7 @@ from typing import Any, Optional
 import pytest
 
 from consensual import command, context, query
+from consensual.collections import Barrier
 from consensual.raft import Context
 from consensual.testing import CopiesDiffer, check_commands
 from consensual.testing.determinism.definitions import dumps
@@ -311,3 +312,8 @@ def test_answer_that_was_not_read_is_discarded() -> None:
         host.begin(Request(dumps(Shop), None, [Call('names', '{}', Context(1, 1, 0.0), True)]))
     host.begin(Request(dumps(Shop), None, []))
     assert host.end().steps == []
+
+
+@pytest.mark.parametrize('parties', [1, 2])
+def test_method_at_the_caller_can_ask_for_the_protocol_version(parties: int) -> None:
+    check_commands(lambda: Barrier(parties), [('wait',)])
