@@ -11,12 +11,14 @@ from typing import Any, TypeVar
 
 from yarl import URL
 
+from consensual._handles.methods import DecoratedMethod
 from consensual._net.access import Access
 from consensual._net.backpressure import TOTAL_LIMIT, Backpressure
 from consensual._net.framing import Connection
 from consensual.http.client.client import Client, Kind, PendingCall
 from consensual.http.client.connection import ClientConnection
 from consensual.http.client.server import ClientServer
+from consensual.http.client.unknown_fields import UnknownFields
 from consensual.raft import parameters as codec
 from consensual.raft.errors import ConsensualError
 from consensual.testing.linearizability.history import Returned, Unknown, outcome_of
@@ -62,6 +64,7 @@ class SimulatedClient(Client):
         random = world.random(f'client {name} {self.lives}')
         super().__init__([node.url for node in nodes.values()], timeout=timeout, random=random)
         self._world, self._nodes = world, nodes
+        self._unknown_fields = _ObservedFields(self._method_caller.methods, world)
         self._start_again = partial(SimulatedClient, world, nodes, name, main, timeout)
         self._process = Process(  # type: ignore[abstract]  # abstract only in typeshed
             world.timeline,
@@ -217,6 +220,20 @@ class SimulatedClient(Client):
     def _report_failure(self, text: str) -> None:
         if self._world.is_watched:
             self._world.checker.report('no_client_fails', f'{self.name}: {text}')
+
+
+class _ObservedFields(UnknownFields):
+    """Tells the checker of each command that the client rewrites for an older node."""
+
+    def __init__(self, methods: Mapping[str, DecoratedMethod], world: Environment) -> None:
+        super().__init__(methods)
+        self._past = world.checker.world_history
+
+    def _fit(self, name: str, text: str) -> str:
+        fitted = super()._fit(name, text)
+        self._past.record_rewrite((name, text), (name, fitted))
+        self._past.sent_by_clients.add((name, fitted))
+        return fitted
 
 
 class _SimulatedConnection(ClientConnection):

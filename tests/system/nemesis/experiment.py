@@ -139,7 +139,7 @@ class Experiment:
         async with Client(self._urls, timeout=PATIENCE) as client:
             await client.object(World).counter.get()
             leader = (await client.status()).leader
-            return NODES[0 if leader is None else self._urls.index(str(leader))]
+            return NODES[0 if leader is None else self._urls.index(str(leader.origin()))]
 
     async def _read_final_state(self) -> FinalState:
         async with Client(self._urls, timeout=PATIENCE) as client:

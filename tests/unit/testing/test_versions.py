@@ -159,6 +159,16 @@ def test_command_is_refused_after_a_rollback_that_lacks_it(simulation: Simulatio
     settle(simulation)
 
 
+def test_clients_of_both_versions_work_during_a_rolling_upgrade(simulation: Simulation) -> None:
+    clients = {First: simulation.client(), Second: simulation.client()}
+    for node in simulation:
+        for version, client in clients.items():
+            client.call(client.object(version).add(1)).result()
+        node.restart_with(Second)
+    settle(simulation)
+    assert simulation['n1'].machine.total == 17
+
+
 def test_peers_with_two_versions_start_with_what_both_have() -> None:
     with Simulation(lambda: Second(10)) as simulation:
         n1, n2, _ = simulation.start_peers(3)
