@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 from pkgutil import resolve_name
-from typing import Any
+from typing import Any, get_overloads
 from unittest.mock import patch
 
 import consensual.cli
@@ -61,6 +61,8 @@ def _describe(path: str, item: Any) -> Facts:
     elif inspect.isclass(item):
         yield from _describe_class(path, item)
     elif inspect.isfunction(item) or inspect.ismethod(item):
+        for form in get_overloads(item):  # the function itself may take only *args and **kwargs
+            yield from (it for it in _describe_parameters(path, form) if it[1] != REQUIRED)
         yield from _describe_parameters(path, item)
         if inspect.iscoroutinefunction(item):
             yield f'{path} async', EXISTS
