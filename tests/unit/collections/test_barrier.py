@@ -7,7 +7,7 @@ import pytest
 
 from consensual import Lease, direct
 from consensual.collections import Barrier
-from consensual.testing import Simulation
+from consensual.testing import Simulation, check_commands
 from tests.unit.objects.clusters import three_nodes, use_protocol
 from tests.unit.objects.test_waiting import in_virtual_time
 
@@ -77,3 +77,8 @@ async def test_crowd_passes_in_full_rounds_without_a_delay(protocol: int, monkey
         await asyncio.sleep(0.1)
         numbers = await asyncio.gather(*(each.state.wait(timeout=0.5) for each in nodes * 4))
         assert Counter(numbers) == dict.fromkeys(range(4), 3)
+
+
+@pytest.mark.more
+def test_roll_calls_are_deterministic() -> None:
+    check_commands(lambda: Barrier(2), [('arrive', A), 'wait', 'wait'])

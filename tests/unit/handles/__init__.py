@@ -1,0 +1,1 @@
+"""Tests of the callers' side, which all handles of a cluster share."""
