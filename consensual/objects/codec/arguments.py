@@ -10,6 +10,8 @@ where it would change nothing. Until protocol version 4 is active, the sending n
 all marks.
 """
 
+from functools import cached_property
+
 import msgspec
 from msgspec import Struct, ValidationError
 from msgspec.structs import asdict
@@ -59,6 +61,8 @@ class Arguments:
         # For these types, a text that msgspec writes again as it is has all fields, and no others.
         self._is_evident = self._is_native and not (self._is_special or form.has_decimals)
         self._is_evident &= not can_lack_defaults(form.tree)
+        # Nor can the form know more about these than msgspec does: no marks, no unknown fields.
+        self._has_only_scalars = self._is_evident and not (form.has_records or form.has_zones)
 
     def __repr__(self) -> str:
         return f'Arguments({self.type.__name__})'
@@ -87,6 +91,8 @@ class Arguments:
             text = split_flag(text)[0]
             if self._decode_plain(text) is None:
                 self._copier.decode(text)
+        elif self._has_only_scalars:
+            self._form.decode(text)
         elif self._decode_plain(text) is None:
             self.decode(text, rules)
 
@@ -118,9 +124,18 @@ class Arguments:
             else:
                 return arguments
         text, is_exact = split_flag(text)
-        if is_exact:
-            return self._as_exact(self._copier.restore(text))
-        return self._copier.restore(text, rules)
+        if not is_exact:
+            return self._copier.restore(text, rules)
+        if self._is_native and '"$' not in text:
+            try:
+                return self._exact_decoder.decode(text)
+            except ValidationError:
+                pass
+        return self._as_exact(self._copier.restore(text))
+
+    @cached_property
+    def _exact_decoder(self) -> 'msgspec.json.Decoder[Struct]':
+        return msgspec.json.Decoder(self.exact_type)
 
     def describe(self, arguments: Struct, rules: Rules = CURRENT) -> bytes:
         """Return the text of decoded arguments."""

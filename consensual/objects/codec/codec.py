@@ -71,6 +71,17 @@ class Copier(Generic[T]):
         except (AttributeError, *ENCODING_ERRORS):
             return None
 
+    @cached_property
+    def _is_nearly_plain(self) -> Callable[[T], bool]:
+        return find_plain_test(self.form, takes_ints=True)
+
+    def _encode_ints(self, value: T) -> bytes | None:
+        """Like `encode_plain`, for an argument such as `delay=1`, which becomes 1.0."""
+        try:
+            return encode(self.form.decode(encode(value))) if self._is_nearly_plain(value) else None
+        except (AttributeError, *ENCODING_ERRORS):
+            return None
+
     def _adapt(self, rules: Rules) -> Rules:
         return rules if self._is_state else rules.for_calls
 
@@ -85,32 +96,35 @@ class Copier(Generic[T]):
         if rules.is_legacy:
             return self._legacy.encode(value, is_complete=is_complete)
         text, has_code = self.encode_plain(value), self.form.has_code
+        if text is None and not has_code:
+            text = self._encode_ints(value)
         if text is not None and not has_code:
             return text
         writing = rules.for_calls if is_complete else rules.new
         text = text or self._write(value, writing)
         copy = self._read(text, writing)  # in the log, a text that cannot be read stops all nodes
-        if has_code and self._write_again(copy, writing) != text:
+        if self.form.needs_trial and self._write_again(copy, writing) != text:
             self._try_copy(value, rules.for_calls)  # without the changes of hooks
         return text
 
     def _write_again(self, copy: T, rules: Rules) -> bytes | None:
-        with suppress(ValueError):
+        try:
             return self._write(copy, rules)
-        return None
+        except ValueError:
+            return None
 
     def write_result(self, value: T, rules: Rules) -> Any:
         """Return what a method has returned as JSON types. rules: such as `Rules.for_results`."""
         if rules.is_legacy:
             return decode(self._legacy.encode(value, is_complete=True))
-        if not self.form.has_code and (text := self.encode_plain(value)) is not None:
+        if not self.form.needs_trial and (text := self.encode_plain(value)) is not None:
             return decode(text)
         try:
             state = self.form.write(value, rules)
             encode(state)  # raises for a lone surrogate
         except ENCODING_ERRORS as error:
             raise self._explain(error) from error.__cause__
-        if self.form.has_code:
+        if self.form.needs_trial:
             self._try_copy(value, CURRENT.for_calls)
         return state
 

@@ -160,8 +160,13 @@ class Form:
 
     @property
     def runs_code(self) -> bool:
-        """Whether reading runs code of the user, so that only a trial shows the copy."""
+        """Whether reading runs code of the user."""
         return False
+
+    @property
+    def is_uncertain(self) -> bool:
+        """Whether that code can change or reject a stored value, which only a trial shows."""
+        return self.runs_code
 
     @property
     def is_zoned(self) -> bool:
@@ -213,6 +218,7 @@ class Form:
 
     has_hooks = _anywhere('hooks')
     has_code = _anywhere('runs_code')
+    needs_trial = _anywhere('is_uncertain')
     has_floats = _anywhere('is_float')
     has_decimals = _anywhere('is_decimal')
     has_sets = _anywhere('is_set')

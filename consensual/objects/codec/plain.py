@@ -41,6 +41,7 @@ _LEAF_TESTS: dict[type, str] = {
     inspect.DateTimeType: f'type({{0}}) is datetime and {_IS_UNMARKED}',
     inspect.TimeType: f'type({{0}}) is time and {_IS_UNMARKED}',
 }
+_NUMBER = '(isfinite({0}) if type({0}) is float else type({0}) is int and {0}.bit_length() <= 53)'
 
 _LOOP = """
     if type(value) is not {cls}:
@@ -52,14 +53,16 @@ _LOOP = """
 """
 
 
-def find_plain_test(form: Form) -> Callable[[Any], bool]:
+def find_plain_test(form: Form, *, takes_ints: bool = False) -> Callable[[Any], bool]:
     """Return a function that says whether a value is plain.
+
+    takes_ints: an int can be in the place of a float, if that has the same value.
 
     It raises `AttributeError` for a record that lacks a field, and `RecursionError` for a cycle.
     """
     if not form.is_native:
         return lambda _: False
-    source = _Source()
+    source = _Source(_LEAF_TESTS | {inspect.FloatType: _NUMBER} if takes_ints else _LEAF_TESTS)
     name = source.define(form)
     exec('\n'.join(source.functions), source.names)  # noqa: S102 - see the docstring of the module
     test: Callable[[Any], bool] = source.names[name]
@@ -69,7 +72,8 @@ def find_plain_test(form: Form) -> Callable[[Any], bool]:
 class _Source:
     """The functions that test one tree of forms, and the names that they use."""
 
-    def __init__(self) -> None:
+    def __init__(self, leaf_tests: dict[type, str]) -> None:
+        self._leaf_tests = leaf_tests
         self.functions: list[str] = []
         known = Decimal, UUID, date, datetime, time, isfinite, _is_json
         self.names: dict[str, Any] = {'UTC': UTC} | {each.__name__: each for each in known}
@@ -120,13 +124,20 @@ class _Source:
                 choices = self._name({(type(each), each) for each in form.values})
                 return f'type({value}) in {classes} and (type({value}), {value}) in {choices}'
             case Leaf() if not form.is_limited and type(form.info) in _LEAF_TESTS:
-                return _LEAF_TESTS[type(form.info)].format(value)
+                return self._leaf_tests[type(form.info)].format(value)
             case Leaf():
                 return 'False'
             case Union():
-                members = [each for each in form.members if isinstance(each, Json)] or form.members
-                return f'({" or ".join(self._test(each, value) for each in members)})'
+                return self._union_test(form, value)
         return f'{self.define(form)}({value})'
+
+    def _union_test(self, form: Union, value: str) -> str:
+        tests = []
+        for member in [it for it in form.members if isinstance(it, Json)] or form.members:
+            test = self._test(member, value)
+            # Another member may take an int before `float` does.
+            tests.append(f'type({value}) is float and {test}' if member.is_float else test)
+        return f'({" or ".join(tests)})'
 
     def _key_test(self, form: Mapping) -> str:
         if isinstance(form.key, Json):

@@ -330,6 +330,11 @@ class ObjectRecord(Record):
         attributes = [getattr_static(self.cls, it.name, None) for it in self.fields.values()]
         return any(isdatadescriptor(it) and not ismemberdescriptor(it) for it in attributes)
 
+    @property
+    def is_uncertain(self) -> bool:
+        """See `Form.is_uncertain`. The changes of hooks are undone, and their errors ignored."""
+        return self.has_descriptors
+
     def _fill(self, record: object, values: dict[str, Any], rules: Rules) -> None:
         for name, value in values.items():
             object.__setattr__(record, name, value)

@@ -96,6 +96,12 @@ def test_fast_paths_agree_with_the_forms(case: tuple[Kind, list[str]]) -> None:
     except ValueError:
         assert (survey, plain) == (None, None)
         return
+    try:
+        argument = copier.encode(values)
+    except ValueError:
+        assert plain is None
+    else:
+        assert argument == encode(slow.write(values, CURRENT.new))
     if plain is not None:
         assert plain == text == encode(slow.write(values, CURRENT.new))
     copy = slow.read(text, CURRENT)

@@ -60,7 +60,8 @@ def transcribe(annotation: str, values: list[str], entries: list[str], protocol:
         'entries': sent,
         'arguments': [exactly(handler.decode(it)) for it in entries or sent if it != REFUSED],
         'outcomes': outcomes,
-        'snapshots': snapshots,
+        # Checksums do not depend on where the lines of a large value end.
+        'snapshots': [each.replace('\n', '') for each in snapshots],
         'restored': restored,
     }
 

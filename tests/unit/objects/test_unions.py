@@ -1,5 +1,6 @@
 """Unions whose members JSON cannot tell apart, and upgrades of types that msgspec does not know."""
 
+import asyncio
 from collections import Counter, deque
 from dataclasses import dataclass, field, make_dataclass
 from datetime import UTC, date, datetime
@@ -11,10 +12,12 @@ from typing import Annotated, Any, Literal, NotRequired, TypedDict
 import pytest
 from msgspec import Meta, Struct, json
 
+from consensual.collections import Queue
 from consensual.objects.codec.codec import Copier
 from consensual.objects.codec.rules import LEGACY, PLAIN_RESULTS, Rules
-from consensual.raft.errors import InvalidParameters, NotInUse
+from consensual.raft.errors import InvalidParameters, NotInUse, ProgramOutdated
 from consensual.raft.schema.compatibility import activate_schema, find_missing
+from tests.unit.objects.clusters import one_node
 from tests.unit.objects.holders import Replica, check_all_ways
 
 
@@ -250,3 +253,22 @@ def test_no_later_member_can_take_the_records_without_a_tag() -> None:
     later = Replica(Mail | Sms | Deposit | Push).machine.shape
     assert 'give the new class a required field' in find_missing(later, active)
     assert find_missing(later, Replica(Mail | Sms).active) == ''
+
+
+@pytest.mark.more
+def test_queue_gains_a_second_kind_of_job(tmp_path: Path) -> None:
+    async def run() -> None:
+        async with one_node(Queue[Mail](), tmp_path) as cluster:
+            await cluster.state.put(Mail('in the snapshot'))
+            await cluster.node.take_snapshot()
+            await cluster.state.put(Mail('in the log'))
+        with pytest.raises(ProgramOutdated, match=r'give the new class a required field.*undo'):
+            await one_node(Queue[Mail | Push](), tmp_path).start()
+        async with one_node(Queue[Sms | Mail](), tmp_path) as cluster:
+            await cluster.state.put(Sms('new'))
+        async with one_node(Queue[Sms | Mail](), tmp_path) as cluster:
+            for expected in Mail('in the snapshot'), Mail('in the log'), Sms('new'):
+                async with cluster.state.take() as job:
+                    assert job == expected
+
+    asyncio.run(run())
