@@ -4,7 +4,7 @@ import asyncio
 import json
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from dataclasses import field, make_dataclass
+from dataclasses import dataclass, field, make_dataclass
 from pathlib import Path
 from typing import Any
 
@@ -12,7 +12,7 @@ import aiohttp
 import pytest
 from hypothesis import Phase, given, seed, settings
 
-from consensual import Client, Cluster, InvalidParameters, direct, prepare
+from consensual import Client, Cluster, InvalidParameters, command, direct, prepare, query
 from consensual.objects.codec.annotations import find_form
 from consensual.objects.codec.capture import StateCopier
 from consensual.objects.codec.comparison import Comparison
@@ -182,3 +182,28 @@ def test_values_survive_every_way_to_call_and_a_restart(tmp_path: Path) -> None:
     written = asyncio.run(run(is_calling=True))
     assert asyncio.run(run(is_calling=False)) == written  # from the log
     assert asyncio.run(run(is_calling=False)) == written  # from the snapshot
+
+
+@dataclass
+class Limits:
+    @command
+    def set(self, text: str) -> float:
+        return float(text)
+
+    @query
+    def get(self, text: str) -> float:
+        return float(text)
+
+
+def test_infinite_result_reaches_a_client() -> None:
+    async def run() -> None:
+        url = str(free_url())
+        async with (
+            Cluster(url, peers=[url], state=Limits(), data=None) as cluster,
+            Client([url]) as client,
+        ):
+            for limits in cluster.state, client.object(Limits):
+                for text in 'inf', '-inf', 'nan', '1.0':
+                    assert repr(await limits.set(text)) == repr(await limits.get(text)) == text
+
+    asyncio.run(run())
