@@ -23,7 +23,7 @@ from consensual.objects.active_schema import ActiveSchema, Downgrade, find_activ
 from consensual.objects.announcements import Programs
 from consensual.objects.attributes import Attributes, NoState, divide
 from consensual.objects.codec.comparison import Comparison
-from consensual.objects.codec.rules import INITIAL, LEGACY, MARKED_INITIAL, RULES, Rules
+from consensual.objects.codec.rules import INITIAL, LEGACY, MARKED_INITIAL, Rules, rules_of
 from consensual.objects.decimal_context import (
     context_of,
     describe_context,
@@ -35,7 +35,7 @@ from consensual.objects.methods import Method
 from consensual.objects.overview import describe_methods, describe_parts
 from consensual.objects.parts import ReplicatedPart
 from consensual.objects.schema import describe
-from consensual.raft import RELEASE, CommandHandler, Processor
+from consensual.raft import CommandHandler, Processor
 from consensual.raft.built_in import AT_LEASE_END
 from consensual.raft.calls.waiting import CONDITIONAL
 from consensual.raft.chunks import Divided, join
@@ -140,7 +140,7 @@ class MethodMachine:
         program: None while a node of protocol version 1 may be a member.
         is_restoring: `restore` follows, with a state that was written under `program`.
         """
-        self._rules = RULES[1 if program is None else min(program.release, RELEASE)]
+        self._rules = rules_of(1 if program is None else program.release)
         before, context = self._active, None if program is None else context_of(program.environment)
         if context is not None and context is not self._decimal and '"decimal"' in self.shape:
             warn_if_different(context)

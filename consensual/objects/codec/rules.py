@@ -115,7 +115,13 @@ RULES[2] = replace(
 )
 RULES[1] = replace(RULES[2], hook_changes=HookChanges.COUNT, has_schemas=False)
 
-CURRENT = RULES[RELEASE]
+
+def rules_of(protocol: int) -> Rules:
+    """Return the rules of a protocol version. One without a row has those of the one before."""
+    return RULES[max(each for each in RULES if each <= protocol)]
+
+
+CURRENT = rules_of(RELEASE)
 
 LEGACY = RULES[3]
 """The last rules of `legacy`. Results and the defaults in schemas had them in all its versions."""
