@@ -147,7 +147,7 @@ class Call(Generic[Result]):
         with suppress(Exception):  # errors of `finally` blocks do not matter after a crash
             self._coroutine.close()
         if not self._is_done:
-            self._end(None, ProcessCrashed(f'{self.what}: the node crashed before it returned'))
+            self._end(None, ProcessCrashed(f'{self.what}: its process crashed before it returned'))
 
     def _end(self, value: Any, error: BaseException | None) -> None:
         self._is_done, self._value, self.error = True, value, error
