@@ -56,8 +56,9 @@ class ArgumentFields:
             if len(fields) == 1:
                 return text
         complete = json.decode(self._packer.describe(self._packer.restore(text, rules), rules))
+        downgrader = self._downgrader(frozenset(fields) - {_FLAG})
         try:
-            fitted = self._downgrader(frozenset(fields)).narrow(complete, self._type, self._type)
+            fitted = downgrader.narrow(complete, self._type, self._type)
         except Unused as error:
             raise NotInUse(f'the parameter {".".join(error.path)!r}') from None
         return json.encode(fitted).decode()
@@ -113,7 +114,7 @@ class ArgumentFields:
         """Return the records at the place that an error names. It can have keys of dicts, too."""
         place = ' '.join(part for parts in _PLACE.findall(refusal) for part in parts)
         records = self._records_in(self._type)
-        for step in re.findall(r'\w+', place):
+        for step in re.findall(r'[\w$]+', place.replace('model__set', '$set')):
             types = [it.type for each in records.values() for it in each.fields if it.name == step]
             records = self._records_in(tuple(types)) or records
         return records

@@ -43,7 +43,7 @@ class UnknownFields:
     def _fit(self, name: str, text: str) -> str:
         method = self._methods.get(name.removesuffix(CONDITIONAL))
         if method is not None and method in self._fields:
-            with suppress(NotInUse, ValueError):  # the node refuses it, and `learn` says why
+            with suppress(Exception):  # the node refuses it, and `learn` says why
                 return method.leave_out(text, self._fields[method])
         return text
 
@@ -63,6 +63,6 @@ class UnknownFields:
                 f'{name.removesuffix(CONDITIONAL)!r} was not done, because the node does not have '
                 f'{missing} yet: start the newest version on all members, or use its default'
             )
-        except ValueError:  # a call by name, whose JSON does not fit to the method either
+        except Exception:  # noqa: BLE001 - JSON that does not fit here either, or code of the user
             return refusal
         return None if number <= last_number else refusal

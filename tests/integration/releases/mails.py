@@ -40,6 +40,10 @@ class Post:
     def zone(self, day: datetime) -> str:
         return str(day.tzinfo)
 
+    @command
+    def book(self, at: datetime) -> datetime:
+        return at
+
     @query
     def measure(self, size: Size) -> int:
         return size.width

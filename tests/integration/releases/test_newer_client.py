@@ -5,7 +5,7 @@ import os
 import subprocess
 import sys
 from dataclasses import dataclass, field
-from datetime import datetime
+from datetime import datetime, timedelta
 from pathlib import PurePosixPath
 from typing import Literal, NamedTuple
 from zoneinfo import ZoneInfo
@@ -48,6 +48,10 @@ class Post:
     def file(self, mails: list[Mail], path: PurePosixPath, urgent: bool = False) -> bool:
         return urgent and bool(mails and path)
 
+    @command
+    def book(self, at: datetime, hours: int = 0) -> datetime:
+        return at + timedelta(hours=hours)
+
     @query
     def measure(self, size: Size, scale: int = 1) -> int:
         return size.width * scale
@@ -77,6 +81,12 @@ async def test_default_of_the_client_counts_for_a_field_that_the_node_has(url):
         post = client.object(Post)
         assert await post.stamp({'a.b': Mail('ann')}) is False
         assert await post.file([Mail('ann')], PurePosixPath('a')) is False
+
+
+async def test_node_may_lack_both_a_parameter_and_time_zones(url):
+    at = datetime(2026, 3, 28, 9, tzinfo=ZoneInfo('Europe/Berlin'))
+    async with Client([url], timeout=50) as client:
+        assert await client.object(Post).book(at) == at
 
 
 async def test_call_that_uses_an_addition_gets_not_in_use(url):
