@@ -113,7 +113,8 @@ class MethodCaller:
             else:
                 result = await backend.query(action, msgspec.Raw(bytes(packed)), timeout=seconds)
         except ProcessorFailed as failure:
-            raise method.unpack_failure(failure) from failure.__cause__
+            error = method.unpack_failure(failure)
+            raise error from error.__cause__
         return method.unpack_result(result)
 
     def watch(
@@ -200,5 +201,6 @@ class _Results:
         try:
             result = await anext(self._results)
         except ProcessorFailed as failure:
-            raise self._method.unpack_failure(failure) from failure.__cause__
+            error = self._method.unpack_failure(failure)
+            raise error from error.__cause__
         return self._method.unpack_result(result)

@@ -26,6 +26,9 @@ Raises = type[Exception] | Iterable[type[Exception]]
 
 _RESERVED = ConsensualError, BaseExceptionGroup, StopIteration, StopAsyncIteration
 
+_OF_OS_ERROR = 'errno', 'strerror', 'filename', 'filename2'
+"""They count as annotated, because only `__init__` would set them."""
+
 
 class ExceptionData(Struct, frozen=True, omit_defaults=True):
     """The content of `ProcessorFailed.declared`.
@@ -46,9 +49,10 @@ class DeclaredClass:
     def __init__(self, cls: type[Exception]) -> None:
         self._cls = cls
         self._argument = Copier[object](Any, f'an argument of {cls.__name__}')
+        built_in = dict.fromkeys(_OF_OS_ERROR if issubclass(cls, OSError) else (), Any)
         self._attributes = {
             name: Copier[object](hint, f'{cls.__name__}.{name}')
-            for name, hint in annotations_of(cls).items()
+            for name, hint in (built_in | annotations_of(cls)).items()
             if ClassVar not in (hint, get_origin(hint))
             and not isinstance(hint, type(KW_ONLY) | InitVar)
         }
@@ -85,6 +89,8 @@ class DeclaredClass:
         for position, name in data.typed_args.items():
             args[position] = values[name]
         for name, value in {'args': tuple(args), **values}.items():
+            if value is None and isinstance(error, OSError) and name in _OF_OS_ERROR:
+                continue  # its text would show a None that was assigned
             Exception.__setattr__(error, name, value)  # also in a frozen dataclass
         return error
 
@@ -153,5 +159,6 @@ class DeclaredExceptions:
             error = self._declared[data.name].build(data)
         except Exception:  # noqa: BLE001 - the node has another version; the command is applied
             return failure
-        Exception.__setattr__(error, '__cause__', failure.__cause__)
+        # On a client, only the failure's text shows what a subclass has added.
+        Exception.__setattr__(error, '__cause__', failure.__cause__ or failure)
         return error

@@ -48,13 +48,14 @@ class Shop:
     items: list[str] = field(default_factory=lambda: ['coffee'])
     calls: int = 0
 
-    @command(raises=(SoldOut, TooDear))
+    @command(raises=(SoldOut, TooDear, OSError))
     def buy(self, item: str) -> None:
         self.calls += 1
         raise {
             'tea': SoldOut(item, self.items),
             'mead': Discontinued(item, []),
             'gold': TooDear(Decimal('1.50')),
+            'file': FileNotFoundError(2, 'missing', 'a.txt'),
             'odd': SoldOut({1}, []),
         }[item]
 
@@ -130,8 +131,9 @@ def test_blocking_handles_raise_it():
 async def test_only_classes_that_the_caller_declares_are_built():
     async with handles() as both:
         shop = both['client'].object(Shop)
-        with pytest.raises(SoldOut, check=lambda error: type(error) is SoldOut):
+        with pytest.raises(SoldOut, check=lambda error: type(error) is SoldOut) as caught:
             await shop.buy('mead')
+        assert 'Discontinued' in str(caught.value.__cause__)
         with pytest.raises(ProcessorFailed, match='KeyError'):
             await shop.buy('nothing')
         with pytest.raises(ProcessorFailed, match=r"^processor 'buy' raised SoldOut\('tea'\)$"):
@@ -146,6 +148,8 @@ async def test_argument_arrives_exactly_or_the_caller_is_told():
         with pytest.raises(TooDear) as caught:
             await cluster.state.buy('gold')
         assert [*map(repr, (*caught.value.args, caught.value.price))] == ["Decimal('1.50')"] * 2
+        with pytest.raises(OSError, match=r"^\[Errno 2\] missing: 'a\.txt'$"):
+            await cluster.state.buy('file')
         with pytest.raises(ProcessorFailed, match='cannot be copied'):
             await cluster.state.buy('odd')
 
