@@ -1,16 +1,27 @@
 """The forms of classes that are stored as other types; see `conversions` and `models`."""
 
-from collections.abc import Iterable, Sequence
-from functools import cached_property
+from collections.abc import Container, Iterable, Sequence
+from contextlib import suppress
+from functools import cached_property, lru_cache
+from logging import getLogger
 from pathlib import Path, PurePath
-from typing import Any
+from typing import Any, cast
 
 from msgspec.structs import replace
 
 from consensual.objects.codec.conversions import Conversion, is_standard_text
-from consensual.objects.codec.forms import FindForm, Form, Misfit, Text, encode, split_object
+from consensual.objects.codec.forms import (
+    ENCODING_ERRORS,
+    FindForm,
+    Form,
+    Misfit,
+    Text,
+    encode,
+    split_object,
+)
 from consensual.objects.codec.models import explain_unstored
-from consensual.objects.codec.rules import Rules
+from consensual.objects.codec.records import Record
+from consensual.objects.codec.rules import CURRENT, Rules
 
 
 class Converted(Form):
@@ -105,7 +116,8 @@ class Model(Converted):
         """See `Form.write`."""
         state = super().write(value, rules)
         if rules.is_new and (reason := explain_unstored([value])):
-            raise Misfit(reason)
+            # Not refused: all nodes get the same copy, and a command may need only the fields.
+            _warn_once(reason)
         return state
 
     def parse(self, text: Text, rules: Rules) -> Any:
@@ -114,4 +126,25 @@ class Model(Converted):
         if rules.is_untyped and stored.model__set is None:  # a field is set if the JSON has it
             names = split_object(text).keys() & self.cls.model_fields.keys()
             stored = replace(stored, model__set=dict.fromkeys(names, True))
+            if rules.has_marks:
+                stored = replace(stored, **self._convert_defaults(stored, names))
         return self.load(stored)
+
+    def _convert_defaults(self, stored: Any, given: Container[str]) -> dict[str, object]:
+        """Return the defaults that `validate_default` turns into values of their annotations."""
+        fields = cast(Record, self.stored).fields
+        for_all = self.cls.model_config.get('validate_default')
+        converted = {}
+        for name, declared in self.cls.model_fields.items():
+            validates = for_all if declared.validate_default is None else declared.validate_default
+            if validates and name not in given and fields[name].is_odd:
+                field = fields[name]
+                form = field.values_form if field.prefers_values else field.form
+                with suppress(*ENCODING_ERRORS):  # only a validator could convert it
+                    converted[name] = form.read(encode(getattr(stored, name)), CURRENT.for_calls)
+        return converted
+
+
+@lru_cache(maxsize=256)
+def _warn_once(reason: str) -> None:
+    getLogger('consensual').warning('an argument%s', reason)

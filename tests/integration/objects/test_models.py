@@ -254,12 +254,12 @@ def test_what_a_snapshot_would_lose_is_noticed(cls: Any, reason: str, count: int
     assert len(holder.values) == count
 
 
-def test_argument_with_an_undeclared_attribute_is_refused_but_old_data_opens() -> None:
+def test_argument_with_an_undeclared_attribute_is_reported_and_can_be_captured(caplog) -> None:
     replica = Replica(Rated)
-    with pytest.raises(InvalidParameters, match="Rated with the attribute '_rate'"):
+    for _ in range(2):
         replica.send(Rated())
-    replica.apply('{"value":{"$set":{}}}')
-    assert len(replica.restore(replica.capture())) == 1
+    assert caplog.text.count("Rated with the attribute '_rate'") == 1
+    assert len(replica.restore(replica.capture())) == 2
 
 
 class Colour(Enum):
