@@ -257,7 +257,7 @@ def test_what_a_snapshot_would_lose_is_noticed(cls: Any, reason: str, count: int
 def test_argument_with_an_undeclared_attribute_is_reported_and_can_be_captured(caplog) -> None:
     replica = Replica(Rated)
     for _ in range(2):
-        replica.send(Rated())
+        replica.apply(replica.send(Rated()))
     assert caplog.text.count("Rated with the attribute '_rate'") == 1
     assert len(replica.restore(replica.capture())) == 2
 
