@@ -258,22 +258,27 @@ def freeze(state: Any) -> tuple[Iterator[bytes], Iterator[bytes]]:
     The copy is made by `marshal`. That is almost as quick as JSON, and keeps the exact types that
     the check needs. Its bytes never leave this process.
     """
-    frozen: deque[bytes | _Batch] = deque()
+    frozen: deque[bytes | _Batch | Exception] = deque()
 
     def copy() -> Iterator[bytes]:
-        for part in _freeze(state, DEPTH, 'it'):
-            frozen.append(part)
-            yield STEP
+        try:
+            for part in _freeze(state, DEPTH, 'it'):
+                frozen.append(part)
+                yield STEP
+        except Exception as error:  # noqa: BLE001 - raised in its place, after any earlier one
+            frozen.append(error)
 
     def encode() -> Iterator[bytes]:
         while frozen:
             if isinstance(part := frozen.popleft(), bytes):
                 yield part
+            elif isinstance(part, Exception):
+                raise part
             else:
                 items = marshal.loads(part.items)  # noqa: S302 - written above
                 yield from _encode_batch(part._replace(items=items))
 
-    return _explain(copy()), _explain(encode())
+    return copy(), _explain(encode())
 
 
 def _freeze(value: Any, depth: int, path: str) -> Iterator[bytes | _Batch]:
