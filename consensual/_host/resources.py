@@ -2,6 +2,7 @@
 
 import os
 import sys
+from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -77,19 +78,37 @@ def _cgroup_limits(root: Path) -> list[int]:
         lines = (root / 'proc/self/cgroup').read_text(errors='surrogateescape').splitlines()
     except OSError:
         return []
-    limits = []
+    limits: list[int] = []
     for line in lines:  # such as '0::/system.slice/a.service', or '9:memory:/docker/1f' in v1
         controllers, _, path = line.partition(':')[2].partition(':')
         if controllers and 'memory' not in controllers.split(','):
             continue
-        name = 'memory.limit_in_bytes' if controllers else 'memory.max'
         group = Path(path.lstrip('/'))
         for each in (group, *group.parents):
-            with suppress(OSError, ValueError):  # there is no such file, or it says 'max'
-                limits.append(
-                    int((root / 'sys/fs/cgroup' / controllers / each / name).read_bytes())
-                )
+            folder = root / 'sys/fs/cgroup' / controllers / each
+            limits += _limits_of_v1(folder) if controllers else _limits_of_v2(folder)
     return limits
+
+
+def _limits_of_v1(folder: Path) -> Iterator[int]:
+    """Yield the limit of a cgroup, and the lowest of its ancestors.
+
+    A container does not see the folders of its ancestors. ECS has the limit of a task there.
+    """
+    with suppress(OSError, ValueError):
+        yield int((folder / 'memory.limit_in_bytes').read_bytes())
+    with suppress(OSError, ValueError):
+        for line in (folder / 'memory.stat').read_bytes().splitlines():
+            name, _, value = line.partition(b' ')
+            if name == b'hierarchical_memory_limit':
+                yield int(value)
+
+
+def _limits_of_v2(folder: Path) -> Iterator[int]:
+    """Yield the limits of a cgroup: beyond them, the kernel kills a process, or throttles it."""
+    for name in 'memory.max', 'memory.high':
+        with suppress(OSError, ValueError):  # there is no such file, or it says 'max'
+            yield int((folder / name).read_bytes())
 
 
 def file_size_limit() -> int:
