@@ -65,12 +65,14 @@ class Reloading:
     """
 
     def __init__(self, tls: TLS, make: Callable[[], ssl.SSLContext]) -> None:
+        self._tls = tls
         self._files = tls.certificate, tls.key, tls.authority
         self._make = make
         self._error = ''
         # Read before `make`: if a file changes in between, the next call notices it.
         self._loaded = self._read()
         self._context = make()
+        self._proven: ssl.SSLContext | None = None  # its files have passed a trial handshake
 
     def _read(self) -> list[bytes]:
         """Return the contents of the files. Their times could be the same after a quick change."""
@@ -90,8 +92,11 @@ class Reloading:
                 self._error = str(error)
         return self._context
 
-    def check(self, name: str) -> Iterator['raft.Problem | raft.Gauge']:
-        """Yield the problems of the certificates of the node with that id; see `Node.add_check`."""
+    def check(self, name: str, host: str | None = None) -> Iterator['raft.Problem | raft.Gauge']:
+        """Yield the problems of the certificates of the node with that id; see `Node.add_check`.
+
+        host: the name or address that the certificate must be valid for. None accepts any.
+        """
         self.current()
         if self._error:
             text = f'{name} still uses its former certificate: {self._error}.'
@@ -101,18 +106,21 @@ class Reloading:
             return
         # While a CA is replaced, the file has several. Only that of this node's chain counts.
         issuers = [each for each in authorities if each.subject == own[-1].issuer]
-        if own[0].start > time.time() or (
-            authorities and not issuers and own[-1] not in authorities
-        ):
-            text = (
-                f'The certificate of {name} is not valid yet, or is not from a CA that it trusts.'
-            )
-            advice = 'Replace it, or add its CA. Other nodes cannot open new connections to it.'
-            yield raft.Problem('certificate', text, advice)
         chain = own + sorted(issuers, key=lambda each: each.end)[-1:]
         first = min(chain, key=lambda each: each.end)
         yield raft.Gauge('certificate_expiry_seconds', first.end)
         remaining = first.end - time.time()
+        # A failure is tried again each time, because a certificate may become valid.
+        if remaining > 0 and not self._error and self._proven is not self._context:
+            if reason := _try_handshake(self._tls, host):
+                text = f'The certificate of {name} cannot be used between nodes: {reason}.'
+                advice = (
+                    'Replace it by one that is valid now for this host, from a CA that the node '
+                    'trusts. With mutual TLS, it must allow both serverAuth and clientAuth.'
+                )
+                yield raft.Problem('certificate', text, advice)
+            else:
+                self._proven = self._context
         if remaining < min(WARNING_SHARE * (first.end - first.start), LONGEST_WARNING):
             whose = name if first is own[0] else f'the CA of {name}'
             verb = 'expires' if remaining > 0 else 'has expired'
@@ -121,6 +129,25 @@ class Reloading:
             yield raft.Problem(
                 'certificate', f'The certificate of {whose} {verb} at {when}.', advice
             )
+
+
+def _try_handshake(tls: TLS, host: str | None) -> str:
+    """Return why two nodes with these files cannot connect; '' if they can. Uses no network."""
+    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+    try:
+        # Without a CA file, we do not know whom the callers trust. So any issuer passes.
+        outgoing = client_context(tls.certificate, tls.key, tls.authority or tls.certificate)
+        outgoing.check_hostname = host is not None
+        client = outgoing.wrap_bio(to_client, to_server, server_hostname=host)
+        server = tls.server_context().wrap_bio(to_server, to_client, server_side=True)
+        for end in (client, server) * 3:  # a handshake has at most three flights each way
+            with suppress(ssl.SSLWantReadError):
+                end.do_handshake()
+    except ssl.SSLCertVerificationError as error:
+        return error.verify_message.rstrip('.')
+    except (ssl.SSLError, ValueError) as error:  # also if the files are being replaced
+        return str(error)
+    return ''
 
 
 AnyContext = ssl.SSLContext | Reloading | None
@@ -201,6 +228,10 @@ def _context(
         cafile = None if authority is None else Path(authority)
         context = ssl.create_default_context(purpose, cafile=cafile)
         context.minimum_version = ssl.TLSVersion.TLSv1_2
+        # Python 3.13 began to accept an intermediate as the CA, and to reject a CA without
+        # keyUsage. Accept both, so that a change of Python cuts no node off.
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+        context.verify_flags &= ~ssl.VERIFY_X509_STRICT
         if certificate is not None:
             files = [certificate, key]
             context.load_cert_chain(certificate, key, password=_no_password)

@@ -1,9 +1,11 @@
 """A node loads its certificate and its CA again when their files change, and reports expiry."""
 
 import asyncio
+import shutil
 import ssl
+import subprocess
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, chdir
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
@@ -13,8 +15,9 @@ import trustme
 
 from consensual import TLS
 from consensual.http import Receiver, Sender
-from consensual.raft import Gauge, Node
+from consensual.raft import Gauge, Node, Problem
 from consensual.testing.free_ports import free_url
+from consensual.tls import Reloading
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.more]
 
@@ -90,7 +93,8 @@ async def test_certificate_that_other_nodes_would_reject_is_a_problem(
     (authority if is_early else trustme.CA()).cert_pem.write_to_path(str(tls.authority))
     async with node_with(tls) as node:
         await node.operations.solo()
-        assert ['not valid yet, or' in problem.text for problem in node.problems()] == [True]
+        reason = 'not yet valid' if is_early else 'issuer'
+        assert [reason in problem.text for problem in node.problems()] == [True]
 
 
 async def test_authority_that_expires_first_counts(tmp_path: Path) -> None:
@@ -99,3 +103,43 @@ async def test_authority_that_expires_first_counts(tmp_path: Path) -> None:
     async with node_with(tls) as node:
         end = datetime(3000, 1, 1, tzinfo=UTC).timestamp()
         assert Gauge('certificate_expiry_seconds', end) in node.inspect()
+
+
+def issue_with_openssl(name: str, subject: str, issuer: str, *extensions: str) -> None:
+    """Write NAME.pem and NAME.key. Unlike trustme, openssl also makes faulty certificates."""
+    line = 'openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 300'
+    line += f' -subj /CN={subject} -keyout {name}.key -out {name}.pem'
+    if issuer:
+        line += f' -CA {issuer}.pem -CAkey {issuer}.key'
+    line += ''.join(f' -addext {extension}' for extension in extensions)
+    subprocess.run(line.split(), check=True, capture_output=True)
+
+
+@pytest.mark.skipif(shutil.which('openssl') is None, reason='needs openssl')
+@pytest.mark.parametrize(
+    ('issuer', 'trusted', 'usage', 'is_mutual', 'works'),
+    [
+        ('root', 'root.pem', 'serverAuth,clientAuth', True, True),
+        ('namesake', 'root.pem', 'serverAuth,clientAuth', True, False),
+        ('root', 'root.pem', 'serverAuth', True, False),
+        ('root', 'root.pem', 'serverAuth', False, True),
+        ('root', None, 'serverAuth', True, True),
+        ('root', None, 'clientAuth', True, False),
+        ('intermediate', 'intermediate.pem', 'serverAuth,clientAuth', True, True),
+        ('no-key-usage', 'no-key-usage.pem', 'serverAuth,clientAuth', True, True),
+    ],
+)
+async def test_only_certificates_that_fail_a_handshake_are_a_problem(
+    issuer, trusted, usage, is_mutual, works, tmp_path
+) -> None:
+    with chdir(tmp_path):
+        signs = 'keyUsage=critical,keyCertSign'
+        issue_with_openssl('root', 'nodes', '', signs)
+        issue_with_openssl('namesake', 'nodes', '', signs)
+        issue_with_openssl('intermediate', 'intermediate', 'root', signs)
+        issue_with_openssl('no-key-usage', 'plain', '')
+        leaf = 'basicConstraints=critical,CA:FALSE', 'subjectAltName=IP:127.0.0.1'
+        issue_with_openssl('node', 'node', issuer, *leaf, f'extendedKeyUsage={usage}')
+        tls = TLS('node.pem', 'node.key', trusted, mutual=is_mutual)
+        reports = Reloading(tls, tls.server_context).check('node', '127.0.0.1')
+        assert sum(isinstance(each, Problem) for each in reports) == (not works)
