@@ -10,6 +10,7 @@ for its value. The export chooses the first form that keeps every byte::
 
 import argparse
 import io
+import re
 import shutil
 import sys
 import tempfile
@@ -33,7 +34,7 @@ from consensual.cli.rest_client import (
     add_options,
 )
 from consensual.cli.terminal import printable, printable_json, progress
-from consensual.cli.text_input import ENCODINGS, path_of
+from consensual.cli.text_input import ENCODINGS, find_foreign_syntax, path_of
 from consensual.machines.kv.store import from_latin, parse_record
 from consensual.machines.parameters import ENCODED_LIMIT, KEY_LIMIT, Seconds, check_key
 from consensual.raft import parameters as codec
@@ -226,17 +227,24 @@ class Source:
         self._file, self._start = file, file.tell()
         mark = file.read(3)
         self._encoding = next((name for bom, name in ENCODINGS if mark.startswith(bom)), 'UTF-8')
+        self._newline = '' if self._has_lone_cr() else '\n'  # '' stands for any line ending
         self.total = 0
         with progress(lambda: _bar('checking', self.total, None, 'lines')):
             for _ in self.commands():
                 self.total += 1
+
+    def _has_lone_cr(self) -> bool:
+        """Return whether the first lines end in CR alone. Within an object, CR is white space."""
+        self._file.seek(self._start)
+        beginning = self._file.read(LINE_LIMIT).decode(self._encoding, 'replace')
+        return re.search(r'\}[ \t]*\r[ \t\r]*\{', beginning) is not None
 
     def commands(self) -> Generator['Numbered', None, None]:
         """Yield the command of each line that is not empty."""
         self._file.seek(self._start)
         # Bytes that cannot be decoded become surrogates, so that the error has the right line.
         errors = 'surrogatepass' if self._encoding == 'UTF-16' else 'surrogateescape'
-        reader = io.TextIOWrapper(self._file, self._encoding, errors, newline='\n')
+        reader = io.TextIOWrapper(self._file, self._encoding, errors, newline=self._newline)
         try:
             for number in count(1):
                 try:
@@ -265,7 +273,14 @@ def _command_of(line: str) -> Numbered | None:
         raise ValueError(f'it has {LINE_LIMIT} characters or more: write one key in each line')
     # Files that were joined by `cat` have a byte order mark in the middle.
     text = line.removeprefix('\ufeff').strip()
-    return Numbered(_decode_line(text.encode()).to_command()) if text else None
+    if not text:
+        return None
+    try:
+        return Numbered(_decode_line(text.encode()).to_command())
+    except msgspec.DecodeError:
+        if cause := find_foreign_syntax(text):
+            raise ValueError(f'it has {cause}') from None
+        raise
 
 
 def _open(name: str, stack: ExitStack) -> BinaryIO:

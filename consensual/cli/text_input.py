@@ -41,15 +41,30 @@ BACKSLASH_ADVICE = r"in a TOML file, write a path with / or in single quotes, as
 def read_text(path: Path) -> str:
     """Return the text of a file in UTF-8, or in UTF-16 with a byte order mark.
 
-    Raises `OSError`, and `ValueError` for another encoding.
+    CRLF and a lone CR become LF. Raises `OSError`, and `ValueError` for another encoding.
     """
     data = path.read_bytes()
     encoding = next((name for mark, name in ENCODINGS if data.startswith(mark)), 'UTF-8')
     try:
-        return data.decode(encoding)
+        return re.sub(r'\r\n?', '\n', data.decode(encoding))
     except UnicodeDecodeError as error:
-        line = data.count(b'\n', 0, error.start) + 1
+        line = len(data[: error.start + 1].splitlines())
         raise ValueError(f'line {line} is not {encoding}: save the file as UTF-8') from None
+
+
+def find_foreign_syntax(line: str) -> str | None:
+    """Return what a rejected line has from another format, with advice; None if nothing is found.
+
+    The result contains no text of the line, which may be secret.
+    """
+    unquoted = re.sub(r""""(?:[^"\\]|\\.)*+"?|'[^']*'?""", '""', line).lstrip('\ufeff \t')
+    if unquoted.startswith(('```', '~~~')):
+        return 'a Markdown fence: remove that line'
+    if re.search(r'(?:^|[\s,}\]"])(?:#|//|/\*)', unquoted):
+        return 'a comment that this format does not allow: remove it'
+    if re.search(r'\b(?:NaN|Infinity)\b', unquoted):
+        return 'NaN or Infinity: use a finite number'
+    return None
 
 
 def find_untyped(text: str) -> str | None:

@@ -29,6 +29,7 @@ from yarl import URL
 
 from consensual._host import forked_job
 from consensual._host.resources import measure_memory_use
+from consensual._net.limits import list_tokens
 from consensual.cli.config import (
     DATABASE_NAME,
     Config,
@@ -166,6 +167,9 @@ CLOSE_TIMEOUT = 1.5
 """Seconds to close connections after the drain. So a process ends within 5 s of the signal, even if
 clients and other nodes do not respond any more."""
 
+SHORT_TOKEN = 16
+"""A line with fewer characters is more likely a word than a generated token."""
+
 logger = logging.getLogger('consensual')
 
 
@@ -260,6 +264,7 @@ async def serve(config: Config, secrets: Secrets, machine: Any) -> int:
 
     shutdown, is_started = asyncio.Event(), asyncio.Event()
     _set_on_signals(shutdown, is_started)
+    warn_of_short_tokens(secrets)
 
     listed = config.peers
     if config.restore is not None and id_of(config.url) not in map(id_of, listed):
@@ -324,6 +329,7 @@ async def serve(config: Config, secrets: Secrets, machine: Any) -> int:
         await listeners.open()
         is_started.set()
         logger.info('serving %s on %s:%s, data in %s', config.url, host, port, config.data_dir)
+        logger.info('the dashboard is at %s/', str(config.url).removesuffix('/'))
         if has_grpc:
             further = f', and on {config.grpc}' if config.grpc else ''
             logger.info("serving etcd's gRPC API on the same port%s", further)
@@ -352,6 +358,20 @@ async def serve(config: Config, secrets: Secrets, machine: Any) -> int:
         return FAILED
     logger.info('%s has stopped', config.url)
     return DONE
+
+
+def warn_of_short_tokens(secrets: Secrets) -> None:
+    """Warn if one of two tokens is so short that it may be a stray line of their file."""
+    by_role = {'client': secrets.client, 'operator': secrets.operator, 'peer': secrets.peer}
+    for role, given in by_role.items():
+        tokens = list_tokens(given, role)
+        if len(tokens) > 1 and min(map(len, tokens)) < SHORT_TOKEN:
+            logger.warning(
+                'the %s token has two lines, and each is accepted as a token. One has fewer than '
+                '%d characters: remove it unless it is meant as a token',
+                role,
+                SHORT_TOKEN,
+            )
 
 
 def _start_task(name: str, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:

@@ -12,6 +12,7 @@ import pytest
 
 from consensual import Node, Overloaded
 from consensual.cli import kv_transfer, terminal
+from consensual.cli.kv_transfer import Source
 from consensual.machines.kv import machine
 from consensual.machines.kv.store import parse_record
 from consensual.machines.parameters import REQUEST_LIMIT
@@ -126,6 +127,34 @@ async def test_import_takes_marks_crlf_and_empty_lines_from_a_pipe(
             assert await consensual('kv', 'import', '-', '--node', node.url) == 0
         items = (await node.query('range', {'prefix': ''}))['items']
         assert [(item['key'], item['value']) for item in items] == [('a', 'é'), ('b', 'x')]
+
+
+@pytest.mark.parametrize(
+    'data',
+    [
+        b'{"key": "a", "value": 1}\r\r{"key": "b", "value": 2}\r',
+        b'{"key": "a", "value": 1}\r{"key": "b", "value": 2}\n',
+        b'{"key": "a", "value": 1\r}\n{"key": "b", "value": 2\r}\n',
+    ],
+)
+async def test_lone_cr_ends_a_line_only_between_objects(data: bytes) -> None:
+    assert Source(io.BytesIO(data)).total == 2
+
+
+@pytest.mark.parametrize(
+    ('line', 'cause'),
+    [
+        ('```json', 'a Markdown fence'),
+        ('# keys', 'a comment'),
+        ('{"key": "a", "value": 1} // one', 'a comment'),
+        ('{"key": "a", "value": NaN}', 'NaN or Infinity'),
+        ('{"key": "a", "value": [-Infinity]}', 'NaN or Infinity'),
+        (r'{"key": "\" # NaN", "value": }', 'malformed'),
+    ],
+)
+async def test_syntax_of_another_format_is_named(line: str, cause: str) -> None:
+    with pytest.raises(ValueError, match=f'line 2 is invalid: .*{cause}'):
+        Source(io.BytesIO(f'{GOOD}\n{line}'.encode()))
 
 
 BAD_LINES = {

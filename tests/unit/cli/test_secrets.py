@@ -4,7 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from consensual.cli.config import ConfigError, read_tokens
+from consensual.cli.config import ConfigError, Secrets, read_tokens
+from consensual.cli.serve.main import warn_of_short_tokens
 from tests.unit.cli.served_cluster import Output, run
 
 SERVE = 'serve --url http://127.0.0.1:1 --data-dir data'
@@ -62,3 +63,10 @@ def test_second_line_that_is_not_meant_as_a_token_is_refused(text, reason, tmp_p
         read_tokens(file, 'UNUSED')
     file.write_text('old\n\nnew\n')
     assert read_tokens(file, 'UNUSED') == ('old', 'new')
+
+
+def test_short_line_beside_a_token_is_warned_of_but_not_shown(caplog) -> None:
+    warn_of_short_tokens(Secrets('single', ('a' * 16, 'b' * 16), ('c' * 32, 'swordfish')))
+    (warning,) = caplog.messages
+    assert 'peer token' in warning
+    assert 'swordfish' not in warning

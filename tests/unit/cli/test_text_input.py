@@ -30,6 +30,14 @@ def test_files_saved_by_windows_programs_are_read(tmp_path: Path, encoding: str)
     assert read_token(path, 'VARIABLE') == 'swordfish'
 
 
+def test_lines_may_end_in_a_lone_cr(tmp_path: Path) -> None:
+    path = tmp_path / 'node.toml'
+    path.write_bytes(CONFIG.replace('\n', '').encode())
+    assert config_of({}, path).data_dir == tmp_path / 'Köln'
+    path.write_bytes(b'new\rold\r')
+    assert read_token(path, 'VARIABLE') == 'new'
+
+
 def test_other_encodings_are_named_with_the_line(tmp_path: Path) -> None:
     path = tmp_path / 'node.toml'
     path.write_bytes(CONFIG.encode('latin-1'))
