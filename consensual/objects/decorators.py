@@ -40,11 +40,17 @@ def command(
 
 
 @overload
-def command(*, when: Callable[..., object] | None = None, raises: Raises = ()) -> _Decorator: ...
+def command(
+    *, when: Callable[..., object] | None = None, raises: Raises = (), urgent: bool = False
+) -> _Decorator: ...
 
 
 def command(
-    method: Any = None, *, when: Callable[..., object] | None = None, raises: Raises = ()
+    method: Any = None,
+    *,
+    when: Callable[..., object] | None = None,
+    raises: Raises = (),
+    urgent: bool = False,
 ) -> Any:
     """Decorate a method that changes a replicated object.
 
@@ -63,12 +69,14 @@ def command(
         without a limit, unless it is made by `with_timeout`; see `Node.execute_when`.
     raises: a class of exceptions, or several. The caller gets a copy of such an exception, with its
         `args` and annotated attributes, instead of `ProcessorFailed`. It is not logged.
+    urgent: under overload, the command overtakes those that wait for admission. This is for cheap
+        commands that renew or release something.
 
     Raises `InvalidParameters` for arguments that do not fit, and the errors of `Node.execute`.
     """
     if method is None:
-        return partial(command, when=when, raises=raises)
-    return _decorate(Method(method, is_command=True, when=when, raises=raises))
+        return partial(command, when=when, raises=raises, urgent=urgent)
+    return _decorate(Method(method, is_command=True, when=when, raises=raises, is_urgent=urgent))
 
 
 @overload

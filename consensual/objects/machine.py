@@ -215,7 +215,7 @@ class MethodMachine:
         return [*describe_methods(self.parts)]
 
     def _add_command(self, part: ReplicatedPart, method: Method, name: str) -> None:
-        handler = self._handler(part, method, name)
+        handler = replace(self._handler(part, method, name), urgent=method.is_urgent)
         if method.at_lease_end:
             handler = replace(handler, at_lease_end=True, check=partial(_reject_lease_end, name))
         if method.when is not None:

@@ -48,6 +48,7 @@ class Method:
     when: the condition of a command, if it has one; see `command`.
     at_lease_end: the method has the decorator `on_lease_end`.
     raises: the exceptions that callers get as they are; see `command`.
+    is_urgent: see `command`.
     """
 
     def __init__(
@@ -58,6 +59,7 @@ class Method:
         when: Callable[..., object] | None = None,
         at_lease_end: bool = False,
         raises: Raises = (),
+        is_urgent: bool = False,
     ) -> None:
         if not inspect.isfunction(function):
             raise TypeError(
@@ -66,6 +68,7 @@ class Method:
             )
         self.function: Callable[..., Any] = function
         self.is_command = is_command
+        self.is_urgent = is_urgent
         self.name = function.__qualname__.rpartition('<locals>.')[2]
         if inspect.iscoroutinefunction(function):
             raise TypeError(

@@ -33,6 +33,14 @@ ADDED_COMMANDS = (
 and the protocol versions of its later commands. Each further name must begin with '@', because a
 user's machine may have any other."""
 
+URGENT_COMMANDS = {
+    OPEN_LEASE: (RENEW_LEASES, END_LEASE, RUN_DUE),
+    'join_queue': ('renew', 'release', 'leave_queue'),
+    'base64_put': ('keep_alive', 'revoke', 'compact'),
+}
+"""The library's commands that count as `CommandHandler.urgent`, also if a user has wrapped them.
+Each key is a command by which their state machine is recognised. All may have a common prefix."""
+
 DESCRIBE_HANDLERS = f'{PREFIX}handlers'
 """A local query that each node has. It returns `HandlerFacts` by command name."""
 

@@ -200,6 +200,8 @@ class CommandHandler:
         lacks the command stops at the end of a lease.
     when: takes the decoded parameters, and returns whether the command can be applied now; see
         `Node.execute_when`. It must be deterministic, and change nothing.
+    urgent: under overload, the command overtakes those that wait for admission. This is for cheap
+        commands that renew or release something.
 
     Attributes with the names from `decode` to `narrow` that are set on a plain function count, too.
     Of any other callable, only `decode` counts.
@@ -218,6 +220,7 @@ class CommandHandler:
     unversioned: Callable[[str], str] | None = None
     at_lease_end: bool = False
     when: Callable[[Any], object] | None = None
+    urgent: bool = False
 
     def __post_init__(self) -> None:
         vars(self)['__wrapped__'] = self.function  # for `inspect.signature`

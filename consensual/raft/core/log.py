@@ -117,10 +117,26 @@ class Entry(Struct, frozen=True, array_like=True, gc=False):
     payload: Payload
 
 
+def text_size(text: str) -> int:
+    """Return the bytes of memory for a text, the same on every version of Python.
+
+    The widest character sets the width of all (PEP 393): one emoji makes them four bytes each.
+    Unless it is ASCII, a text also keeps a copy as UTF-8 once it was sent or stored.
+    """
+    if text.isascii():
+        return len(text)
+    if len(text.encode('latin-1', 'ignore')) == len(text):
+        width = 1
+    else:
+        has_pairs = len(text.encode('utf-16-le', 'surrogatepass')) > 2 * len(text)
+        width = 4 if has_pairs else 2
+    return width * len(text) + len(text.encode('utf-8', 'surrogatepass'))
+
+
 def payload_size(payload: Payload) -> int:
     """Return the estimated size of an entry with that payload, in bytes."""
     if type(payload) is Command:
-        return ENTRY_OVERHEAD + len(payload.action) + len(payload.parameters)
+        return ENTRY_OVERHEAD + len(payload.action) + text_size(payload.parameters)
     # The other payloads are rare, so it does not matter that encoding them takes longer.
     return ENTRY_OVERHEAD + len(json.encode(payload))
 
