@@ -24,6 +24,9 @@ if TYPE_CHECKING:
         query,
         with_timeout,
     )
+    from consensual.objects.monitoring import metrics
+    from consensual.objects.quota import QuotaUsage, estimate_size, within_quota
+    from consensual.raft.overview import Metric, Table
 else:
     __getattr__, __dir__ = load_lazily(
         __name__,
@@ -41,6 +44,12 @@ else:
             'cluster_of': 'consensual.objects.decorators',
             'on_lease_end': 'consensual.objects.decorators',
             'with_timeout': 'consensual.objects.decorators',
+            'Metric': 'consensual.raft.overview',
+            'Table': 'consensual.raft.overview',
+            'metrics': 'consensual.objects.monitoring',
+            'QuotaUsage': 'consensual.objects.quota',
+            'estimate_size': 'consensual.objects.quota',
+            'within_quota': 'consensual.objects.quota',
         },
     )
 
@@ -58,4 +67,10 @@ __all__ = [
     'cluster_of',
     'on_lease_end',
     'with_timeout',
+    'Metric',
+    'Table',
+    'metrics',
+    'QuotaUsage',
+    'estimate_size',
+    'within_quota',
 ]

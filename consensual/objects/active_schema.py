@@ -145,6 +145,21 @@ class ActiveSchema:
             return Batches(texts, is_dict=view.is_dict)
         return Deferred(lambda: downgrade(join(view))) if is_large(view) else downgrade(join(view))
 
+    def find_downgrade(self, path: str) -> Downgrade | None:
+        """Return the downgrade for the attribute at a path, such as 'shop.mails.jobs'.
+
+        Returns None if the attribute is not active, or is in a part that stores itself.
+        """
+        first = path.partition('.')[0] + '.'
+        prefix = first if first in self.own.state else ''
+        own: Any = self.own.state.get(prefix)
+        active: Any = self.active.state.get(prefix)
+        for name in path.removeprefix(prefix).split('.'):
+            if not isinstance(active, int) or name not in _types_in(self.active, active):
+                return None
+            own, active = _types_in(self.own, own)[name], _types_in(self.active, active)[name]
+        return partial(self._lenient.narrow, new=own, old=active)
+
     def find_changes(self, later: 'ActiveSchema') -> Iterator[tuple[str, str, Downgrade | None]]:
         """Yield `(prefix, name, downgrade)` for each attribute that a later schema adds or extends.
 

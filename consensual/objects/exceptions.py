@@ -15,7 +15,8 @@ from msgspec import Raw, Struct, json
 from consensual._host.logs import describe_error
 from consensual._parts import annotations_of
 from consensual.objects.codec.codec import Copier
-from consensual.raft.errors import ConsensualError, ProcessorFailed
+from consensual.raft.built_in import BEYOND_QUOTA
+from consensual.raft.errors import ConsensualError, Overloaded, ProcessorFailed
 from consensual.raft.parameters import SIZE_LIMIT
 
 P = ParamSpec('P')
@@ -154,6 +155,8 @@ class DeclaredExceptions:
         """Return the declared exception that a failure stands for; otherwise the failure."""
         if not failure.declared:
             return failure
+        if failure.declared == BEYOND_QUOTA:
+            return Overloaded(str(failure))
         try:
             data = json.decode(failure.declared, type=ExceptionData)
             error = self._declared[data.name].build(data)

@@ -19,6 +19,7 @@ import msgspec
 from consensual._host.scheduling import finish
 from consensual._parts import MARK, class_of
 from consensual.machines import Lock
+from consensual.machines.kv.quota import SET_QUOTA
 from consensual.objects.active_schema import ActiveSchema, Downgrade, find_active_schema
 from consensual.objects.announcements import Programs
 from consensual.objects.attributes import Attributes, NoState, divide
@@ -34,9 +35,10 @@ from consensual.objects.decimal_context import (
 from consensual.objects.methods import Method
 from consensual.objects.overview import describe_methods, describe_parts
 from consensual.objects.parts import ReplicatedPart
+from consensual.objects.quota import ObjectQuota, marking_refusals
 from consensual.objects.schema import describe
 from consensual.raft import CommandHandler, Processor
-from consensual.raft.built_in import AT_LEASE_END
+from consensual.raft.built_in import AT_LEASE_END, HAS_ROOM
 from consensual.raft.calls.waiting import CONDITIONAL
 from consensual.raft.chunks import Divided, join
 from consensual.raft.errors import ClusterForming, InvalidParameters, InvariantViolated, NotInUse
@@ -63,6 +65,7 @@ class MethodMachine:
     parts: its parts at any depth, each after its holder. The object itself is the first, unless it
         has nothing but parts.
     has_initial_state: False while the nodes may still have different states; see `ObjectMachine`.
+    quota: counts the parts. Only an `ObjectMachine` can have a limit.
     """
 
     def __init__(self, state: object) -> None:
@@ -77,6 +80,7 @@ class MethodMachine:
         self._reported_caches: set[str] = set()
         self._attributes = divide(state, self._context_of_hooks)
         self.parts = [part for each in self._attributes.values() for part in each.walk()]
+        self.quota = ObjectQuota(self.parts)
         self._commands: dict[str, Method] = {}  # also their conditional forms
         for part in self.parts:
             for name, method in part.methods.items():
@@ -146,6 +150,7 @@ class MethodMachine:
             warn_if_different(context)
         self._decimal, self._run_command = context, isolate(context)
         active = None if program is None else find_active_schema(self.shape, program.shape)
+        self.quota.use(active, self._rules)
         if is_restoring or before is None or active is None or not self.has_initial_state:
             self._active = active
             return None
@@ -219,7 +224,7 @@ class MethodMachine:
         if method.at_lease_end:
             handler = replace(handler, at_lease_end=True, check=partial(_reject_lease_end, name))
         if method.when is not None:
-            holds = method.bind_condition(part.root, part.path)
+            holds = marking_refusals(method.bind_condition(part.root, part.path))
             handler = replace(handler, when=lambda packed: run_in(self._decimal, holds, packed))
             conditional = replace(
                 self._handler(part, method, name + CONDITIONAL), when=handler.when
@@ -425,6 +430,8 @@ class ObjectMachine(MethodMachine):
             'programs': self.programs,
         }
         self.processors[SET_INITIAL_STATE] = self._initial_handler()
+        self.processors[SET_QUOTA] = self.quota.handler
+        self.queries[HAS_ROOM] = lambda _: self.quota.has_room
         for name, service in self._services.items():
             for command, handler in service.processors.items():
                 self.processors[f'@{name}.{command}'] = handler
@@ -446,6 +453,8 @@ class ObjectMachine(MethodMachine):
     def view(self) -> Any:
         """Return the state; see `MachineHooks.view`."""
         services = {name: service.snapshot() for name, service in self._services.items()}
+        if self.quota.limit is not None:
+            services['quota'] = self.quota.limit
         parts = self._view(self._comparison())
         return Divided(has_initial_state=self.has_initial_state, parts=parts, **services)
 
@@ -454,6 +463,7 @@ class ObjectMachine(MethodMachine):
         self._write_all((yield from self._decode(value['parts'], self._rules)))
         for name, service in self._services.items():
             service.restore(join(value[name]))
+        self.quota.set_limit(value.get('quota'))
         self.has_initial_state = value['has_initial_state']
 
     def reset(self) -> None:
@@ -461,6 +471,7 @@ class ObjectMachine(MethodMachine):
         super().reset()
         for service in self._services.values():
             service.reset()
+        self.quota.set_limit(None)
         self.has_initial_state = False
 
     def _initial_handler(self) -> Processor:

@@ -10,6 +10,7 @@ from consensual.objects.codec.inspection import set_field
 if TYPE_CHECKING:
     from consensual._handles.methods import Caller
     from consensual.objects.methods import Method
+    from consensual.objects.quota import ObjectQuota
 
 
 class ReplicatedPart:
@@ -36,6 +37,7 @@ class ReplicatedPart:
         self.prefix: str = self.path and f'{self.path}.'
         self.caller: Caller | None = None  # while it is connected
         self.proxy: object = None  # for methods with `at_caller`; made at the first call
+        self.quota: ObjectQuota | None = None  # while it counts for one
         self._holder, self._name = holder, name
         self._first = self.registered = instance
         self._was_connected = False

@@ -44,6 +44,13 @@ Each key is a command by which their state machine is recognised. All may have a
 DESCRIBE_HANDLERS = f'{PREFIX}handlers'
 """A local query that each node has. It returns `HandlerFacts` by command name."""
 
+HAS_ROOM = '@quota.has_room'
+"""A query of a replicated object: whether its parts are within their quota."""
+
+BEYOND_QUOTA = '{"name":"consensual.QuotaExceeded","args":[],"attributes":{}}'
+"""`ProcessorFailed.declared` of a command that was not applied, because its condition has found the
+quota used up. No class of a user has that name."""
+
 
 class HandlerFacts(Struct, frozen=True):
     """What a client must know of a handler before it relies on a ready state machine.

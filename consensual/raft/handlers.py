@@ -363,15 +363,26 @@ class HandlerCall:
     entry: the log entry of the command.
     index, changes, downtime: see `Context`.
     scope: the part of a replicated object whose command runs. Each has its own keys of timers.
+    has_caller: False in a timer, and in a handler at the end of a lease.
     scheduler: carries out the methods of `Context`. Without a node, use a `ManualScheduler`.
     """
 
-    __slots__ = 'changes', 'downtime', 'entry', 'index', 'is_active', 'scheduler', 'scope'
+    __slots__ = (
+        'changes',
+        'downtime',
+        'entry',
+        'has_caller',
+        'index',
+        'is_active',
+        'scheduler',
+        'scope',
+    )
 
     def __init__(self, scheduler: 'Scheduler | None' = None) -> None:
         self.scheduler = scheduler
         self.scope = ''
         self.is_active = False
+        self.has_caller = True
         self.index = 0
         self.entry: Entry | None = None
         self.changes: frozenset[str] = frozenset()

@@ -1,9 +1,58 @@
 """`Overview`: what an application has in its cluster, for the commands and the dashboard."""
 
+import re
+from collections.abc import Iterable, Mapping, Sequence
+
 from msgspec import Struct, field
 
 LOCKS_SHOWN = 50
 """Maximum number of locks in an overview."""
+
+_NAME = re.compile('[a-zA-Z][a-zA-Z0-9_]*')
+
+
+class Metric(Struct, frozen=True):
+    """A figure that a part publishes; see `metrics`.
+
+    name: Prometheus gets it as `consensual_part_NAME`. With the ending `_total`, it is a counter.
+    help: what it measures.
+    labels: tell the figures with the same name apart.
+    plot: the title of the dashboard's plot for it, if it is to be in one. A counter is plotted per
+        second.
+    part: the path of the part, which is a label, too. The node fills it in.
+
+    Raises `ValueError` for a name that Prometheus would refuse.
+    """
+
+    name: str
+    value: float
+    help: str = ''
+    labels: Mapping[str, str] = field(default_factory=dict)
+    plot: str = ''
+    part: str = ''
+
+    def __post_init__(self) -> None:
+        for name in (self.name, *self.labels):
+            if not _NAME.fullmatch(name):
+                raise ValueError(
+                    f'invalid name {name!r} in a metric: begin with an ASCII letter, and go on '
+                    'with letters, digits and underscores'
+                )
+        if 'part' in self.labels:
+            raise ValueError(f"the node gives {self.name} the label 'part': choose another name")
+
+
+class Table(Struct, frozen=True):
+    """A list that the dashboard shows for a part, unless it is empty; see `metrics`.
+
+    rows: only the first 20 are read. Each cell is shown as plain text, up to 500 characters.
+    part: the path of the part. The node fills it in.
+    """
+
+    title: str
+    columns: Sequence[str]
+    rows: Iterable[Sequence[object]]
+    part: str = ''
 
 
 class PartOverview(Struct, frozen=True):

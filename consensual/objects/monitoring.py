@@ -1,0 +1,104 @@
+"""`metrics`: how a part publishes figures, tables and problems for operators."""
+
+from collections.abc import Callable, Iterable, Iterator
+from inspect import getattr_static, iscoroutinefunction, isfunction
+from itertools import islice
+from typing import Any, TypeVar
+
+from msgspec.structs import replace
+
+from consensual._host.logs import describe_error, escape
+from consensual._parts import MARK, class_of
+from consensual.objects.parts import ReplicatedPart
+from consensual.raft import Problem
+from consensual.raft.overview import Metric, Table
+
+Finding = Metric | Table | Problem
+
+F = TypeVar('F', bound=Callable[[Any, float], Iterable[Finding]])
+
+MAX_FINDINGS, MAX_ROWS, MAX_CELL = 1000, 20, 500
+"""Limits of what one method yields, of the rows of a table, and of the characters of a cell."""
+
+_METRICS = '_consensual_metrics'
+
+
+def metrics(method: F) -> F:
+    """Decorate a method `(self, now: float)` that yields `Metric`, `Table` and `Problem` objects.
+
+    Prometheus, the dashboard and `Node.measure_parts` get them. Each node calls the method on its
+    own replica every few seconds, so it must be quick, and change nothing. It needs no activation.
+    `now` is the time of the cluster's clock, as in `context().time`.
+
+    If the method raises, or yields more than 1,000 objects, the node reports that as a problem.
+    """
+    if not isfunction(method) or iscoroutinefunction(method) or hasattr(method, MARK):
+        raise TypeError(
+            f'@metrics needs a plain method, not {method!r}: remove `async` and other decorators'
+        )
+    setattr(method, _METRICS, True)
+    return method
+
+
+class Monitor:
+    """Calls the methods with `@metrics` of all parts."""
+
+    def __init__(self, parts: Iterable[ReplicatedPart]) -> None:
+        self._methods = [(part, each) for part in parts for each in _find_methods(part)]
+
+    def measure(self, now: float) -> list[Finding]:
+        """Return what the methods yield, with the path of their part; see `MachineHooks`."""
+        found: list[Finding] = []
+        series = set[tuple[object, ...]]()
+        for part, method in self._methods:
+            try:
+                found += [*_check_all(method(part.instance, now), part.path, series)]
+            except Exception as error:  # noqa: BLE001 - the other parts must still be measured
+                name, reason = part.prefix + method.__name__, _as_text(describe_error(error))
+                text = f'The metrics of {name} have failed: {reason}.'
+                found.append(Problem('check', text, 'Correct that method.'))
+        return found
+
+
+def _find_methods(part: ReplicatedPart) -> list[Callable[[Any, float], Iterable[Finding]]]:
+    cls = class_of(part.type)
+    values = (getattr_static(cls, name, None) for name in dir(cls))
+    return [each for each in values if isfunction(each) and hasattr(each, _METRICS)]
+
+
+def _check_all(
+    findings: Iterable[object], path: str, series: set[tuple[object, ...]]
+) -> Iterator[Finding]:
+    """Yield the findings of a part, ready to be sent. `series` collects the metrics so far."""
+    for count, finding in enumerate(findings):
+        if count == MAX_FINDINGS:
+            raise ValueError(f'it yields more than {MAX_FINDINGS} objects')
+        match finding:
+            case Metric():
+                labels = {name: _as_text(value) for name, value in finding.labels.items()}
+                if (key := (path, finding.name, *sorted(labels.items()))) in series:
+                    raise ValueError(f'it yields {finding.name} twice with the same labels')
+                series.add(key)
+                yield replace(
+                    finding,
+                    value=float(finding.value),
+                    help=_as_text(finding.help),
+                    labels=labels,
+                    plot=_as_text(finding.plot),
+                    part=path,
+                )
+            case Table():
+                rows = [[*map(_as_text, row)] for row in islice(finding.rows, MAX_ROWS)]
+                yield Table(_as_text(finding.title), [*map(_as_text, finding.columns)], rows, path)
+            case Problem():
+                text = f'{path}: {finding.text}' if path else finding.text
+                yield Problem(_as_text(finding.kind), _as_text(text), _as_text(finding.advice))
+            case _:
+                raise TypeError(f'it yields a {type(finding).__name__}, and not a Metric')
+
+
+def _as_text(value: object) -> str:
+    """Return a value as one short line, without control characters."""
+    text = str(value)
+    text = text if len(text) <= MAX_CELL else f'{text[:MAX_CELL]}…'
+    return text if text.isprintable() else escape(text)

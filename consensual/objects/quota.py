@@ -1,0 +1,196 @@
+"""The quota of a replicated object: a limit of what its queues, and other parts, hold together.
+
+Each part counts what it holds in an attribute of its own, so snapshots have the count, and it goes
+away with a part that is replaced. The limit is in the log; see `raft.quota`. Outcomes of commands
+depend on both, so nothing here may depend on a node's memory, or on its version of the application.
+"""
+
+import re
+from collections.abc import Callable, Collection
+from typing import Annotated, Any
+
+from msgspec import Meta, json
+
+from consensual._parts import annotations_of
+from consensual.machines.kv.quota import QuotaExceeded
+from consensual.objects.active_schema import ActiveSchema, Downgrade
+from consensual.objects.codec.codec import Copier
+from consensual.objects.codec.forms import decode, encode
+from consensual.objects.codec.rules import CURRENT, Rules
+from consensual.objects.parts import ReplicatedPart
+from consensual.raft.built_in import BEYOND_QUOTA
+from consensual.raft.errors import InvalidParameters
+from consensual.raft.handlers import CommandHandler, current_handler, processor_failed
+
+QuotaUsage = Annotated[int, 'consensual.QuotaUsage']
+"""The type of an attribute in which a part counts its bytes for the quota; see `estimate_size`."""
+
+PROTOCOL = 4
+"""The first protocol version in which objects have a quota."""
+
+VALUE_SIZE, CONTAINER_SIZE = 8, 32
+"""Bytes that a scalar, and a list, dict or record, count beside their JSON text.
+
+Replicated state depends on them, so only a new protocol version can change them."""
+
+_WIDE, _WIDEST = re.compile('[^\0-\xff]'), re.compile('[^\0-\uffff]')
+
+
+def estimate_size(part: object, /, **values: object) -> int:
+    """Return the bytes that values count for the quota; the same on all nodes, also in an upgrade.
+
+    A command adds the result to the `QuotaUsage` of its part. Store it beside the value, and
+    subtract it when that is removed: after an upgrade, a new estimate can differ.
+
+    The estimate is the length of the JSON text, plus 8 bytes for each scalar, and 32 for each list,
+    dict or record. A string that is not ASCII adds 1, 2 or 4 bytes for each character, by its
+    widest one. It is 0 outside of a cluster, and until protocol version 4 is active.
+
+    values: each has the name and the type of an attribute, as in `estimate_size(self, log=[line])`.
+    """
+    place = ReplicatedPart.find(part)
+    if place is None or place.quota is None:
+        return 0
+    return sum(place.quota.estimate(place, name, value) for name, value in values.items())
+
+
+def within_quota(part: object, /) -> bool:
+    """Return True if a part with a `QuotaUsage` may grow. Otherwise raise `QuotaExceeded`.
+
+    Use it in a condition, as in `@command(when=within_quota)`. A call then waits for room, and
+    raises `Overloaded` after its timeout.
+
+    A command that was within the quota stays so until its end. Timers and handlers with
+    `on_lease_end` are never refused, because they have no caller who could try again.
+    """
+    place = ReplicatedPart.find(part)
+    if place is not None and place.quota is not None:
+        place.quota.check(place)
+    return True
+
+
+def marking_refusals(condition: Callable[[Any], object]) -> Callable[[Any], object]:
+    """Return a condition whose `QuotaExceeded` tells the caller that nothing was done."""
+
+    def holds(arguments: Any) -> object:
+        try:
+            return condition(arguments)
+        except QuotaExceeded as error:
+            raise processor_failed(str(error), BEYOND_QUOTA) from error
+
+    return holds
+
+
+class ObjectQuota:
+    """The quota of one replica.
+
+    limit: in bytes; None for no limit. It is the only replicated state here.
+    is_needed: a part of this node's version has a `QuotaUsage`.
+    handler: that of the command that sets the limit. Only `Operations.administer` can send it.
+    """
+
+    def __init__(self, parts: Collection[ReplicatedPart]) -> None:
+        self.limit: int | None = None
+        self._declared = [
+            (part, name)
+            for part in parts
+            for name, hint in annotations_of(part.type, is_strict=False).items()
+            if hint == QuotaUsage
+        ]
+        self.is_needed = bool(self._declared)
+        self._schema: ActiveSchema | None = None
+        self._rules = CURRENT
+        self._usages: list[tuple[ReplicatedPart, str]] = []  # those that all members store
+        self._writers: dict[tuple[ReplicatedPart, str], tuple[Copier[Any], Downgrade | None]] = {}
+        self._admitted = 0  # `Context.index` of the latest command that was within the quota
+        decoder: json.Decoder[int | None] = json.Decoder(Annotated[int, Meta(ge=0)] | None)
+        self.handler = CommandHandler(
+            self.set_limit, decode=decoder.decode, check=_reject_caller, release=PROTOCOL
+        )
+
+    def use(self, schema: ActiveSchema | None, rules: Rules) -> None:
+        """Count only what the active version has, from now on."""
+        self._schema, self._rules = None if rules.is_legacy else schema, rules
+        self._writers.clear()
+        self._usages = [each for each in self._declared if self._find_downgrade(*each)]
+        counted = {part for part, _ in self._usages}
+        for part, _ in self._declared:
+            part.quota = self if part in counted else None
+
+    def _find_downgrade(self, part: ReplicatedPart, name: str) -> Downgrade | None:
+        return self._schema and self._schema.find_downgrade(part.prefix + name)
+
+    def set_limit(self, limit: int | None) -> None:
+        """Replace the limit, by a command, a snapshot or a reset."""
+        self.limit, self._admitted = limit, 0
+
+    @property
+    def used(self) -> int:
+        """The bytes that all parts count."""
+        return sum(getattr(part.instance, name, 0) for part, name in self._usages)
+
+    @property
+    def has_room(self) -> bool:
+        """Whether parts may grow. So one command can exceed the limit, and any value fits."""
+        return self.limit is None or self.used < self.limit
+
+    def check(self, part: ReplicatedPart) -> None:
+        """Raise `QuotaExceeded` unless a part may grow; see `within_quota`."""
+        call = current_handler.get()
+        if call is not None and not call.is_active:
+            call = None
+        if call is not None and (call.index == self._admitted or not call.has_caller):
+            return
+        if not self.has_room:
+            raise QuotaExceeded(
+                f'nothing was added to {part.path or "the object"}, because the quota of '
+                f'{self.limit:,} bytes is used up. {ADVICE}'
+            )
+        if call is not None:
+            self._admitted = call.index
+
+    def estimate(self, part: ReplicatedPart, name: str, value: object) -> int:
+        """Return the size of a value of an attribute, in the form that it has in a snapshot."""
+        if (part, name) not in self._writers:
+            hints = annotations_of(part.type)
+            if name not in hints:
+                raise TypeError(
+                    f'estimate_size got {name}=…: pass one of the attributes {[*hints]}'
+                )
+            copier = Copier[Any](hints[name], name, is_state=True)
+            self._writers[part, name] = copier, self._find_downgrade(part, name)
+        copier, downgrade = self._writers[part, name]
+        if downgrade is None:
+            return 0
+        try:
+            stored = downgrade(decode(copier.describe(value, self._rules)))
+        except ValueError:  # the next snapshot reports it
+            return 0
+        return len(encode(stored)) + _overhead_of(stored)
+
+
+ADVICE = (
+    'Run more workers, or drop failed jobs. Or give all nodes more memory, and raise the quota if '
+    'you have set it.'
+)
+
+
+def _overhead_of(value: Any) -> int:
+    """Return what a value of JSON types counts beside its text."""
+    size, values = 0, [value]
+    for each in values:  # the list grows meanwhile
+        kind = type(each)
+        if kind is dict or kind is list:
+            size += CONTAINER_SIZE
+            values += each.values() if kind is dict else each
+            continue
+        size += VALUE_SIZE
+        if kind is str and not each.isascii():  # CPython keeps it in two forms; see PEP 393
+            size += len(each) * (4 if _WIDEST.search(each) else 2 if _WIDE.search(each) else 1)
+    return size
+
+
+def _reject_caller() -> None:
+    raise InvalidParameters(
+        'only the nodes send this command: use Cluster(quota=…), or `consensual serve --quota`'
+    )
