@@ -13,6 +13,9 @@ NodeId = str
 Incarnation = str
 """A random id of a node's storage. A reset, or the loss of its data, gives the node a new one."""
 
+REPLICA_LIMIT = 64
+"""The most replicas that a cluster can have. The leader sends every entry to each of them."""
+
 
 class Address(Struct, frozen=True, array_like=True, gc=False):
     """The id and the URL of a node."""
@@ -39,6 +42,8 @@ class Configuration(Struct, frozen=True, array_like=True, gc=False):
     voters: the voters; in the joint configuration C_old,new, those of C_new.
     outgoing: in C_old,new, the voters of C_old; otherwise empty.
     learners: nodes that receive the log and do not vote yet (thesis §4.2.1).
+    replicas: nodes that receive the log and stay without a vote, from protocol version 4 on. In
+        C_old,new, a voter that is being demoted is also in `outgoing`, and still votes there.
 
     Example: when d joins a, b and c, the log gets three configurations, one after another::
 
@@ -53,6 +58,7 @@ class Configuration(Struct, frozen=True, array_like=True, gc=False):
     voters: tuple[Member, ...] = ()
     outgoing: tuple[Member, ...] = ()
     learners: tuple[Member, ...] = ()
+    replicas: tuple[Member, ...] = ()
 
     @property
     def is_joint(self) -> bool:
@@ -77,7 +83,7 @@ class Configuration(Struct, frozen=True, array_like=True, gc=False):
     @property
     def members(self) -> tuple[Member, ...]:
         """All nodes that receive the log, without duplicates."""
-        return tuple(dict.fromkeys(self.voters + self.outgoing + self.learners))
+        return tuple(dict.fromkeys(self.voters + self.outgoing + self.learners + self.replicas))
 
     def find(self, node_id: NodeId) -> Member | None:
         """Return the member with that id, or None.
@@ -95,7 +101,27 @@ class Configuration(Struct, frozen=True, array_like=True, gc=False):
             tuple(member for member in self.voters if member.id not in node_ids),
             (),
             tuple(member for member in self.learners if member.id not in node_ids),
+            tuple(member for member in self.replicas if member.id not in node_ids),
         )
+
+    def with_promoted(self, node_ids: Collection[NodeId]) -> 'Configuration':
+        """Return the configuration in which these replicas are voters. It must not be joint."""
+        promoted = tuple(member for member in self.replicas if member.id in node_ids)
+        replicas = tuple(member for member in self.replicas if member not in promoted)
+        return Configuration(self.voters + promoted, (), self.learners, replicas)
+
+    def with_demoted(self, node_ids: Collection[NodeId]) -> 'Configuration':
+        """Return the configuration in which these voters are replicas. It must not be joint.
+
+        A learner that was to replace such a voter is dropped, or it would get the vote back.
+        """
+        demoted = tuple(member for member in self.voters if member.id in node_ids)
+        rest = self.without([member.id for member in demoted])
+        return Configuration(rest.voters, (), rest.learners, rest.replicas + demoted)
+
+    def is_replica(self, member: Member) -> bool:
+        """Return whether the member, with this incarnation, is a replica that votes in no group."""
+        return member in self.replicas and member not in self.outgoing
 
     def is_voter(self, member: Member) -> bool:
         """Return whether the member, with this incarnation, is a voter of either group."""

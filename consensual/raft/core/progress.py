@@ -155,6 +155,7 @@ class Progress:
     replying_since: when the leader noticed `replying_as`. A stall of the leader resets this time.
     rejected_incarnation: a new incarnation of the node that cannot join, because it has data.
     has_warned: a warning about this peer was logged, so further warnings are suppressed.
+    is_replica: the peer is a replica in the latest configuration, or was one when it was removed.
     """
 
     member: Member
@@ -184,6 +185,7 @@ class Progress:
     replying_since: float = field(init=False)
     rejected_incarnation: str = ''
     has_warned: bool = False
+    is_replica: bool = False
 
     def __post_init__(self, last_index: int, now: float) -> None:
         self.next_index = last_index + 1

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from math import inf
 
 from consensual.raft.core import departure, terms
-from consensual.raft.core.configuration import VoterGroups
+from consensual.raft.core.configuration import Member, VoterGroups
 from consensual.raft.core.events import RequestId
 from consensual.raft.core.log import DOWNTIME, Command, Entry, Log, NoOp, Payload
 from consensual.raft.core.messages import (
@@ -61,8 +61,11 @@ def update_peers(state: State, leader: Leader) -> None:
             if member in configuration.learners:
                 progress.round = CatchUpRound(state.log.last_index, state.now)
             leader.peers[member.incarnation] = progress
+    members = {*configuration.members}
     for progress in leader.peers.values():
-        if progress.member not in configuration.members and progress.removed_at is None:
+        if progress.member in members:
+            progress.is_replica = configuration.is_replica(progress.member)
+        elif progress.removed_at is None:
             progress.removed_at = state.latest_configuration.index
 
 
@@ -191,6 +194,15 @@ def _has_room(state: State, progress: Progress) -> bool:
 def is_unresponsive(state: State, progress: Progress) -> bool:
     """Return whether the peer was silent for an election timeout. It then gets heartbeats only."""
     return progress.last_reply_at <= state.now - state.settings.election_timeout
+
+
+def is_silent_replica(state: State, member: Member) -> bool:
+    """Return whether this node leads, and knows that the member is an unresponsive replica."""
+    leader = state.role
+    if not isinstance(leader, Leader) or has_stalled(state, leader):  # replies may still be unread
+        return False
+    progress = leader.peers.get(member.incarnation)
+    return progress is not None and progress.is_replica and is_unresponsive(state, progress)
 
 
 def _send_one(state: State, leader: Leader, progress: Progress) -> None:
@@ -356,7 +368,8 @@ def handle_rejection(state: State, leader: Leader, progress: Progress, rejection
                 rejection.detail,
                 state.now,
             )
-        _warn_once(state, progress, 'lost its data: it does not vote until it has caught up')
+        if not progress.is_replica:  # one without files does so at each restart
+            _warn_once(state, progress, 'lost its data: it does not vote until it has caught up')
     elif rejection.reason == Reason.MISROUTED:
         url = progress.member.url
         text = f'cannot be reached: the node at {url} is {rejection.detail}; check the URL'

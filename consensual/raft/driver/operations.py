@@ -185,14 +185,16 @@ class Operations:
         run = await self._running('accept_state')
         await run.snapshotter.accept_state()
 
-    async def report_members(self) -> dict[URL, MemberReport]:
+    async def report_members(self, *, replicas: bool = True) -> dict[URL, MemberReport]:
         """Return what each member of the cluster reports about itself, by URL.
 
         Takes two election timeouts at most. A member that does not reply has a report with an
         error. A node that is not in a cluster returns only its own report.
+
+        replicas: False to leave out the replicas, and not to wait for them.
         """
         run = await self._running('report_members')
-        reports = await run.member_reports.collect()
+        reports = await run.member_reports.collect(replicas=replicas)
         return {url: for_users(report) for url, report in reports.items()}
 
     async def upgrade(self, *, timeout: float = CHANGE_TIMEOUT) -> str:

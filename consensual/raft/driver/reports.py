@@ -17,6 +17,7 @@ from consensual import __version__
 from consensual._host.resources import measure_memory, measure_memory_use
 from consensual.raft.core.configuration import Member
 from consensual.raft.core.messages import GetReport, Refused, Reply, ReportReply, Request
+from consensual.raft.core.replication import is_silent_replica
 from consensual.raft.core.versions import Program
 from consensual.raft.driver.apply.checksums import Interval
 from consensual.raft.driver.metrics import measure_node
@@ -121,7 +122,7 @@ class Verification(Struct, frozen=True):
     """What a comparison of the members' states has found.
 
     index: the states after this log entry were compared.
-    agreeing: the members with the state that a majority of all members has. If all members that
+    agreeing: the members with the state that a majority of the voters has. If all members that
         have replied have the same state, these members, even if they are not a majority.
     differing: the members with another state. If states differ and none has a majority, all members
         that have replied: then it is not known which replica is right.
@@ -231,6 +232,7 @@ class MemberReports:
 
     digests, verification: fields of this node's own report, which `Verifier` sets.
     latest, rounds: the reports that were collected last, and the number of collections so far.
+        `latest` leaves out silent replicas, because no activation waits for them.
     """
 
     def __init__(self, runtime: RaftRuntime, find_problems: Callable[[], list[Problem]]) -> None:
@@ -280,26 +282,41 @@ class MemberReports:
             problems=tuple(self._find_problems()),
         )
 
-    async def collect(self) -> dict[URL, MemberReport]:
-        """Return the reports of all members by URL. Takes two election timeouts at most."""
-        reports = await self.collect_by_member()
+    async def collect(self, *, replicas: bool = True) -> dict[URL, MemberReport]:
+        """Return the reports of all members by URL. Takes two election timeouts at most.
+
+        replicas: False to leave out the replicas.
+        """
+        reports = await self.collect_by_member(replicas=replicas)
         return {URL(member.url): report for member, report in reports.items()}
 
-    async def collect_by_member(self) -> Mapping[Member, MemberReport]:
+    async def collect_by_member(self, *, replicas: bool = True) -> Mapping[Member, MemberReport]:
         """Do the same as `collect`, but return the reports by `Member`."""
         runtime, me = self._runtime, self._runtime.state.me
-        members = runtime.state.configuration.members
+        configuration = runtime.state.configuration
+        members = [
+            it for it in configuration.members if replicas or not configuration.is_replica(it)
+        ]
         # A new learner does not know the members until it has received the log or a snapshot.
         if not runtime.state.is_attached or not members:
             return {me: self.make()}
         replies = {member: runtime.loop.create_future() for member in members}
         for member, reply in replies.items():
-            runtime.send_to_member(member, GetReport, partial(_set_reply, reply))
+            if is_silent_replica(runtime.state, member):
+                reply.set_result(None)
+            else:
+                runtime.send_to_member(member, GetReport, partial(_set_reply, reply))
         # A node that stops does not call back, so do not wait without a limit.
         await wait(replies.values(), timeout=2 * runtime.settings.election_timeout)
-        self.latest = {member: _read_reply(reply) for member, reply in replies.items()}
-        self.rounds += 1
-        return self.latest
+        reports = {member: _read_reply(reply) for member, reply in replies.items()}
+        if replicas:
+            self.latest = {
+                member: report
+                for member, report in reports.items()
+                if not (report.error and configuration.is_replica(member))
+            }
+            self.rounds += 1
+        return reports
 
 
 def _set_reply(future: 'Future[Reply | None]', _: Request, reply: Reply | None) -> None:

@@ -46,7 +46,8 @@ class NodeStatus(Struct, frozen=True):
     voters: the members that vote. During a joint change, those of the old and the new
         configuration (§6).
     learners: new members that are catching up and do not vote yet.
-    stable: False while members are being added or removed.
+    replicas: members that have the state, and stay without a vote. Their role is 'follower'.
+    stable: False while voters are being added or removed.
     last_index: the last entry in the node's log.
     commit_index: the last entry known to be committed.
     applied_index: the last entry applied to the state machine.
@@ -92,6 +93,7 @@ class NodeStatus(Struct, frozen=True):
     commit_count: int = 0
     applied_count: int = 0
     snapshot_failure: str | None = None
+    replicas: tuple[URL, ...] = ()
 
 
 def make_status(
@@ -131,6 +133,7 @@ def make_status(
     if incoming is not None and incoming.term == state.current_term:  # not from a former leader
         share = incoming.received / max(1, incoming.first.size)
     is_member = state.is_attached
+    replicas = tuple(it for it in configuration.replicas if it not in configuration.outgoing)
     return NodeStatus(
         url,
         node_id,
@@ -155,6 +158,7 @@ def make_status(
         commit_count=commit,
         applied_count=applied_count,
         snapshot_failure=applier.captures.snapshot_failure,
+        replicas=_urls(replicas) if is_member else (),
     )
 
 
