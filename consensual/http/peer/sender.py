@@ -1,4 +1,6 @@
-"""The sender: one permanent connection to each other node, with concurrent calls.
+"""The sender: a permanent connection to each other node, with concurrent calls.
+
+A leader has a second connection to each node, on which heartbeats bypass data; see `_Peer`.
 
 See `_net.framing` for how messages are sent, and `server` for the other side.
 """
@@ -48,9 +50,18 @@ doubles with each failure, and the longest one. Calls wait meanwhile. The longes
 than the default election timeout of 0.5 s, so that a restarted node hears from its leader before it
 starts an election."""
 
+BACKLOG, LONG_BACKLOG = 1 << 12, 1 << 16
+"""Bytes of messages without a reply from which heartbeats bypass them.
+
+The second figure is for a heartbeat that follows something unacknowledged, such as a snapshot. If
+it overtook a few entries, the follower would reject it, and the leader would send them again."""
+
+HEARTBEAT_SIZE = 1 << 10
+"""A message with more bytes is not a heartbeat."""
+
 
 class Sender(_Sender):
-    """Sends the messages of a node to other nodes, over one connection to each.
+    """Sends the messages of a node to other nodes, over permanent connections.
 
     url: the URL of the node that sends. It identifies the node to the others.
     ssl: the `SSLContext` for `https` URLs. It says which certificates to trust, and holds the
@@ -92,7 +103,7 @@ class Sender(_Sender):
     @urls.setter
     def urls(self, urls: Collection[URL]) -> None:
         self._urls = frozenset(urls)
-        self._former_peers = [peer for peer in self._former_peers if peer.connection is not None]
+        self._former_peers = [peer for peer in self._former_peers if peer.is_connected]
         for url in self._peers.keys() - self._urls:
             peer = self._peers.pop(url)
             peer.leave()
@@ -176,12 +187,82 @@ class Sender(_Sender):
         await self.close()
 
 
+class _Heartbeat(msgspec.Struct):
+    """The fields of an AppendEntries that decide which connection it takes."""
+
+    entries: list[msgspec.Raw]
+    prev_log_index: int
+    acknowledged_index: int = 0
+
+
+_decode_heartbeat = msgspec.msgpack.Decoder(_Heartbeat).decode
+
+
+def _as_heartbeat(kind: MessageKind, data: bytes) -> _Heartbeat | None:
+    """Return a message if it is an AppendEntries without entries."""
+    if len(data) > HEARTBEAT_SIZE or kind != MessageKind.APPEND_ENTRIES:
+        return None
+    try:
+        message = _decode_heartbeat(data)
+    except (msgspec.MsgspecError, RecursionError):  # a transport carries any message
+        return None
+    return None if message.entries else message
+
+
 class _Peer:
-    """Another node, with the calls that wait for its replies.
+    """Another node: chooses the connection for each message. See `_Channel` for the parameters.
+
+    A full link drops packets, and TCP delivers nothing behind a lost one, which can take longer
+    than an election timeout. So while data is on its way, heartbeats take a connection that carries
+    nothing else. The first heartbeat opens it, because that would be slow on a full link. Nodes of
+    all releases accept several connections of a peer.
+    """
+
+    def __init__(self, url: URL, connect: Callable[[URL, Connection], Any], random: Random) -> None:
+        self._owning_loop = OwningLoop()
+        self._main = _Channel(url, connect, random)
+        self._bypass = _Channel(url, connect, random)
+
+    @property
+    def is_stale(self) -> bool:
+        """Whether the connections belong to another event loop, and so cannot be used or closed."""
+        return not self._owning_loop.is_current
+
+    @property
+    def is_connected(self) -> bool:
+        """Whether a connection is open."""
+        return self._main.connection is not None or self._bypass.connection is not None
+
+    def post(self, kind: MessageKind, data: bytes, on_reply: OnReply) -> Callable[[], None]:
+        """Send a message. Return a function to cancel."""
+        main, bypass = self._main, self._bypass
+        if bypass.connection is None:
+            if main.connection is not None and _as_heartbeat(kind, data) is not None:
+                bypass.open()
+        elif main.backlog >= BACKLOG and (heartbeat := _as_heartbeat(kind, data)) is not None:
+            is_independent = heartbeat.prev_log_index <= heartbeat.acknowledged_index
+            if is_independent or main.backlog >= LONG_BACKLOG:
+                return bypass.post(kind, data, on_reply)
+        return main.post(kind, data, on_reply)
+
+    def leave(self) -> None:
+        """Close the connections, because the node is not a peer any more."""
+        if not self.is_stale:
+            self._bypass.leave()
+            self._main.leave()
+
+    def close(self) -> 'list[Future[None]]':
+        """Abort the connections. Return futures that are done when they are closed."""
+        return [] if self.is_stale else self._bypass.close() + self._main.close()
+
+
+class _Channel:
+    """One connection to another node, with the calls that wait for its replies.
 
     connect: connects a new `Connection` to the node. Raises `ConnectionError`.
 
     connection: the open connection, or None.
+    backlog: the bytes of the messages of these calls.
 
     The connection is opened when a message is to be sent. After a loss, it is opened again when the
     next message is to be sent.
@@ -191,9 +272,9 @@ class _Peer:
         self._url = url
         self._connect = connect
         self._random = random
-        self._owning_loop = OwningLoop()
-        self._loop = self._owning_loop.loop
-        self._calls: dict[int, OnReply] = {}  # by number
+        self._loop = get_running_loop()
+        self._calls: dict[int, tuple[OnReply, int]] = {}  # with their sizes, by number
+        self.backlog = 0
         self._last_number = 0
         # The messages that wait for a connection: kind and data, by number.
         self._waiting: dict[int, tuple[MessageKind, bytes]] = {}
@@ -202,10 +283,10 @@ class _Peer:
         self._back_off = BACK_OFF
         self._not_before = 0.0  # the time of the event loop for the next attempt to connect
 
-    @property
-    def is_stale(self) -> bool:
-        """Whether the connection belongs to another event loop, and so cannot be used or closed."""
-        return not self._owning_loop.is_current
+    def open(self) -> None:
+        """Begin to connect, unless that is in progress. There must be no connection."""
+        if self._connecting is None:
+            self._connecting = self._loop.create_task(self._open())
 
     def post(self, kind: MessageKind, data: bytes, on_reply: OnReply) -> Callable[[], None]:
         """Send a message, or keep it until there is a connection. Return a function to cancel."""
@@ -213,13 +294,13 @@ class _Peer:
             error = f'{self._url} does not keep up: too many messages wait to be sent'
             return self._loop.call_soon(on_reply, ReceiverUnavailable(error)).cancel
         self._last_number = number = self._last_number + 1
-        self._calls[number] = on_reply
+        self._calls[number] = on_reply, len(data)
+        self.backlog += len(data)
         if self.connection is not None:
             self.connection.send(kind, number, data)
         else:
             self._waiting[number] = kind, data
-            if self._connecting is None:
-                self._connecting = self._loop.create_task(self._open())
+            self.open()
         return partial(self._cancel, number)
 
     @property
@@ -229,7 +310,8 @@ class _Peer:
         return sum(len(data) for _, data in self._waiting.values())
 
     def _cancel(self, number: int) -> None:
-        if self._calls.pop(number, None) is not None:
+        if (call := self._calls.pop(number, None)) is not None:
+            self.backlog -= call[1]
             self._waiting.pop(number, None)
             if self.connection is not None:
                 self.connection.cancel(number)
@@ -257,9 +339,11 @@ class _Peer:
 
     def _handle_reply(self, kind: int, number: int, data: bytes) -> None:
         self._back_off = BACK_OFF  # not on connect: a node can accept a connection and then fail
-        on_reply = self._calls.pop(number, None)
-        if on_reply is None:  # the call was cancelled
+        call = self._calls.pop(number, None)
+        if call is None:  # it was cancelled
             return
+        on_reply, size = call
+        self.backlog -= size
         if kind == REPLY:
             on_reply(data)
         else:
@@ -278,8 +362,8 @@ class _Peer:
         self._not_before = self._loop.time() + self._back_off * self._random.uniform(0.5, 1.5)
         self._back_off = min(2 * self._back_off, LONGEST_BACK_OFF)
         self._waiting.clear()
-        calls, self._calls = self._calls, {}
-        for on_reply in calls.values():
+        calls, self._calls, self.backlog = self._calls, {}, 0
+        for on_reply, _ in calls.values():
             on_reply(ReceiverUnavailable(f'{self._url} is not connected: {reason}'))
 
     def leave(self) -> None:
@@ -287,15 +371,13 @@ class _Peer:
 
         The other node gets the reason. So it knows that this node has not crashed.
         """
-        if self.connection is None or self.is_stale:
+        if self.connection is None:
             self.close()
         else:
             self.connection.close('the node is no longer a peer')
 
     def close(self) -> 'list[Future[None]]':
         """Abort the connection. Return futures that are done when it is closed."""
-        if self.is_stale:
-            return []
         if self._connecting is not None:
             self._connecting.cancel()
             self._handle_loss('the sender was closed')

@@ -155,12 +155,6 @@ class Network:
         run('tc', 'qdisc', 'add', 'dev', self.cable(self.hosts.index(host)), *rate)
         run(*host.wrapper, 'tc', 'qdisc', 'add', 'dev', 'eth0', *rate)
 
-    def limit_windows(self, size: int) -> None:
-        """Limit the unacknowledged bytes of each TCP connection that is opened from now on."""
-        setting = f'echo 4096 {size} {size} > /proc/sys/net/ipv4/tcp_rmem'  # of that namespace
-        for host in self.hosts:
-            run(*host.wrapper, 'sh', '-c', setting)
-
     def isolate(self, host: Host) -> None:
         """Cut a host off from all other hosts. The test can still reach it."""
         others = [other for other in self.hosts if other is not host]

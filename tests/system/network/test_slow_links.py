@@ -53,11 +53,8 @@ class Hosts:
 
 
 @pytest_asyncio.fixture
-async def hosts(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Hosts]:
-    """Start a cluster. The parameter, if there is one, limits the windows of TCP."""
+async def hosts(tmp_path: Path) -> AsyncIterator[Hosts]:
     with namespaces.network_of(3, uses_routes=True) as network:
-        if hasattr(request, 'param'):
-            network.limit_windows(request.param)
         processes = [
             Process(host.url, tmp_path / host.name, wrapper=host.wrapper, flags=['--insecure'])
             for host in network.hosts
@@ -85,12 +82,11 @@ async def test_follower_behind_a_slow_link_catches_up(hosts: Hosts, size: int) -
     assert (await cluster.status(leader))['term'] == term
 
 
-@pytest.mark.parametrize('hosts', [1 << 16], indirect=True)
 async def test_large_command_over_a_slow_uplink_does_not_depose_the_leader(hosts: Hosts) -> None:
     """At 10 Mbit/s, two copies of 1 MB need 1.6 s. Heartbeats overtake them.
 
-    Both windows fit into the queue of the link, so that it drops nothing. After a drop, TCP can
-    deliver nothing for longer than an election timeout, depending on the congestion control.
+    The link drops what does not fit into its queue. After a drop, that connection can deliver
+    nothing for longer than an election timeout.
     """
     cluster = hosts.cluster
     leader = await cluster.leader()

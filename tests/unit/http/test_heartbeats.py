@@ -1,0 +1,67 @@
+"""Heartbeats bypass data on a second connection."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+import msgspec
+import pytest
+
+from consensual.raft.core.message_codec import encode
+from consensual.raft.core.messages import AppendEntries
+from tests.unit.http.peers import Send, sending_to
+from tests.unit.http.raw_connections import PING, PONG, REPLY, RawConnection, fake_server
+
+pytestmark = pytest.mark.asyncio
+
+
+def heartbeat(previous: int) -> dict[str, object]:
+    """Return a heartbeat for a follower that has acknowledged entry 5."""
+    return encode(AppendEntries(None, 1, 1, previous, 1, [], 0, 5))
+
+
+@asynccontextmanager
+async def follower() -> AsyncIterator[Send]:
+    """Connect to a node that replies with the number of the connection, except to data."""
+    connections: list[RawConnection] = []
+    has_both = asyncio.Event()
+
+    async def serve(connection: RawConnection) -> None:
+        await connection.accept()
+        connections.append(connection)
+        if (number := len(connections)) == 2:
+            connection.send(PING)
+            assert (await connection.receive_frame()).kind == PONG
+            has_both.set()
+        while True:
+            message = await connection.receive()
+            if 'data' not in msgspec.msgpack.decode(message.data):
+                connection.send(REPLY, message.number, msgspec.msgpack.encode(number))
+
+    async with asyncio.timeout(60), fake_server(serve) as url, sending_to(url) as send:
+        assert [await send(heartbeat(5)) for _ in range(2)] == [1, 1]
+        await has_both.wait()
+        yield send
+
+
+@pytest.mark.parametrize(
+    ('backlog', 'message', 'connection'),
+    [
+        (100, heartbeat(5), 1),
+        (20_000, heartbeat(5), 2),
+        (10_000, heartbeat(9), 1),
+        (100_000, heartbeat(9), 2),
+        (100_000, heartbeat(5) | {'entries': [[]]}, 1),
+    ],
+    ids=['idle', 'behind entries', 'needs the entries', 'behind a snapshot', 'has entries'],
+)
+async def test_heartbeat_bypasses_data_unless_it_must_follow_it(
+    backlog: int, message: object, connection: int
+) -> None:
+    async with follower() as send:
+        data = asyncio.create_task(send({'data': 'x' * backlog}))
+        await asyncio.sleep(0)
+        assert await send(message) == connection
+        data.cancel()
+        await asyncio.wait([data])
+        assert await send(message) == 1
