@@ -210,7 +210,10 @@ def reject_foreign_page(request: web.Request) -> None:
     Such a page could otherwise use the network access of the person who visits it.
     """
     origin = request.headers.get('Origin')
-    if origin is not None and origin.partition('://')[2] != request.host:
+    if origin is None or origin.partition('://')[2] == request.host:
+        return
+    # A proxy may have replaced `Host`. A page cannot set this header.
+    if request.headers.get('Sec-Fetch-Site') != 'same-origin':
         raise web.HTTPForbidden(reason='requests from web pages of other sites are not allowed')
 
 

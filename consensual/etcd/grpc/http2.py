@@ -44,8 +44,11 @@ SETTINGS_LIMIT = 64
 PREFACE_SIZE, FRAME_HEAD_SIZE = 24, 9
 """Bytes before the first frame of a client (§3.4), and before the payload of a frame (§4.1)."""
 
-CONTINUATION = 9
-"""The type of the frames that carry the rest of a header block (§6.10)."""
+DATA, CONTINUATION = 0, 9
+"""The types of the frames that carry a message (§6.1), and the rest of a header block (§6.10)."""
+
+WINDOW_UPDATE = b'\0\0\x04\x08\0\0\0\0\0'
+"""The head of a frame that enlarges the window of the connection (§6.9)."""
 
 IGNORED = 0xFF
 """A type of frame without a meaning, which h2 discards (§5.5)."""
@@ -136,6 +139,12 @@ class Http2:
             # It only forbids streams of the server; the client disconnects after its open calls
             # (§6.8). But h2 would send nothing more.
             frame[start + 3] = IGNORED
+        elif frame[start + 3] == DATA and self._has_ended(frame[start + 5 : start + 9]):
+            # It has crossed our reset, and must be discarded (§5.1). h2 would reset the stream
+            # again, for which nginx fails the next call on the connection.
+            frame[start + 3] = IGNORED
+            if size:  # the client has taken it from the window of the connection, but h2 does not
+                self._last_output += WINDOW_UPDATE + size.to_bytes(4)
         try:
             found = self._h2.receive_data(frame)
         except ProtocolError:  # h2 has added a GOAWAY frame to the output
@@ -144,6 +153,13 @@ class Http2:
         for event in found:
             self._report(event)
         return True
+
+    def _has_ended(self, stream_id: bytearray) -> bool:
+        """Return whether the client has opened a stream, and that stream is closed."""
+        stream = int.from_bytes(stream_id)
+        if (known := self._h2.streams.get(stream)) is not None:
+            return known.closed
+        return stream % 2 == 1 and stream <= self._h2.highest_inbound_stream_id
 
     def _report(self, event: Any) -> None:
         kind, receiver = type(event), self._receiver
@@ -198,7 +214,7 @@ class Http2:
 
     def send_away(self) -> None:
         """Tell the client to open further streams elsewhere."""
-        self._last_output = GOAWAY
+        self._last_output += GOAWAY
 
     def take_output(self) -> bytes:
         """Return the bytes for the client since the previous call."""

@@ -81,7 +81,10 @@ CALL_LIMIT = 20_000
 """Largest number of open calls on all authorised connections."""
 
 UNAUTHORISED_CALL_LIMIT = 8
-"""Largest number of open calls on one connection that is not authorised."""
+"""Number of calls that each connection may have open before it is authorised."""
+
+BURST_LIMIT = 2000
+"""Largest number of further health checks and logins, on all such connections together."""
 
 
 class GrpcServer:
@@ -122,6 +125,7 @@ class GrpcServer:
         self._connections: set[Connection] = set()
         self._is_accepting = False
         self._authorised_calls: set[Call] = set()  # the open ones
+        self._burst_calls: set[Call] = set()  # the open ones; see `BURST_LIMIT`
         self._started = 0  # calls since the start
         self._tasks: set[Task[None]] = set()
         self._log_filters = ExitStack()
@@ -205,9 +209,7 @@ class GrpcServer:
         requires_leader = headers.get(b'hasleader') == b'true'
         if requires_leader:
             self._health.with_leader.check()
-        if connection.is_authorised and len(self._authorised_calls) < CALL_LIMIT:
-            self._authorised_calls.add(call)
-        elif connection.is_authorised or len(connection.calls) > UNAUTHORISED_CALL_LIMIT:
+        if not self._count(call, method):
             raise error_of(Overloaded('too many calls are open on this node: use another one'))
         self._started += 1
         call.task = create_task(
@@ -216,8 +218,24 @@ class GrpcServer:
         self._tasks.add(call.task)
         call.task.add_done_callback(self._tasks.discard)
 
+    def _count(self, call: Call, method: Method) -> bool:
+        """Count a call as open. Return False instead if there are too many."""
+        if call.connection.is_authorised:
+            calls, limit = self._authorised_calls, CALL_LIMIT
+        elif len(call.connection.calls) <= UNAUTHORISED_CALL_LIMIT:
+            return True
+        elif method.has_many_responses:  # it would keep its place for ever
+            return False
+        else:
+            calls, limit = self._burst_calls, BURST_LIMIT
+        if len(calls) >= limit:
+            return False
+        calls.add(call)
+        return True
+
     def end(self, call: Call) -> None:
         """Count the end of a call."""
+        self._burst_calls.discard(call)
         self._authorised_calls.discard(call)
         counters, started_at = self._open.pop(call)
         counters.end(call.code or 0, perf_counter() - started_at)

@@ -576,7 +576,7 @@ class KeyValueStore:
             low = high
             await sleep(0)
         return {
-            'hash': checksum,
+            'hash': checksum or 1,  # for clients of etcd, 0 means that there is no hash
             'hash_revision': revision,
             'revision': store.revision,
             'compacted_revision': store.compacted_revision,

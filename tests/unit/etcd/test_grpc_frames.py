@@ -119,6 +119,39 @@ async def test_two_large_requests_arrive_at_a_time_and_small_ones_pass_them() ->
         assert wire.allowed[5] == len(data) - WINDOW
 
 
+@pytest.mark.parametrize('calls_between', [0, 70])
+async def test_refused_stream_is_reset_once_and_its_late_data_costs_no_window(
+    calls_between: int,
+) -> None:
+    """RFC 9113 §5.1. After many other calls, h2 has forgotten the stream."""
+    async with serving() as server:
+        wire = await connect(server)
+        await wire.send(b''.join(wire.requests.begin('/a') for _ in range(1 + calls_between)))
+        window = wire.allowed[0]
+        await wire.send(f.data_frames(1, bytes(20_000), 0) + f.data_frames(1, b''))
+        resets = [it.payload for it in wire.frames if (it.kind, it.stream) == (f.RESET, 1)]
+        assert (resets, wire.allowed[0] - window) == ([bytes(4)], 20_000)
+        assert wire.status(await call(wire, PUT, key=b'a')) == '0'
+
+
+@pytest.mark.parametrize(
+    ('method', 'statuses'),
+    [
+        ('/grpc.health.v1.Health/Check', ['0'] * 30),
+        ('/etcdserverpb.Auth/Authenticate', ['9'] * 30),  # "authentication is not enabled"
+        ('/grpc.health.v1.Health/Watch', [None] * 8 + ['8'] * 22),
+    ],
+    ids=['checks', 'logins', 'watches'],
+)
+async def test_burst_without_a_token_is_answered_unless_its_calls_stay_open(
+    method: str, statuses: list[str | None]
+) -> None:
+    async with serving() as server:
+        wire = await connect(server)
+        await wire.send(b''.join(wire.requests.call(method) for _ in statuses))
+        assert [wire.status(stream) for stream in range(1, 60, 2)] == statuses
+
+
 async def test_client_that_does_not_read_is_not_read_either() -> None:
     async with serving() as server:
         wire = await connect(server)

@@ -142,6 +142,7 @@ async def test_number_of_open_calls_is_limited(monkeypatch: pytest.MonkeyPatch) 
     """Calls without a token have a limit of their own, so they cannot take the places of others."""
     monkeypatch.setattr('consensual.etcd.grpc.server.CALL_LIMIT', 2)
     monkeypatch.setattr('consensual.etcd.grpc.server.UNAUTHORISED_CALL_LIMIT', 1)
+    monkeypatch.setattr('consensual.etcd.grpc.server.BURST_LIMIT', 0)
     refused = 'RESOURCE_EXHAUSTED', 'etcdserver: too many requests'
     async with served_store() as port, port.connect() as channel:
         health = await GrpcClient(channel).open('health/watch', {})

@@ -112,6 +112,11 @@ async def test_hash_changes_with_each_change_of_a_record() -> None:
 
 
 @pytest.mark.asyncio
+async def test_empty_store_has_a_hash() -> None:
+    assert (await KeyValueStore().queries['hash']({}))['hash'] == 1
+
+
+@pytest.mark.asyncio
 async def test_hash_needs_a_revision_that_is_available() -> None:
     store = present_store()
     revision = [store.put(key='a', value=it) for it in range(3)][-1]['version']
