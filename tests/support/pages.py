@@ -1,6 +1,7 @@
 """`follow`: does what a page of the documentation tells its reader to do.
 
 - A `python` block is written to a file. Its first line is the name of the file, as in `# name.py`.
+- One that begins with `# from examples/name.py` is cut from that program, which other tests run.
 - A `diff` block changes a file. Its first line is `--- ` and the name of the file.
 - The commands of a `console` block are run, and their output is compared with that on the page.
 
@@ -41,6 +42,8 @@ def follow(text: str, folder: Path) -> list[str]:
     ran: list[str] = []
     for language, block in blocks(text):
         match language:
+            case 'python' if block.startswith('# from '):
+                check_excerpt(block)
             case 'python':
                 write_file(block, folder)
             case 'diff':
@@ -53,6 +56,14 @@ def follow(text: str, folder: Path) -> list[str]:
             case _:
                 pytest.fail(f'{language!r} is not python, diff or console: {block}')
     return ran
+
+
+def check_excerpt(block: str) -> None:
+    """Check that each paragraph of a block is in the file that it names, apart from indentation."""
+    header, _, code = block.partition('\n')
+    source = (ROOT / header.removeprefix('# from ')).read_text(encoding='utf-8')
+    for paragraph in code.split('\n\n'):
+        assert ' '.join(paragraph.split()) in ' '.join(source.split()), f'{header}\n{paragraph}'
 
 
 def write_file(block: str, folder: Path) -> None:
