@@ -26,6 +26,7 @@ class DecoratedMethod(Protocol):
 
     function: Callable[..., Any]
     is_command: bool
+    is_urgent: bool
     when: Callable[..., object] | None
 
     def pack(self, arguments: tuple[Any, ...], keywords: Mapping[str, Any]) -> Any:

@@ -98,6 +98,11 @@ class OpenCalls(dict[AnyCall, float]):
         if call.deadline < (self._timer.time or inf):
             self._timer.set(call.deadline)
 
+    def remaining_time(self, call: AnyCall) -> float:
+        """Return the seconds until a call expires, if there is no further pause."""
+        paused = max(0.0, self._paused_time() - self.get(call, inf))
+        return call.deadline + paused - self._loop.time()
+
     def end(self) -> None:
         """Cancel the timer, because no call can expire any more."""
         self._timer.set(None)

@@ -34,7 +34,7 @@ and the protocol versions of its later commands. Each further name must begin wi
 user's machine may have any other."""
 
 URGENT_COMMANDS = {
-    OPEN_LEASE: (RENEW_LEASES, END_LEASE, RUN_DUE),
+    OPEN_LEASE: (RENEW_LEASES, END_LEASE),
     'join_queue': ('renew', 'release', 'leave_queue'),
     'base64_put': ('keep_alive', 'revoke', 'compact'),
 }

@@ -14,7 +14,7 @@ from msgspec import Raw, Struct, structs
 from consensual._host.logs import describe_error, escape
 from consensual._host.signals import is_from_signal_handler
 from consensual.raft import parameters
-from consensual.raft.built_in import ADDED_COMMANDS, AT_LEASE_END, HandlerFacts
+from consensual.raft.built_in import ADDED_COMMANDS, AT_LEASE_END, URGENT_COMMANDS, HandlerFacts
 from consensual.raft.built_in import PREFIX as BUILT_IN
 from consensual.raft.calls.waiting import CONDITIONAL, apply_if
 from consensual.raft.core.log import Entry
@@ -101,6 +101,15 @@ def find_added_commands(handlers: Mapping[str, Processor]) -> dict[str, int]:
         for name, protocol in added.items()
         if name in handlers
     }
+
+
+def find_urgent_commands(handlers: Mapping[str, 'CommandHandler']) -> set[str]:
+    """Return the names of the commands that get through under overload."""
+    names = {name for name, each in handlers.items() if each.urgent}
+    for mark, urgent in URGENT_COMMANDS.items():
+        for prefix in (name.removesuffix(mark) for name in handlers if name.endswith(mark)):
+            names.update(prefix + name for name in urgent)
+    return names
 
 
 def with_conditional_forms(handlers: Mapping[str, Processor]) -> dict[str, Processor]:

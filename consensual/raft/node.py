@@ -24,10 +24,10 @@ from consensual.raft.built_in import DESCRIBE_HANDLERS
 from consensual.raft.calls.bulk import AnyCommand, BulkCall, Commands, R
 from consensual.raft.calls.lease_holder import LeaseHolder, is_temporary
 from consensual.raft.calls.waiting import CONDITIONAL, Conditions, QueryResults
+from consensual.raft.core.backpressure import LARGE_LOG
 from consensual.raft.core.events import ConnectionLost
 from consensual.raft.core.messages import MessageKind
 from consensual.raft.core.replication import cluster_time
-from consensual.raft.core.snapshots import LARGE_LOG
 from consensual.raft.core.state import Settings
 from consensual.raft.driver.apply.applier import Applier
 from consensual.raft.driver.background.joining import FindPeers, Joining, LoadBackup
@@ -356,10 +356,12 @@ class Node:
         status, metrics, state = self.status, self.metrics(), self._lifecycle.state
         settings = self._settings if state is None else state.settings  # with the latest peers
         compared = self._operations.latest_verification or Verification(0)
+        run = self._lifecycle.run
         return [
             *check_cluster(status, metrics, settings),
             *check_states(compared.differing, compared.agreeing),
             *check_replay(status.id, self._applier.lost_command),
+            *(() if run is None else run.runtime.workload.inspect(run.runtime.state)),
             *check_host(status.id, self._storage, metrics.snapshot_size),
             *(finding for check in self._checks for finding in self._run_check(check)),
         ]
@@ -418,7 +420,10 @@ class Node:
         self._metrics_reporter.start(None)
         settings = self._settings
         if (memory := measure_memory_use()) is not None and memory.limit < LOG_COPIES * LARGE_LOG:
-            settings = replace(settings, log_limit=memory.limit // LOG_COPIES)
+            limit = memory.limit // LOG_COPIES
+            # What one node sends at once must fit into the reserve; see `backpressure`.
+            pending = min(settings.pending_size_limit, limit // 4)
+            settings = replace(settings, log_limit=limit, pending_size_limit=pending)
         if settings.program is not None:  # only now: the host may have set itself up meanwhile
             environment = self._applier.machine.hooks.environment()
             settings = replace(settings, program=replace(settings.program, environment=environment))

@@ -43,6 +43,9 @@ TINY_LIMITS: Mapping[str, tuple[int, ...]] = {
 }
 """The values that are sampled for the fields of `Settings`."""
 
+LOG_LIMITS = 0, 0, 300, 1000, 5000
+"""The values for `Settings.log_limit`; 0 is the default."""
+
 TIMEOUT = 10.0
 """Seconds for which a node retries one of its added commands. Several elections fit into them."""
 
@@ -116,6 +119,9 @@ def draw_stress(seed: int, seconds: float, *, has_large_values: bool) -> Stress:
     ):  # more often, because dropped results need several other events to matter
         names.append('result_limit')
     limits = {name: random.choice(TINY_LIMITS[name]) for name in names}
+    # From a generator of its own, so that the other values of a seed do not depend on it.
+    if log_limit := Random(f'log limit {seed}').choice(LOG_LIMITS):  # noqa: S311
+        limits['log_limit'] = log_limit
     if has_large_values:
         limits.pop('chunk_limit', None)
     # More of them early: later, the faults have often left no majority.

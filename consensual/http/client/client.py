@@ -6,8 +6,7 @@ sends it again (thesis §6.3). See `leader_tracker` for how the client finds the
 """
 
 import ssl
-from asyncio import CancelledError, Future, Task, wait
-from collections import deque
+from asyncio import CancelledError, Future, Task, get_running_loop, wait
 from collections.abc import (
     AsyncGenerator,
     AsyncIterator,
@@ -59,8 +58,10 @@ from consensual.http.client.unknown_fields import UnknownFields
 from consensual.machines import KeyChange, watch
 from consensual.raft import NodeStatus
 from consensual.raft import parameters as codec
+from consensual.raft.built_in import URGENT_COMMANDS
 from consensual.raft.calls.bulk import Round, SendRound
 from consensual.raft.calls.lease_holder import LeaseHolder, is_temporary
+from consensual.raft.calls.line import Line
 from consensual.raft.calls.waiting import CONDITIONAL, Conditions, QueryResults, digest
 from consensual.raft.errors import (
     CallerError,
@@ -74,6 +75,7 @@ from consensual.raft.errors import (
     NotInUse,
     NotMember,
     OutcomeUnknown,
+    Overloaded,
     ProcessorFailed,
     SessionLost,
     TooManyWaiting,
@@ -85,6 +87,12 @@ WINDOW, WINDOW_SIZE = CALL_LIMIT // 2, SIZE_LIMIT // 2
 """Limits for the calls in flight on a connection: their number, and their total size in characters.
 Further calls are queued. Both limits are half of what a node allows, because the node also counts
 calls that the client has cancelled."""
+
+RESERVE = 1.5
+"""Urgent calls may fill both limits up to this factor."""
+
+URGENT_NAMES = tuple(name for names in URGENT_COMMANDS.values() for name in names)
+"""Commands with these endings overtake others in the client. The node decides for itself."""
 
 NODE_TIMEOUT_SHARE, MIN_MARGIN = 0.95, 0.1
 """A node's timeout is at most this share of the call's remaining time, so that its error arrives in
@@ -136,6 +144,8 @@ class PendingCall(Struct, eq=False):
     round: the commands of a bulk call. `sequence` is then that of the first one, and an attempt has
         all that have no outcome yet.
     parts: the parts of the response to this attempt of a round that have arrived.
+    is_urgent: see `CommandHandler`.
+    refusals: how many attempts have ended with `Overloaded`.
     """
 
     kind: Kind
@@ -155,6 +165,8 @@ class PendingCall(Struct, eq=False):
     is_condition: bool = False
     round: Round | None = None
     parts: tuple[Outcomes, ...] = ()
+    is_urgent: bool = False
+    refusals: int = 0
 
     @property
     def remaining_time(self) -> float:
@@ -175,10 +187,13 @@ class CallsInFlight:
     def __contains__(self, call: PendingCall) -> bool:
         return call.number in self._calls
 
-    @property
-    def is_full(self) -> bool:
-        """Whether `WINDOW` or `WINDOW_SIZE` is reached, so that further calls must wait."""
-        return len(self._calls) >= WINDOW or self._size >= WINDOW_SIZE
+    def has_room(self) -> bool:
+        """Return whether `WINDOW` and `WINDOW_SIZE` allow another call."""
+        return len(self._calls) < WINDOW and self._size < WINDOW_SIZE
+
+    def has_reserve(self) -> bool:
+        """Return whether they allow another urgent call."""
+        return len(self._calls) < RESERVE * WINDOW and self._size < RESERVE * WINDOW_SIZE
 
     def add(self, call: PendingCall) -> None:
         """Add a call that was given its number."""
@@ -232,6 +247,9 @@ P = ParamSpec('P')
 
 RETRY_DELAY = 0.05
 """Average seconds until a call is sent again after an error that may be temporary."""
+
+MAX_DOUBLINGS = 4
+"""That delay doubles with each `Overloaded`, at most so many times."""
 
 SHORTEST_READ = 0.5
 """Seconds in which an interrupted watch may reach another node, even if its timeout is used up."""
@@ -305,7 +323,7 @@ class Client(Handle):
         self._calls: OpenCalls[PendingCall] | None = None  # None unless the client is open
         # A call in `_calls` is also in `_waiting` until it is sent, and then in `_sent` until it is
         # done. It is in neither while it waits for a session, or for its next attempt.
-        self._waiting: deque[PendingCall] = deque()
+        self._waiting: Line[PendingCall] = Line(attrgetter('remaining_time'))
         self._sent = CallsInFlight()
         self._is_flush_due = False
         self._watch_count = 0
@@ -559,6 +577,11 @@ class Client(Handle):
         size = len(name) + len(text) if round_ is None else round_.size + LARGE_TEXT  # sent alone
         call = PendingCall(kind, name, text, size, timeout, deadline, owner.loop.create_future())
         call.seen, call.is_condition, call.round = seen, is_condition, round_
+        if kind == 'command':
+            method = self._method_caller.methods.get(name)
+            call.is_urgent = name.endswith(URGENT_NAMES) if method is None else method.is_urgent
+        else:
+            call.is_urgent = kind in ('open session', 'status')
         self._calls.add(call)
         self._submit(call)
         return call
@@ -567,6 +590,8 @@ class Client(Handle):
 
     def _submit(self, call: PendingCall) -> None:
         """Queue a call for `_flush`. If it needs a session first, `_end_opening` queues it."""
+        if call.future.done():  # while it has waited for this attempt
+            return None
         if call.kind == 'command' and call.session is None:
             if self._session is None:
                 return self._open_session(call.timeout)
@@ -574,10 +599,10 @@ class Client(Handle):
             call.sequence = session.next_sequence
             session.next_sequence += 1 if call.round is None else len(call.round.actions)
             session.unfinished.add(call.sequence)
-        self._waiting.append(call)
+        self._waiting.add(call)
         if len(self._waiting) == MESSAGE_LENGTH:  # let the node start on this full batch
             return self._flush()
-        return None if self._is_flush_due else self._flush_soon(call)
+        return None if self._is_flush_due else self._flush_soon()
 
     def _open_session(self, timeout: float) -> None:
         """Request a session for the waiting commands, unless a request is in progress."""
@@ -601,22 +626,19 @@ class Client(Handle):
                     call.error = error
                 self._submit(call)
 
-    def _flush_soon(self, call: PendingCall) -> None:
-        """Schedule one `_flush` for all calls of this loop iteration. `call` supplies the loop."""
+    def _flush_soon(self) -> None:
+        """Schedule one `_flush` for all calls of this loop iteration."""
         self._is_flush_due = True
-        call.future.get_loop().call_soon(self._flush)
+        get_running_loop().call_soon(self._flush)
 
     def _flush(self) -> None:
         """Send queued calls until `_sent` is full. Drop the calls that have ended."""
         self._is_flush_due = False
-        while self._waiting and self._waiting[0].future.done():
-            self._waiting.popleft()
         connection = self._leader_tracker.request() if self._waiting else None
         if connection is None or self._owning_loop is None:
             return
         now, lost = self._owning_loop.loop.time(), []
-        while self._waiting and not self._sent.is_full:
-            call = self._waiting.popleft()
+        for call in self._waiting.take(self._sent.has_room, self._sent.has_reserve):
             if call.future.done():
                 continue
             session = call.session
@@ -667,7 +689,7 @@ class Client(Handle):
                 self._fail(call, _Interrupted())
             else:
                 call.may_have_been_applied = True  # a node may have received it
-        self._waiting.extendleft(reversed(lost))  # at the front, in the same order
+        self._waiting.put_back(call for call in lost if not call.future.done())
         self._flush()
 
     # results and errors
@@ -681,8 +703,8 @@ class Client(Handle):
                 self._handle_error(call, error_of(response))
             else:
                 self._handle_outcomes(call, response)
-        if self._waiting and not self._is_flush_due:
-            self._flush_soon(self._waiting[0])
+        if not self._is_flush_due and self._waiting:
+            self._flush_soon()
 
     def _succeed(self, call: PendingCall, result: str) -> None:
         try:
@@ -735,9 +757,11 @@ class Client(Handle):
             call.error = error
             call.may_have_been_applied |= isinstance(error, OutcomeUnknown)
             # If a node has used its whole timeout, too little time is left for another attempt.
-            needed_time = (1 - NODE_TIMEOUT_SHARE) * call.timeout + 2 * RETRY_DELAY
+            average = RETRY_DELAY * 2 ** min(call.refusals, MAX_DOUBLINGS)
+            call.refusals += isinstance(error, Overloaded)
+            needed_time = (1 - NODE_TIMEOUT_SHARE) * call.timeout + 2 * average
             if call.remaining_time > needed_time:
-                delay = RETRY_DELAY * self._random.uniform(0.5, 1.5)
+                delay = average * self._random.uniform(0.5, 1.5)
                 call.future.get_loop().call_later(delay, self._submit, call)
                 return
         self._fail(call, error)
@@ -782,6 +806,14 @@ class Client(Handle):
         error = call.error
         if error is None and call.session is None and self._opening_call is not None:
             error = self._opening_call.error  # the call was waiting for this session
+        connection = self._leader_tracker.connection
+        is_served = connection is not None and not connection.is_silent
+        is_ready = call.kind != 'command' or call.session is not None
+        if error is None and is_served and is_ready and not call.number:
+            return Overloaded(
+                f'{call.name!r} was not done: it has waited behind other calls of this client for '
+                f'{call.timeout:g} s; make fewer calls at once, or retry later'
+            )
         return error or NoLeader(
             f'{call.name!r} was not done: no node responded within {call.timeout:g} s: '
             f'{connection_errors or "retry later"}'
@@ -803,13 +835,10 @@ class Client(Handle):
             call.future.set_exception(error)
 
     def _forget(self, call: PendingCall) -> None:
-        """Stop tracking a call that has ended. `_flush` skips it later, as its future is done."""
+        """Stop tracking a call that has ended."""
         if self._calls is not None:
             self._calls.pop(call, None)
-            # Without a connection, `_flush` drops ended calls only from the front of the queue.
-            # Drop the other ended calls here, or the queue could grow without limit.
-            if len(self._waiting) > 2 * len(self._calls) + 100:
-                self._waiting = deque(each for each in self._waiting if not each.future.done())
+        self._waiting.discard(call)
         self._sent.pop(call.number)
         if call.session is not None:
             call.session.unfinished.discard(call.sequence)

@@ -54,6 +54,8 @@ a batch means the same as its commands    command_batches.pack                  
 a snapshot replaces old log entries       snapshots.compact                         §7
 a follower installs a leader's snapshot   snapshots.install                         §7
 a snapshot is sent in chunks              snapshots.send_chunks                     §7, Figure 13
+a leader with a full log refuses          backpressure.cluster_pressure             design §4
+a full follower is sent no entries        backpressure.takes_entries                design §4
 the cluster's clock never goes backwards  replication.cluster_time                  design §4
 a node starts a cluster of its own        solo.go_solo                              design §2
 empty nodes bootstrap a cluster           bootstrap.bootstrap_cluster               design §4

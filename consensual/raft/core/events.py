@@ -69,6 +69,15 @@ class SnapshotTaken(Struct, frozen=True, tag=True):
     checksum: int
 
 
+class CompactionChanged(Struct, frozen=True, tag=True):
+    """The driver begins or ceases to take the snapshots that are due.
+
+    Only while it takes them, the log has a bound; see `backpressure`.
+    """
+
+    can_compact: bool
+
+
 class PeersFound(Struct, frozen=True, tag=True):
     """A lookup, for example in DNS, has returned other peers than the one before."""
 
@@ -147,6 +156,7 @@ Event = (
     | DeadlineReached
     | WriteCompleted
     | SnapshotTaken
+    | CompactionChanged
     | PeersFound
     | SoloRequested
     | RestoreRequested

@@ -281,6 +281,18 @@ Request = (
 )
 
 
+class Pressure(IntEnum):
+    """How close a log is to its bound; see `backpressure`. Earlier releases do not report it.
+
+    HIGH: the rest is a reserve for urgent commands, so members should propose no others.
+    FULL: the log takes no further command.
+    """
+
+    LOW = 0
+    HIGH = 1
+    FULL = 2
+
+
 class AppendEntriesReply(Struct, frozen=True, tag='append_entries'):
     """A follower's reply to AppendEntries.
 
@@ -297,6 +309,7 @@ class AppendEntriesReply(Struct, frozen=True, tag='append_entries'):
     hint_term: Natural = 0
     version: int = PROTOCOL_VERSION
     is_watched: bool = False
+    pressure: Pressure = Pressure.LOW
 
 
 class WriteInProgress(Struct, frozen=True, tag='write_in_progress'):
@@ -313,6 +326,7 @@ class WriteInProgress(Struct, frozen=True, tag='write_in_progress'):
     number: Natural
     durable_index: Natural = 0
     version: int = PROTOCOL_VERSION
+    pressure: Pressure = Pressure.LOW
 
 
 class InstallSnapshotReply(Struct, frozen=True, tag='install_snapshot'):
@@ -401,12 +415,14 @@ class Accepted(Struct, frozen=True, tag='accepted'):
     node: for a leadership transfer, the next leader.
     index: for a membership change, where to look for the outcome: a configuration at this log index
         or after it shows the outcome.
+    pressure: for a proposal, that of the cluster.
     """
 
     route: Route
     node: NodeId = ''
     index: Natural = 0
     version: int = PROTOCOL_VERSION
+    pressure: Pressure = Pressure.LOW
 
 
 class Refused(Struct, frozen=True, tag='refused'):

@@ -9,7 +9,7 @@ from math import inf
 
 from consensual.raft.core.configuration import Member
 from consensual.raft.core.effects import Snapshot
-from consensual.raft.core.messages import Route
+from consensual.raft.core.messages import Pressure, Route
 from consensual.raft.core.snapshot_transfer import OutgoingSnapshot
 
 
@@ -156,6 +156,7 @@ class Progress:
     rejected_incarnation: a new incarnation of the node that cannot join, because it has data.
     has_warned: a warning about this peer was logged, so further warnings are suppressed.
     is_replica: the peer is a replica in the latest configuration, or was one when it was removed.
+    pressure: that of the peer's log, from its latest reply.
     """
 
     member: Member
@@ -186,6 +187,7 @@ class Progress:
     rejected_incarnation: str = ''
     has_warned: bool = False
     is_replica: bool = False
+    pressure: Pressure = Pressure.LOW
 
     def __post_init__(self, last_index: int, now: float) -> None:
         self.next_index = last_index + 1

@@ -30,6 +30,7 @@ from consensual.raft.core import (
 from consensual.raft.core.configuration import Address
 from consensual.raft.core.effects import Effects, Stored
 from consensual.raft.core.events import (
+    CompactionChanged,
     ConnectionLost,
     DeadlineReached,
     Event,
@@ -141,6 +142,8 @@ class Raft:
                 self._handle_deadline()
             case SnapshotTaken():
                 snapshots.compact(state, event)
+            case CompactionChanged():
+                state.can_compact = event.can_compact
             case PeersFound(peers=peers):
                 bootstrap.handle_peers_found(state, peers)
             case SoloRequested():

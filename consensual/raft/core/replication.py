@@ -7,7 +7,7 @@ committed, and `snapshots` for peers that need entries that were compacted away.
 from collections.abc import Sequence
 from math import inf
 
-from consensual.raft.core import departure, terms
+from consensual.raft.core import backpressure, departure, terms
 from consensual.raft.core.configuration import Member, VoterGroups
 from consensual.raft.core.events import RequestId
 from consensual.raft.core.log import DOWNTIME, Command, Entry, Log, NoOp, Payload
@@ -16,6 +16,7 @@ from consensual.raft.core.messages import (
     AppendEntries,
     AppendEntriesReply,
     InstallSnapshot,
+    Pressure,
     Propose,
     Reason,
     Refused,
@@ -88,24 +89,25 @@ def append_no_op(state: State) -> None:
 def handle_propose(state: State, call: RequestId, request: Propose) -> None:
     """Append the commands of a member to the log, if this node leads (§5.3).
 
-    The leader rejects them with `Reason.BUSY` during a leadership transfer, and while too many
-    bytes of the log are uncommitted.
+    The leader rejects them with `Reason.BUSY` during a leadership transfer, and while its log is
+    full. An empty proposal only asks for the pressure; see `backpressure`.
     """
     leader = state.role
     if not isinstance(leader, Leader):
         return terms.reply_not_leader(state, call)
-    uncommitted = state.log.size(state.commit_index + 1, state.log.last_index)
+    pressure = backpressure.cluster_pressure(state, leader)
     is_handing_over = leader.transfer is not None or leader.handover_deadline is not None
-    if is_handing_over or uncommitted > state.settings.uncommitted_limit:
+    if is_handing_over or pressure is Pressure.FULL:
         return state.durability.reply_now(call, Refused(Reason.BUSY))
     if not is_member(state, request.route):
         return state.durability.reply_now(call, Refused(Reason.REMOVED))
-    append_as_leader(state, request.payloads)
+    if request.payloads:
+        append_as_leader(state, request.payloads)
     if proposer := leader.peers.get(request.route.sender_incarnation):
         # The proposer waits until its commands are committed. When they are, the leader tells it
         # without waiting for the next heartbeat.
         proposer.awaited_commit = state.log.last_index
-    state.durability.reply_now(call, Accepted(request.route.reply_route()))
+    state.durability.reply_now(call, Accepted(request.route.reply_route(), pressure=pressure))
 
 
 def send_heartbeats(state: State, leader: Leader) -> None:
@@ -171,15 +173,19 @@ def send_pending(state: State, leader: Leader) -> None:
             if progress.can_probe:
                 _send_one(state, leader, progress)
             continue
+        takes_entries = backpressure.takes_entries(state, leader, progress)
         while (
-            progress.flow is Flow.REPLICATE
+            takes_entries
+            and progress.flow is Flow.REPLICATE
             and progress.next_index <= state.log.last_index
             and progress.in_flight.size < progress.in_flight.window
             and _has_room(state, progress)
         ):
             _send_one(state, leader, progress)
-        awaits_commit = progress.sent_commit < progress.awaited_commit and progress.can_commit(
-            state.commit_index
+        awaits_commit = (
+            takes_entries
+            and progress.sent_commit < progress.awaited_commit
+            and progress.can_commit(state.commit_index)
         )
         if (progress.needs_message or awaits_commit) and _has_room(state, progress):
             _send_one(state, leader, progress)
@@ -208,8 +214,8 @@ def is_silent_replica(state: State, member: Member) -> bool:
 def _send_one(state: State, leader: Leader, progress: Progress) -> None:
     """Send the peer one AppendEntries, with the next entries if it can take them.
 
-    The message is empty for a peer that is silent, that is being sent a snapshot, or that has too
-    many entries in flight.
+    The message is empty for a peer that is silent or full, that is being sent a snapshot, or that
+    has too many entries in flight.
     """
     log, in_flight = state.log, progress.in_flight
     if progress.next_index < log.first_index:
@@ -222,6 +228,7 @@ def _send_one(state: State, leader: Leader, progress: Progress) -> None:
         first <= log.last_index
         and in_flight.size < window
         and progress.flow is not Flow.SNAPSHOT
+        and backpressure.takes_entries(state, leader, progress)
         and _has_room(state, progress)
     ):
         # Two messages in the window keep a slow link busy until the reply to the first one arrives.
@@ -295,6 +302,7 @@ def handle_append_entries_reply(
             return terms.observe_term(state, reply.term)
         progress.record_reply(request.number, state.now)
         if reply.success:
+            progress.pressure = reply.pressure
             progress.advance_match_index(request.prev_log_index + len(request.entries))
             progress.acked_commit = max(progress.acked_commit, request.leader_commit)
             if reply.is_watched:
@@ -303,6 +311,7 @@ def handle_append_entries_reply(
             _back_up_next_index(state, progress, request, reply)
     elif isinstance(reply, WriteInProgress):
         progress.last_reply_at, progress.has_replied = state.now, True
+        progress.pressure = reply.pressure
         progress.advance_match_index(reply.durable_index)
     elif is_first:
         progress.continue_after_loss()
@@ -432,16 +441,22 @@ def handle_append_entries(state: State, call: RequestId, request: AppendEntries)
     proven = min(request.leader_commit, previous + len(request.entries))
     if proven > state.commit_index:
         state.commit(proven)
+    pressure = backpressure.own_pressure(state)
     # Do not let the leader wait for a slow disk: without any reply, it would step down.
     if state.is_disk_stalled:
         durable = min(state.durability.durable_index, previous + len(request.entries))
         if not state.durability.is_hard_state_durable:
             durable = 0
         return state.durability.reply_now(
-            call, WriteInProgress(reply_route, request.number, durable)
+            call, WriteInProgress(reply_route, request.number, durable, pressure=pressure)
         )
     reply = AppendEntriesReply(
-        reply_route, state.current_term, request.number, True, is_watched=state.is_watched
+        reply_route,
+        state.current_term,
+        request.number,
+        True,
+        is_watched=state.is_watched,
+        pressure=pressure,
     )
     return state.durability.reply_when_durable(call, reply)
 

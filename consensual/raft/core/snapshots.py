@@ -7,6 +7,7 @@ from bisect import bisect_left
 from zlib import crc32
 
 from consensual.raft.core import departure, replication, terms
+from consensual.raft.core.backpressure import log_limit
 from consensual.raft.core.effects import INFO, Snapshot
 from consensual.raft.core.events import RequestId, SnapshotTaken
 from consensual.raft.core.messages import InstallSnapshot, InstallSnapshotReply, Reason, Refused
@@ -14,13 +15,6 @@ from consensual.raft.core.progress import Progress
 from consensual.raft.core.roles import Leader
 from consensual.raft.core.snapshot_transfer import IncomingSnapshot, OutgoingSnapshot
 from consensual.raft.core.state import ConfigurationEntry, State
-
-LARGE_LOG = 1 << 26
-"""Bytes of log entries after which a snapshot is due, even if they are only a few entries.
-
-For a slow peer, the log also keeps up to that many bytes of the entries before a snapshot's index,
-or twice the snapshot's size if that is more.
-"""
 
 LARGE_SNAPSHOT = 1 << 20
 """If a snapshot has at least this many bytes, the members take snapshots at different times."""
@@ -47,14 +41,10 @@ def is_due(state: State, applied_index: int, batched: int = 0) -> bool:
         return False
     if not _has_enough_entries(state, applied_index, batched):
         size = log.size(covered + 1, applied_index)
-        return size >= _large_log(state) and size >= _size(last_snapshot) // 2
+        return size >= log_limit(state) and size >= _size(last_snapshot) // 2
     return (
         last_snapshot is None or log.size(covered + 1, applied_index) >= _size(last_snapshot) // 2
     )
-
-
-def _large_log(state: State) -> int:
-    return state.settings.log_limit or LARGE_LOG
 
 
 def _has_enough_entries(state: State, applied_index: int, batched: int) -> bool:
@@ -151,7 +141,7 @@ def _new_base(state: State, snapshot: Snapshot) -> int:
         log.first_index_of_last(state.settings.snapshot_every, snapshot.index) - 1,
         log.first_index_within(snapshot.index, tail_size) - 1,
     )
-    most = max(_large_log(state), 2 * len(snapshot.data))
+    most = max(log_limit(state), 2 * len(snapshot.data))
     bound = log.first_index_within(snapshot.index, most) - 1
     needed = min(_needed_by_peers(state), default=tail)
     base = min(max(min(tail, needed), bound), snapshot.index, state.durability.durable_index)

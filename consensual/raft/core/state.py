@@ -61,12 +61,12 @@ class Settings(Struct, frozen=True):
     batch_length, batch_size: commands in a batch, and characters of their parameters.
     proposal_limit: a Propose to a remote leader takes no further command at this many characters.
     pending_limit, pending_size_limit: commands that this node has sent and not applied yet, and
-        their characters. Further commands wait.
+        their bytes of memory. Further commands wait.
     finds_peers: `peers` is the result of the latest lookup, and may lack this node.
     expected_voters: the number of voters that the cluster should have; 0 if that is not known.
     remove_after: time without a reply after which the leader removes a voter; 0 for never.
     has_backup: the peers start their cluster from a backup; see `bootstrap.bootstrap_cluster`.
-    log_limit: on a node with little memory, it replaces `snapshots.LARGE_LOG`; otherwise 0.
+    log_limit: on a node with little memory, it replaces `backpressure.LARGE_LOG`; otherwise 0.
     """
 
     heartbeat: float
@@ -210,11 +210,13 @@ class State:
         is being bootstrapped, and when the next round is due.
     obstacles: messages that say what the bootstrap still waited for when the last round ended.
     is_watched: see `WatchChanged`.
+    can_compact: see `CompactionChanged`.
     """
 
     __slots__ = (
         'address',
         'awaits_readmission',
+        'can_compact',
         'clock_offset',
         'cluster_id',
         'commit_index',
@@ -275,7 +277,7 @@ class State:
         self.pre_vote_round = 0
         self.discovery, self.discovery_deadline = Discovery(), now
         self.obstacles: list[str] = []
-        self.is_watched = False
+        self.is_watched = self.can_compact = False
         self.snapshot = stored.snapshot if stored is not None else None
         self.incoming_snapshot: IncomingSnapshot | None = None
         self.log = _recovered_log(stored) if stored is not None else Log()

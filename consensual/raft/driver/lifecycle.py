@@ -30,7 +30,7 @@ from consensual.raft.driver.background.upgrades import Upgrades
 from consensual.raft.driver.background.verification import Verifier
 from consensual.raft.driver.problems import Problem
 from consensual.raft.driver.reports import MemberReports
-from consensual.raft.driver.requests.admission import CommandCheck
+from consensual.raft.driver.requests.command_check import CommandCheck
 from consensual.raft.driver.requests.commands import CommandRequests
 from consensual.raft.driver.requests.membership import MembershipRequests
 from consensual.raft.driver.requests.reads import ReadRequests
@@ -64,6 +64,7 @@ class Run:
         runtime.applier.session_limit = runtime.settings.session_limit
         # Components that add or count commands come before `command_requests`, which sends them.
         runtime.components = runtime.applier.components = (
+            runtime.workload,
             self.verifier,
             Divergence(runtime, reports, self.verifier, self.snapshotter),
             ExpiryRequests(runtime, commands),

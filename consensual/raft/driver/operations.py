@@ -220,7 +220,7 @@ class Operations:
         if action in handlers:
             handlers = {action: replace(handlers[action], check=None)}
         text = admit(action, parameters, handlers, run.runtime.state.id)
-        call = run.command_requests.submit(action, text, check_timeout(timeout))
+        call = run.command_requests.submit(action, text, check_timeout(timeout), is_urgent=True)
         try:
             return await call.future
         except CancelledError:

@@ -43,6 +43,7 @@ from consensual.raft.driver.apply.component import Component
 from consensual.raft.driver.metrics import MetricsReporter
 from consensual.raft.driver.peers import OnReply, PeerClient
 from consensual.raft.driver.recording import InitialState, RecordedRaft, Recorder
+from consensual.raft.driver.workload import Workload
 from consensual.raft.errors import (
     ConsensualError,
     InvariantViolated,
@@ -107,6 +108,7 @@ class RaftRuntime:
         self._context = copy_context()
         self._storage = storage
         self.applier = applier
+        self.workload = Workload(loop, applier)
         self._recorder = recorder
         self.logger = logger
         self._on_change = on_change
@@ -419,6 +421,7 @@ class RaftRuntime:
                 self.applier.restore(effects.restore_snapshot)
             if effects.committed:
                 self.applier.add_committed(effects.first_committed_index, effects.committed)
+                self.workload.add_committed(self.state.commit_index)
             if effects.write is None or not self._start_write(effects.write):
                 break
             self._raft.step(WriteCompleted(effects.write.number), now)  # releases replies

@@ -3,7 +3,7 @@
 from tests.integration.mutants.mutant import Edit, Mutant
 
 UPGRADES, PROGRAM, LEARNERS = 'core/upgrades.py', 'core/versions.py', 'core/learners.py'
-SOLO, CHECK = 'core/solo.py', 'driver/requests/admission.py'
+SOLO, CHECK = 'core/solo.py', 'driver/requests/command_check.py'
 MACHINE, SHAPES = '../objects/machine.py', 'schema/compatibility.py'
 SHAPE_TEST = 'tests/unit/objects/test_active_schema.py'
 TEST, SIMULATION = 'tests/unit/raft/core/test_versions.py', 'tests/unit/simulation/test_upgrades.py'

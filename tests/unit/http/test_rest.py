@@ -214,6 +214,7 @@ async def test_node_with_many_committed_entries_to_apply_is_not_ready() -> None:
         Cluster('a', state_machine=None, processors=processors) as cluster,
         served(cluster['a']) as client,
     ):
+        await cluster['a'].execute('add')  # so that the node knows it to be cheap, and admits all
         calls = [asyncio.create_task(cluster['a'].execute('wait', timeout=60))]
         calls += [asyncio.create_task(cluster['a'].execute('add', timeout=60)) for _ in range(1100)]
         await cluster.until(lambda: cluster['a'].status.commit_count > 1100)

@@ -1,6 +1,6 @@
 """Runs the command handlers for one log entry, which has one command or a batch of them."""
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any
 
 from msgspec import Struct
@@ -28,6 +28,7 @@ class AppliedCommands(Struct):
     lowest_pending: the lowest number whose outcome the client still needs, from the log entry.
     outcomes: all outcomes that the session keeps, also of other commands, by sequence number.
     size: characters of the new outcomes as JSON, without those that are numbers or None.
+    actions: the names of the commands.
     """
 
     session: int
@@ -35,6 +36,7 @@ class AppliedCommands(Struct):
     lowest_pending: int
     outcomes: Mapping[int, Outcome]
     size: int
+    actions: Sequence[str] = ()
 
 
 class EntryCommands:
@@ -150,7 +152,8 @@ class EntryCommands:
         """Return the commands that got their outcomes since the last call."""
         command, size = self._command, self._size
         sequences = range(command.sequence + self._reported, command.sequence + self.position)
+        actions = self._actions[self._reported : self.position]
         self._reported, self._size = self.position, 0
         return AppliedCommands(
-            command.session, sequences, command.lowest_pending, self._outcomes, size
+            command.session, sequences, command.lowest_pending, self._outcomes, size, actions
         )

@@ -93,7 +93,7 @@ class ExpiryRequests(Component):
     def _send(self, actions: list[str]) -> None:
         try:
             for action in actions:
-                call = self._commands.submit(action, 'null', TIMEOUT)  # no parameters, as JSON
+                call = self._commands.submit(action, 'null', TIMEOUT, is_urgent=True)
                 self._unfinished += 1
                 call.future.add_done_callback(self._end)
         except Overloaded:  # too many commands are waiting

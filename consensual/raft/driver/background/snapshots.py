@@ -17,7 +17,7 @@ from consensual._host.logs import MESSAGE_LIMIT, describe_error, shorten
 from consensual.raft.core import routing, snapshots
 from consensual.raft.core.configuration import Incarnation
 from consensual.raft.core.effects import Stored
-from consensual.raft.core.events import SnapshotTaken
+from consensual.raft.core.events import CompactionChanged, SnapshotTaken
 from consensual.raft.driver.apply.capture import Capture
 from consensual.raft.driver.apply.component import Component
 from consensual.raft.driver.apply.failures import ADVICE
@@ -45,6 +45,8 @@ class Snapshotter(Component):
     def before_step(self) -> None:
         """Start a snapshot if the log has grown enough since the last one."""
         applied_index, state = self._applier.applied_index, self._runtime.state
+        if (can_compact := self._can_compact) != state.can_compact:
+            self._runtime.add_event(CompactionChanged(can_compact))
         if (
             self._taking is None
             and self._applier.applied_count >= self._retry_at_count
@@ -64,6 +66,14 @@ class Snapshotter(Component):
                     'snapshot() and restore()',
                     state.id,
                 )
+
+    @property
+    def _can_compact(self) -> bool:
+        """Whether a snapshot that is due will be taken without any further entry."""
+        applier = self._applier
+        keeps_log = applier.is_suspect or applier.lost_command is not None
+        has_failed = applier.applied_count < self._retry_at_count
+        return applier.machine.can_snapshot and not keeps_log and not has_failed
 
     def request(self) -> None:
         """Take a snapshot soon, although the log has not grown enough."""

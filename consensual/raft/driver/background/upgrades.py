@@ -2,7 +2,7 @@
 
 `core.versions` explains "active". The leader's core decides from the replies; see `core.upgrades`.
 Other nodes request them, too, so that errors can name the member that lacks a command; see
-`admission`.
+`command_check`.
 """
 
 from asyncio import Task

@@ -16,7 +16,7 @@ from consensual.raft import parameters
 from consensual.raft.calls.bulk import Round
 from consensual.raft.core.log import Command
 from consensual.raft.core.versions import PROTOCOL_3
-from consensual.raft.driver.requests.admission import refusal_of
+from consensual.raft.driver.requests.command_check import refusal_of
 from consensual.raft.driver.requests.commands import PendingCommand
 from consensual.raft.driver.requests.rounds import PendingRound
 from consensual.raft.errors import (

@@ -9,20 +9,27 @@ Clients in other processes open sessions of their own and number their commands 
 
 from collections import OrderedDict, deque
 from collections.abc import Mapping
+from functools import partial
+from math import inf
 from typing import TYPE_CHECKING, TypeVar
 
 from msgspec.structs import replace
 
+from consensual._host.scheduling import Timer
+from consensual.raft.calls.line import Line
+from consensual.raft.core.backpressure import cluster_pressure
 from consensual.raft.core.command_batches import pack
 from consensual.raft.core.configuration import Member
-from consensual.raft.core.log import Command, OpenSession
-from consensual.raft.core.messages import Accepted, Propose, Reply
+from consensual.raft.core.log import Command, OpenSession, text_size
+from consensual.raft.core.messages import Accepted, Pressure, Propose, Reason, Refused, Reply
+from consensual.raft.core.roles import Leader
 from consensual.raft.core.sessions import Rejection, Session
 from consensual.raft.driver.apply.entries import AppliedCommands
-from consensual.raft.driver.requests.admission import CommandCheck, refusal_of
 from consensual.raft.driver.requests.base import LeaderCall, LeaderRequests
+from consensual.raft.driver.requests.command_check import CommandCheck, refusal_of
 from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.driver.status import CHECK_MAJORITY
+from consensual.raft.driver.workload import FIRST_COST, WINDOW
 from consensual.raft.errors import (
     ConsensualError,
     NoLeader,
@@ -31,15 +38,18 @@ from consensual.raft.errors import (
     Overloaded,
     SessionLost,
 )
-from consensual.raft.handlers import Outcome, declared_in, summarise_failure
+from consensual.raft.handlers import Outcome, declared_in, find_urgent_commands, summarise_failure
 
 if TYPE_CHECKING:
     from consensual.raft.driver.requests.rounds import PendingRound
 
 MAX_WAITING_SIZE = 1 << 26
-"""Maximum size of all commands that callers wait for: characters plus `COMMAND_OVERHEAD` for each.
+"""Bytes of memory for all commands that callers wait for, with `COMMAND_OVERHEAD` for each.
 
 Further commands are rejected with `Overloaded`."""
+
+RESERVE = 1.25
+"""Urgent commands may fill each limit up to this factor."""
 
 COMMAND_OVERHEAD = 256
 """Approximate bytes of memory that a command needs in addition to its text."""
@@ -53,7 +63,9 @@ class PendingCommand(LeaderCall):
     """One command, or request for a new session, that a caller waits for.
 
     owner: sends the command, and completes the call.
-    size: the number of characters in its log entry, approximately.
+    size: the bytes of memory for its text.
+    is_urgent: see `CommandHandler`.
+    cost, admitted_at: its estimated seconds of work, and when it became pending; see `Workload`.
     is_complete: `text`, the parameters as JSON, needs no defaults filled in; see `CheckedText`.
     payload: the content of its log entry; None until the command has a sequence number.
     key: identifies the payload; None while `payload` is None.
@@ -66,6 +78,9 @@ class PendingCommand(LeaderCall):
     action: str
     text: str
     size: int
+    is_urgent: bool
+    cost: float = 0.0
+    admitted_at: float = 0.0
     is_complete: bool = False
     payload: Payload | None = None
     key: Key | None = None
@@ -73,7 +88,7 @@ class PendingCommand(LeaderCall):
     unfit_since: int | None = None
 
     def __repr__(self) -> str:  # without the parameters, which may be secret
-        return f'PendingCommand({self.action!r}, {self.size} characters)'
+        return f'PendingCommand({self.action!r}, {len(self.action) + len(self.text)} characters)'
 
     def abandon(self) -> bool:
         """Cancel the call. Return whether it was sent to a leader, so that it may be applied."""
@@ -87,11 +102,37 @@ AnyCommandCall = TypeVar('AnyCommandCall', bound='PendingCommand | PendingRound'
 
 
 class CommandSender(LeaderRequests[AnyCommandCall]):
-    """What single commands and the rounds of bulk calls share: their checks and their errors."""
+    """What single commands and the rounds of bulk calls share: checks, admission and errors."""
 
     def __init__(self, runtime: RaftRuntime, check: CommandCheck) -> None:
         super().__init__(runtime)
         self._check = check
+        self._workload = runtime.workload
+        self._is_proposing = False
+        self._probe_timer = Timer(runtime.loop, runtime.schedule)
+
+    def _check_log(self, leader: Member) -> None:
+        """Update `Workload.is_log_full`. While it holds, ask a remote leader once a heartbeat."""
+        state = self._runtime.state
+        if isinstance(state.role, Leader):
+            self._workload.is_log_full = cluster_pressure(state, state.role) is not Pressure.LOW
+        elif self._workload.is_log_full and self._probe_timer.time is None:
+            self._probe_timer.set(self._runtime.loop.time() + state.settings.heartbeat)
+            self._request(leader, lambda route: Propose(route, []), self._note_pressure)
+
+    def _note_pressure(self, reply: Reply | None) -> None:
+        """Update `Workload.is_log_full` from the reply to a proposal."""
+        if isinstance(reply, Refused) and reply.reason == Reason.BUSY:
+            self._workload.is_log_full = True
+        elif isinstance(reply, Accepted):
+            if self._workload.is_log_full:
+                self._runtime.schedule()
+            self._workload.is_log_full = reply.pressure is not Pressure.LOW
+
+    def handle_stop(self, error: ConsensualError) -> None:
+        """Fail all calls, because the node stops with that error."""
+        self._probe_timer.set(None)
+        super().handle_stop(error)
 
     def _fit(self, call: AnyCommandCall, action: str, text: str) -> str | ConsensualError | None:
         """Return the parameters in a form that all members understand; see `CommandCheck.fit`.
@@ -123,9 +164,13 @@ class CommandSender(LeaderRequests[AnyCommandCall]):
                 f'{call.action!r} was not applied: no leader was found within {call.timeout:g} s; '
                 f'{CHECK_MAJORITY}'
             )
+        self._workload.count_refusal()
+        reason = 'this node is overloaded or behind the leader'
+        if self._workload.is_log_full:
+            reason = 'the log is full, because a disk, a snapshot or a handler is slow'
         return Overloaded(
-            f'{call.action!r} timed out after {call.timeout:g} s: this node is overloaded or '
-            'behind the leader; the command was not applied, retry later'
+            f'{call.action!r} timed out after {call.timeout:g} s: {reason}; the command was not '
+            'applied, retry later'
         )
 
     def _interruption_error(self, call: AnyCommandCall, error: ConsensualError) -> ConsensualError:
@@ -167,31 +212,41 @@ class CommandRequests(CommandSender[PendingCommand]):
         self._next_sequence = 0
         self._lowest = 0  # every command of this node with a lower sequence number is complete
         self._client_session_requests = 0
-        self._backlog: OrderedDict[PendingCommand, None] = OrderedDict()
+        self._urgent = find_urgent_commands(runtime.applier.handlers)
+        self._backlog: Line[PendingCommand] = Line(self._calls.remaining_time)
         self._awaiting_session: OrderedDict[PendingCommand, None] = OrderedDict()
         self._pending: dict[Key | None, PendingCommand] = {}
         self._duplicates: dict[Key | None, list[PendingCommand]] = {}
         self._pending_size = self._waiting_size = 0
+        self._work = 0.0  # the costs of `_pending` and `_abandoned`
+        # Commands that are in the log without a caller: its last index by then, and their cost.
+        self._abandoned: deque[tuple[int, float]] = deque()
         self._unsent: deque[PendingCommand] = deque()
         self._withheld: list[tuple[PendingCommand, Outcome]] = []  # see `Applier.is_suspect`
         self._is_session_requested = False
-        self._is_proposing = False
 
-    def submit(self, action: str, text: str, timeout: float) -> PendingCommand:
+    def submit(
+        self, action: str, text: str, timeout: float, *, is_urgent: bool = False
+    ) -> PendingCommand:
         """Add a command. The future of the returned object receives the result or error.
 
         If the caller stops waiting, it must call `abandon`.
         """
-        size = len(action) + len(text)
+        size = len(action) + text_size(text)
+        is_urgent = is_urgent or action in self._urgent
         future, timeout, deadline, cluster_id = self._call_fields(timeout)
-        call = PendingCommand(future, timeout, deadline, cluster_id, self, action, text, size)
-        if self._waiting_size + call.size + COMMAND_OVERHEAD > MAX_WAITING_SIZE:
+        call = PendingCommand(
+            future, timeout, deadline, cluster_id, self, action, text, size, is_urgent
+        )
+        limit = RESERVE * MAX_WAITING_SIZE if is_urgent else MAX_WAITING_SIZE
+        if self._waiting_size + call.size + COMMAND_OVERHEAD > limit:
+            self._workload.count_refusal()
             raise Overloaded(
                 f'{action!r} was not applied: too many commands are waiting on this node '
                 f'({self._waiting_size >> 20} of {MAX_WAITING_SIZE >> 20} MiB); retry later'
             )
         self._waiting_size += size + COMMAND_OVERHEAD
-        self._backlog[call] = None
+        self._backlog.add(call)
         self._add(call)
         return call
 
@@ -200,7 +255,9 @@ class CommandRequests(CommandSender[PendingCommand]):
 
         The future receives `SessionLost` if the command is rejected; see `Rejection`.
         """
-        call = self.submit(command.action, command.parameters, timeout)
+        call = self.submit(
+            command.action, command.parameters, timeout, is_urgent=not command.session
+        )
         call.payload, call.key = command, (command.session, command.sequence)
         return call
 
@@ -208,20 +265,23 @@ class CommandRequests(CommandSender[PendingCommand]):
         """Open a session for a client. The future of the returned object receives its id."""
         self._client_session_requests += 1
         request_id = f'{self._session_request_id} for client {self._client_session_requests}'
-        call = self.submit('opening a session', '', timeout)
+        call = self.submit('opening a session', '', timeout, is_urgent=True)
         call.payload, call.key = OpenSession(request_id), request_id
         return call
 
     # Sending.
 
     def _requeue(self) -> None:
-        self._is_session_requested = self._is_proposing = False
+        self._is_session_requested = self._is_proposing = self._workload.is_log_full = False
+        self._release_abandoned(inf)  # the new leader may not have their entries
         self._unsent = deque(self._pending.values())
 
     def _send(self, leader: Member) -> None:
         if not self._runtime.state.is_open:  # the cluster is still being bootstrapped
             return
-        self._admit_backlog()
+        if self._backlog:
+            self._check_log(leader)
+            self._admit_backlog()
         if self._awaiting_session and not self._is_session_requested:
             self._is_session_requested = True
             payload = OpenSession(self._session_request_id)
@@ -240,8 +300,6 @@ class CommandRequests(CommandSender[PendingCommand]):
         A command without a number needs this node's session first. One that a client has numbered
         may be pending already, as the client may send it twice.
         """
-        if not self._backlog:
-            return
         # Most commands need no `_fit`. Look up which ones only once, and not for each command.
         as_they_are, if_complete = self._check.unchanged
         unfit: list[PendingCommand] = []
@@ -250,10 +308,9 @@ class CommandRequests(CommandSender[PendingCommand]):
             (self._session, self._lowest) not in self._pending
         ):
             self._lowest += 1
-        settings = self._runtime.settings
-        max_count, max_size = settings.pending_limit, settings.pending_size_limit
-        while self._backlog and len(self._pending) < max_count and self._pending_size < max_size:
-            call, _ = self._backlog.popitem(last=False)
+        costs, now = self._workload.costs, self._workload.clock()
+        is_in_time = partial(self._is_in_time, self._runtime.loop.time(), self._find_delay(now))
+        for call in self._backlog.take(self._has_room, self._has_reserve, is_in_time):
             fits = call.action in as_they_are or (call.is_complete and call.action in if_complete)
             text = call.text if fits else self._fit_call(call)
             if text is None:
@@ -273,15 +330,52 @@ class CommandRequests(CommandSender[PendingCommand]):
                 continue
             if text is not call.text and isinstance(call.payload, Command):
                 call.payload = replace(call.payload, parameters=text)
-                size = max(call.size, len(text))  # defaults can make it much larger
+                size = max(call.size, text_size(text))  # defaults can make it much larger
                 self._waiting_size += size - call.size
                 call.size = size
             self._pending[call.key] = call
             self._pending_size += call.size
+            call.admitted_at = now
+            if not call.is_urgent:
+                call.cost = costs.get(call.action, FIRST_COST)
+                self._work += call.cost
             self._unsent.append(call)
         if unfit:
-            waiting = [call for call in unfit if not call.future.done()]
-            self._backlog = OrderedDict.fromkeys([*waiting, *self._backlog])
+            self._backlog.put_back(call for call in unfit if not call.future.done())
+
+    def _has_room(self) -> bool:
+        settings = self._runtime.settings
+        return (
+            self._work < WINDOW
+            and len(self._pending) < settings.pending_limit
+            and self._pending_size < settings.pending_size_limit
+            and not self._workload.is_log_full
+        )
+
+    def _has_reserve(self) -> bool:
+        return len(self._pending) < RESERVE * self._runtime.settings.pending_limit
+
+    def _find_delay(self, now: float) -> float:
+        """Return the seconds that a command needs, judging by those before it.
+
+        A growing backlog is longer than its oldest entry has waited, so that time counts twice.
+        """
+        oldest = next(iter(self._pending.values()), None)
+        return max(2 * self._workload.delay, 0.0 if oldest is None else now - oldest.admitted_at)
+
+    def _is_in_time(self, now: float, delay: float, call: PendingCommand) -> bool:
+        if call.deadline - now > delay + 2 * self._work:  # the common case, and a cheaper test
+            return True
+        return self._calls.remaining_time(call) > max(delay, 2 * self._work)
+
+    def _release_abandoned(self, applied_index: float) -> None:
+        while self._abandoned and self._abandoned[0][0] <= applied_index:
+            self._work -= self._abandoned.popleft()[1]
+
+    def _end_pending(self, call: PendingCommand) -> None:
+        del self._pending[call.key]
+        self._pending_size -= call.size
+        self._work -= call.cost
 
     def _fit_call(self, call: PendingCommand) -> str | None:
         """Return the parameters from `_fit`; None if the call has failed, or has to wait."""
@@ -313,6 +407,7 @@ class CommandRequests(CommandSender[PendingCommand]):
 
         def handle_reply(reply: Reply | None) -> None:
             self._is_proposing = False
+            self._note_pressure(reply)
             if isinstance(reply, Accepted):
                 if self._unsent:
                     self._runtime.schedule()
@@ -345,13 +440,16 @@ class CommandRequests(CommandSender[PendingCommand]):
     def _withhold(self, call: PendingCommand, outcome: Outcome) -> None:
         """Keep an outcome from its caller, because the state may be wrong."""
         # It is applied, so it must not stay pending: a rejected copy would give it a new number.
-        del self._pending[call.key]
-        self._pending_size -= call.size
+        self._end_pending(call)
         call.is_proposed = True
         self._withheld.append((call, outcome))
 
     def index_advanced(self) -> None:
-        """Complete the calls whose outcomes were withheld, once the state is known to be right."""
+        """Admit further calls. Complete withheld ones, once the state is known to be right."""
+        if self._abandoned:
+            self._release_abandoned(self._runtime.applier.applied_index)
+        if self._backlog:
+            self._runtime.schedule()
         if self._withheld and not self._runtime.applier.is_suspect:
             withheld, self._withheld = self._withheld, []
             for call, outcome in withheld:
@@ -371,7 +469,7 @@ class CommandRequests(CommandSender[PendingCommand]):
             self._leave_session(is_all_seen=True)
         else:
             self._withdraw(call)
-            self._backlog[call] = None
+            self._backlog.add(call)
             self._runtime.schedule()
 
     def session_opened(self, index: int, request_id: str) -> None:
@@ -383,7 +481,7 @@ class CommandRequests(CommandSender[PendingCommand]):
             self._resolve(call, Outcome(index))
         if request_id == self._session_request_id and is_new and self._session is None:
             self._session = index
-            self._backlog = self._awaiting_session | self._backlog
+            self._backlog.put_back(self._awaiting_session)
             self._awaiting_session.clear()
             self._runtime.schedule()
 
@@ -435,14 +533,13 @@ class CommandRequests(CommandSender[PendingCommand]):
                     to_resend[call] = None
                 else:
                     self._resolve(call, Outcome(None, OutcomeUnknown(FORGOTTEN)))
-        self._backlog = to_resend | self._backlog
+        self._backlog.put_back(to_resend)
         self._unsent = deque(call for call in self._unsent if call.key is not None)
         self._runtime.schedule()
 
     def _withdraw(self, call: PendingCommand) -> None:
         """Take the number from a pending command that was not applied under it, and cannot be."""
-        del self._pending[call.key]
-        self._pending_size -= call.size
+        self._end_pending(call)
         call.payload = call.key = None
         call.is_proposed = False
 
@@ -457,16 +554,19 @@ class CommandRequests(CommandSender[PendingCommand]):
                     one.future.set_result(outcome.value)
                 else:
                     one.future.set_exception(outcome.error)
-        if self._backlog:
-            self._runtime.schedule()
 
     def abandon(self, call: PendingCommand) -> None:
         """Stop tracking a call. The command may still be applied."""
+        last_index = self._runtime.state.log.last_index
+        is_sent = call.is_proposed and self._pending.get(call.key) is call
+        if is_sent and call.cost and last_index > self._runtime.applier.applied_index:
+            self._abandoned.append((last_index, call.cost))
+            self._work += call.cost
         self._forget(call)
         # Only one call for each command is sent. If it was this one, a duplicate replaces it.
         for duplicate in self._duplicates.pop(call.key, ()):
             if duplicate is not call and not duplicate.future.done():
-                self._backlog[duplicate] = None
+                self._backlog.add(duplicate)
         self._runtime.schedule()
 
     def _forget(self, call: PendingCommand) -> None:
@@ -476,10 +576,9 @@ class CommandRequests(CommandSender[PendingCommand]):
         del self._calls[call]
         self._waiting_size -= call.size + COMMAND_OVERHEAD
         if self._pending.get(call.key) is call:  # not a duplicate of it
-            del self._pending[call.key]
-            self._pending_size -= call.size
+            self._end_pending(call)
         else:
-            self._backlog.pop(call, None)
+            self._backlog.discard(call)
             self._awaiting_session.pop(call, None)
 
 

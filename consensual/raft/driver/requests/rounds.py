@@ -23,8 +23,8 @@ from consensual.raft.core.log import Command
 from consensual.raft.core.messages import Accepted, Propose, Reply
 from consensual.raft.core.sessions import Rejection, Session
 from consensual.raft.driver.apply.entries import AppliedCommands
-from consensual.raft.driver.requests.admission import CommandCheck
 from consensual.raft.driver.requests.base import LeaderCall
+from consensual.raft.driver.requests.command_check import CommandCheck
 from consensual.raft.driver.requests.commands import (
     COMMAND_OVERHEAD,
     FORGOTTEN,
@@ -110,7 +110,6 @@ class RoundRequests(CommandSender[PendingRound]):
         self._opening: PendingCommand | None = None  # its result is the session of own rounds
         self._next_sequence = 0
         self._waiting_size = 0
-        self._is_proposing = False
 
     def submit(
         self, round_: Round, count: int, refusal: ConsensualError | None, timeout: float
@@ -118,6 +117,7 @@ class RoundRequests(CommandSender[PendingRound]):
         """Add a round; see `PendingRound`. If the caller stops waiting, it must call `abandon`."""
         call = PendingRound(*self._call_fields(timeout), self, round_, count, refusal, [])
         if self._waiting_size + call.size > MAX_WAITING_SIZE:
+            self._workload.count_refusal()
             raise Overloaded(
                 f'{call.action!r} was not applied: too many bulk calls are waiting on this node '
                 f'({self._waiting_size >> 20} of {MAX_WAITING_SIZE >> 20} MiB); retry later'
@@ -151,12 +151,20 @@ class RoundRequests(CommandSender[PendingRound]):
     def _send(self, leader: Member) -> None:
         if not self._runtime.state.is_open:  # the cluster is still being bootstrapped
             return
+        self._check_log(leader)
         for call in list(self._calls):
             if self._is_proposing:
                 return
+            if not call.is_proposed and not self._admits(call):
+                continue
             is_due = call.sent <= call.position < call.count and not call.future.done()
             if is_due and (call.session or not call.is_own or self._number(call)):
                 self._propose(leader, call)
+
+    def _admits(self, call: PendingRound) -> bool:
+        """Return whether a round may enter the log. Its length already fits its timeout."""
+        is_in_time = self._calls.remaining_time(call) > 2 * self._workload.delay
+        return is_in_time and not self._workload.is_log_full
 
     def _number(self, call: PendingRound) -> bool:
         """Give the commands numbers in this node's session. Return False if it has none yet."""
@@ -194,6 +202,7 @@ class RoundRequests(CommandSender[PendingRound]):
 
         def handle_reply(reply: Reply | None) -> None:
             self._is_proposing = False
+            self._note_pressure(reply)
             if not isinstance(reply, Accepted):
                 call.sent = 0
                 self._retry_later()

@@ -6,12 +6,13 @@ The base is the last entry that was compacted away. A log begins after it.
 import pytest
 from msgspec.structs import replace
 
-from consensual.raft.core import snapshots
+from consensual.raft.core import backpressure, snapshots
+from consensual.raft.core.backpressure import LARGE_LOG
 from consensual.raft.core.events import SnapshotTaken
 from consensual.raft.core.log import ENTRY_OVERHEAD
 from consensual.raft.core.messages import AppendEntries, InstallSnapshot
 from consensual.raft.core.progress import Flow
-from consensual.raft.core.snapshots import LARGE_LOG, is_due
+from consensual.raft.core.snapshots import is_due
 from tests.support.core_snapshots import (
     EVERY,
     SMALL,
@@ -178,7 +179,7 @@ def test_log_that_is_kept_for_a_slow_peer_is_limited(monkeypatch):
     """A peer that never catches up must not fill the leader's memory."""
     core = snapshot_leader(TEN)
     make_leader_send_snapshot(core, 'c')
-    monkeypatch.setattr(snapshots, 'LARGE_LOG', 5 * ENTRY_OVERHEAD)
+    monkeypatch.setattr(backpressure, 'LARGE_LOG', 5 * ENTRY_OVERHEAD)
     (chunk, *_) = core.drain(InstallSnapshot, 'c')
     core.reply(chunk, answer_piece(chunk, received=len(chunk.data)))
     core.propose(*TEN)
@@ -193,7 +194,7 @@ def test_peer_that_exceeds_the_limit_gets_the_newest_snapshot(monkeypatch):
     """The entries after the snapshot that it was receiving are compacted."""
     core = snapshot_leader(TEN)
     make_leader_send_snapshot(core, 'c')
-    monkeypatch.setattr(snapshots, 'LARGE_LOG', 1)
+    monkeypatch.setattr(backpressure, 'LARGE_LOG', 1)
     core.drain(InstallSnapshot)
     core.propose(*TEN, *TEN)
     core.acknowledge_all('b')

@@ -11,7 +11,6 @@ import pytest
 from consensual.raft import Context, Node
 from consensual.raft.errors import (
     NodeStopped,
-    OutcomeUnknown,
     Overloaded,
     ProcessorFailed,
     UnknownAction,
@@ -286,7 +285,7 @@ async def test_waiting_processor_does_not_delay_replication() -> None:
         await asyncio.sleep(4 * ELECTION_TIMEOUT)
         assert cluster['c'].status.commit_index == cluster['a'].status.commit_index
         assert cluster['c'].status.applied_index < cluster['a'].status.applied_index
-        with pytest.raises(OutcomeUnknown, match='add'):
+        with pytest.raises(Overloaded, match='add'):
             await cluster['c'].execute('add', 1, timeout=2 * ELECTION_TIMEOUT)
         gate.set()
         await cluster.until_equal()
