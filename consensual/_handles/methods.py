@@ -8,6 +8,7 @@ from typing import Any, NamedTuple, ParamSpec, Protocol, TypeVar
 import msgspec
 
 from consensual._handles.backend import Backend
+from consensual._handles.quota import wait_for_quota
 from consensual._parts import MARK
 from consensual.raft.calls.bulk import PreparedCommand
 from consensual.raft.calls.waiting import CONDITIONAL
@@ -106,8 +107,12 @@ class MethodCaller:
                 text = bytes(packed).decode()
                 send = partial(backend.execute, action + CONDITIONAL, packed)
                 group = method.condition_key(text)
-                result = await backend.conditions.execute(
-                    action, text, send, timeout, group, backend.timeout
+                result = await wait_for_quota(
+                    lambda patience: backend.conditions.execute(
+                        action, text, send, patience, group, backend.timeout
+                    ),
+                    backend,
+                    timeout,
                 )
             elif method.is_command:
                 result = await backend.execute(action, packed, timeout=seconds)

@@ -308,8 +308,8 @@ class Config:
     )
     quota: int | None = setting(
         SIZE,
-        'size of the key-value store beyond which it refuses to grow, such as 500MB; the same on '
-        'every node (default: what fits into the memory of the smallest voter)',
+        'size beyond which the key-value store or the queues refuse to grow, such as 500MB; the '
+        'same on every node (default: what fits into the memory of the smallest voter)',
         'SIZE',
         default=None,
     )

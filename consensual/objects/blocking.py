@@ -62,6 +62,7 @@ class BlockingCluster(BlockingHandle, Generic[S]):
         expect: int | None = None,
         remove_after: float | None = None,
         restore: str | Path | None = None,
+        quota: float | None = None,
     ) -> None:
         self.state = state
         self._cluster = Cluster(
@@ -84,6 +85,7 @@ class BlockingCluster(BlockingHandle, Generic[S]):
             expect=expect,
             remove_after=remove_after,
             restore=restore,
+            quota=quota,
         )
         self._thread = LoopThread(
             owner='cluster',

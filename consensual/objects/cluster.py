@@ -129,6 +129,8 @@ class Cluster(NodeHandle[S]):
         Default: a day, and a few times after the start while the object is small. Without
         `may_fork`, the daily comparison skips a large object. With `math.inf`, they are never
         compared in this way.
+    quota: bytes that all queues may hold together, or `math.inf`; the same on all nodes. Default:
+        what fits into the memory of the smallest voter.
 
     Use it as `async with Cluster(…) as cluster`: this waits until the cluster is ready.
 
@@ -159,11 +161,13 @@ class Cluster(NodeHandle[S]):
         expect: int | None = None,
         remove_after: float | None = None,
         restore: str | Path | None = None,
+        quota: float | None = None,
     ) -> None:
         from consensual.objects.attributes import NoState  # noqa: PLC0415 - see above
         from consensual.objects.backend import NodeBackend  # noqa: PLC0415
         from consensual.objects.machine import ObjectMachine  # noqa: PLC0415
         from consensual.objects.preparation import Preparation  # noqa: PLC0415
+        from consensual.objects.quota_keeper import QuotaKeeper  # noqa: PLC0415
         from consensual.raft.validation import check_timeout  # noqa: PLC0415
 
         if peers_dns is not None and peers:
@@ -229,6 +233,7 @@ class Cluster(NodeHandle[S]):
                 insecure_text=f'anyone who can reach {url} could control this node: pass the same '
                 'secret to all nodes, as token=…',
             )
+        self._quota_keeper = QuotaKeeper(node, self._machine.quota, quota)
         preparation = Preparation(node, self._machine, timeout=timeout)
         super().__init__(NodeBackend(node, preparation, timeout=timeout), state)
 
@@ -268,7 +273,11 @@ class Cluster(NodeHandle[S]):
                 part.connect(self._method_caller)
             await _wait_for(self._receiver.start())
             await self.node.start()
-            work = verify_regularly(self.node, self._verify_every), log_problems(self.node)
+            work = (
+                verify_regularly(self.node, self._verify_every),
+                log_problems(self.node),
+                self._quota_keeper.run(),
+            )
             self._background = [*map(get_running_loop().create_task, work)]
         except BaseException:
             stopping = get_running_loop().create_task(self._stop())

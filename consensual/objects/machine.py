@@ -33,6 +33,7 @@ from consensual.objects.decimal_context import (
     warn_if_different,
 )
 from consensual.objects.methods import Method
+from consensual.objects.monitoring import Monitor
 from consensual.objects.overview import describe_methods, describe_parts
 from consensual.objects.parts import ReplicatedPart
 from consensual.objects.quota import ObjectQuota, marking_refusals
@@ -81,6 +82,7 @@ class MethodMachine:
         self._attributes = divide(state, self._context_of_hooks)
         self.parts = [part for each in self._attributes.values() for part in each.walk()]
         self.quota = ObjectQuota(self.parts)
+        self._monitor = Monitor(self.parts)
         self._commands: dict[str, Method] = {}  # also their conditional forms
         for part in self.parts:
             for name, method in part.methods.items():
@@ -122,6 +124,7 @@ class MethodMachine:
             environment=describe_context,
             encode_call=self._encode_call,
             overview=self._overview,
+            measure=self._monitor.measure,
         )
 
     @property

@@ -404,6 +404,16 @@ class HandlerCall:
         return Context(self.index, self.entry.term, self.entry.time, self.changes, self.downtime)
 
 
+def run_without_caller(function: Processor, /, *arguments: Any, **keywords: Any) -> Any:
+    """Call the handler of a timer, or of the end of a lease; see `HandlerCall.has_caller`."""
+    call = current_handler.get() or HandlerCall()
+    call.has_caller = False
+    try:
+        return function(*arguments, **keywords)
+    finally:
+        call.has_caller = True
+
+
 def is_in_handler() -> bool:
     """Return whether the running code belongs to a handler that has not returned yet."""
     running = current_handler.get()

@@ -17,9 +17,10 @@ from consensual.raft.core.effects import Stored, Write
 from consensual.raft.core.epochs import first_number
 from consensual.raft.core.messages import PROTOCOL_VERSION, MessageKind
 from consensual.raft.errors import ConsensualError, StorageError
-from consensual.raft.overview import Overview
+from consensual.raft.overview import Metric, Overview, Table
 
 if TYPE_CHECKING:
+    from consensual.raft.driver.problems import Problem
     from consensual.raft.handlers import HandlerCall
     from consensual.raft.schedule.scheduler import Scheduler
 
@@ -359,6 +360,7 @@ class MachineHooks(Struct, frozen=True, kw_only=True):
         the keywords. Returns the command name, and the parameters as JSON text. That text becomes
         replicated state, so its arrays must have the same order in all processes.
     overview: returns the parts, methods and locks of the state machine, as far as it has any.
+    measure: takes the time of the cluster's clock. Returns what the parts publish.
     """
 
     shape: str = ''
@@ -367,6 +369,7 @@ class MachineHooks(Struct, frozen=True, kw_only=True):
     environment: Callable[[], str] = str
     encode_call: EncodeCall | None = None
     overview: Callable[[], Overview] = Overview
+    measure: Callable[[float], 'list[Metric | Table | Problem]'] = lambda _: []
 
 
 def hooks_of(machine: object) -> MachineHooks | None:

@@ -59,7 +59,7 @@ from consensual.raft.handlers import (
     list_methods,
 )
 from consensual.raft.interfaces import Lease, Observer, Processor, Sender, StateMachine, Storage
-from consensual.raft.overview import Overview
+from consensual.raft.overview import Metric, Overview, Table
 from consensual.raft.parameters import CheckedText
 from consensual.raft.schedule.state import Schedule
 from consensual.raft.validation import (
@@ -329,14 +329,9 @@ class Node:
 
     def overview(self) -> Overview:
         """Return what the application has on this node: parts, locks, leases, timers and so on."""
-        own, schedule, state = (
-            self._applier.machine.hooks.overview(),
-            self._applier.schedule,
-            self._lifecycle.state,
-        )
-        timer, loop, due = schedule.next_timer, self._lifecycle.loop, None
-        if timer is not None and state is not None and loop is not None:
-            due = max(0.0, timer.time - cluster_time(state) - (loop.time() - state.now))
+        own, schedule = self._applier.machine.hooks.overview(), self._applier.schedule
+        timer, now = schedule.next_timer, self._find_cluster_time()
+        due = None if timer is None or now is None else max(0.0, timer.time - now)
         return replace(
             own,
             methods=own.methods or list_methods(self._processors, self.queries),
@@ -346,6 +341,17 @@ class Node:
             watches=self._client_sessions.watch_count,
             waiters=len(self._conditions),
         )
+
+    def measure_parts(self) -> list[Metric | Table | Problem]:
+        """Return what the parts of an object publish by `@metrics`; nothing on a stopped node."""
+        now = self._find_cluster_time()
+        return [] if now is None else self._applier.machine.hooks.measure(now)
+
+    def _find_cluster_time(self) -> float | None:
+        state, loop = self._lifecycle.state, self._lifecycle.loop
+        if state is None or loop is None:
+            return None
+        return cluster_time(state) + loop.time() - state.now
 
     def problems(self) -> list[Problem]:
         """Return what this node knows to be wrong at this moment, with what to do about it."""
@@ -363,6 +369,7 @@ class Node:
             *check_replay(status.id, self._applier.lost_command),
             *(() if run is None else run.runtime.workload.inspect(run.runtime.state)),
             *check_host(status.id, self._storage, metrics.snapshot_size),
+            *(finding for finding in self.measure_parts() if isinstance(finding, Problem)),
             *(finding for check in self._checks for finding in self._run_check(check)),
         ]
 

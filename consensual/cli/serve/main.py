@@ -18,7 +18,7 @@ import os
 import signal
 import sys
 import warnings
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from functools import partial
 from os.path import lexists
@@ -251,6 +251,28 @@ def _new_event_loop() -> asyncio.AbstractEventLoop:
     return loop
 
 
+def _prepare_quota(
+    node: Node, machine: object, config: Config
+) -> Callable[[], Coroutine[Any, Any, None]] | None:
+    """Add the check of the quota; return what keeps it up to date. Raises `ConfigError`."""
+    from consensual.objects.machine import ObjectMachine  # noqa: PLC0415 - not for other commands
+    from consensual.objects.quota_keeper import QuotaKeeper  # noqa: PLC0415
+
+    if is_store(node):
+        node.add_check(lambda: check_quota(node, config.quota, config.history))
+        return partial(keep_quota, node, config.quota, config.history)
+    if isinstance(machine, ObjectMachine) and machine.quota.is_needed and config.history is None:
+        return QuotaKeeper(node, machine.quota, config.quota).run
+    if config.quota is not None or config.history is not None:
+        need = 'quota needs the key-value store or a queue'
+        if config.history is not None:
+            need = 'history needs the key-value store'
+        raise ConfigError(
+            f'{need}, but state-machine is {config.state_machine}: remove one of the two settings'
+        )
+    return None
+
+
 async def serve(config: Config, secrets: Secrets, machine: Any) -> int:
     """Run a node until a signal arrives or the node fails; return the exit status.
 
@@ -309,14 +331,7 @@ async def serve(config: Config, secrets: Secrets, machine: Any) -> int:
         insecure=config.insecure,
         grpc=(has_grpc := load_grpc(config, machine)),
     )
-    if has_quota := is_store(node):
-        node.add_check(lambda: check_quota(node, config.quota, config.history))
-    elif config.quota is not None or config.history is not None:
-        name = 'history' if config.quota is None else 'quota'
-        raise ConfigError(
-            f'{name} needs the key-value store, but state-machine is {config.state_machine}: '
-            'remove one of the two settings'
-        )
+    set_quota = _prepare_quota(node, machine, config)
     # Read the TLS files now. By the time the node joins, they may have been replaced or removed.
     context = config.tls.client_context() if config.tls else None
     listeners = Listeners(node, receiver, config, secrets)
@@ -339,8 +354,8 @@ async def serve(config: Config, secrets: Secrets, machine: Any) -> int:
             'preparing the object': keep_prepared(node, machine),
             'logging problems': log_problems(node),
         }
-        if has_quota:
-            work['setting the quota'] = keep_quota(node, config.quota, config.history)
+        if set_quota is not None:
+            work['setting the quota'] = set_quota()
         background = [_start_task(name, each) for name, each in work.items()]
         del backup  # it may be large, and this function runs as long as the node
         ends = asyncio.create_task(shutdown.wait()), asyncio.create_task(_wait_until_stopped(node))

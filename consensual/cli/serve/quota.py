@@ -3,14 +3,12 @@
 The leader writes its choices to the log; see `machines.kv.quota` and `machines.kv.history`.
 """
 
-import asyncio
 from collections.abc import Iterator
-from contextlib import suppress
 
 from consensual.machines.kv.history import SET_RETENTION, Retention
 from consensual.machines.kv.quota import SET_QUOTA
 from consensual.raft import Gauge, Node, Problem
-from consensual.raft.errors import ConsensualError
+from consensual.raft.quota import NEARLY_FULL, find_automatic_quota, keep_updated
 
 RESERVE = 256 << 20
 """Bytes that a node needs whatever it stores: for Python, the log and the history."""
@@ -26,12 +24,6 @@ LEAST_QUOTA = 4 << 20
 
 LARGEST_QUOTA = 800_000_000
 """The largest automatic quota. With the largest history, so much text fits into a snapshot."""
-
-NEARLY_FULL = 0.8
-"""The share of the quota from which it is a problem."""
-
-INTERVAL, RETRY_DELAY = 30.0, 0.2
-"""Seconds between two checks, as memory limits can change; and after a check that has failed."""
 
 
 def quota_for(memory: int) -> int:
@@ -86,50 +78,22 @@ async def keep_quota(node: Node, setting: int | None, history: Retention | None 
     setting: the quota in bytes; None to follow the memory of the smallest voter.
     history: None for the default.
     """
-    has_changed = asyncio.Event()
-
-    async def watch() -> None:
-        async for _ in node.watch():  # a new leader, a new voter, or a new protocol version
-            has_changed.set()
-
-    async with asyncio.TaskGroup() as tasks:
-        tasks.create_task(watch())
-        while True:
-            has_changed.clear()
-            pause = INTERVAL
-            try:
-                await _update(node, setting, history or Retention())
-            except ConsensualError as error:
-                node.logger.debug('the quota is not set yet: %s', error)
-                pause = RETRY_DELAY
-            with suppress(TimeoutError):
-                async with asyncio.timeout(pause):
-                    await has_changed.wait()
+    await keep_updated(node, lambda: _update(node, setting, history or Retention()))
 
 
 async def _update(node: Node, setting: int | None, history: Retention) -> None:
     """Write the history and the quota to the log if that is due. Raises `ConsensualError`."""
-    if node.status.role != 'leader':
-        return
     present = await node.query('quota')  # afterwards, the status has the latest protocol version
     if node.status.in_use.partition(',')[0] in ('consensual 1', 'consensual 2'):
         return
     if Retention(**node.queries['retention'](None)) != history:
         await node.operations.administer(SET_RETENTION, history._asdict())
-    limit = await _automatic_quota(node, present['requested']) if setting is None else setting
+    limit = setting
+    if limit is None:
+        limit = await find_automatic_quota(node, quota_for, present['requested'])
     # With a setting, the floor of an automatic quota must go, too.
     if limit is not None and limit != present['requested' if setting is None else 'limit']:
         await node.operations.administer(
             SET_QUOTA, {'limit': limit, 'is_automatic': setting is None}
         )
         node.logger.info('the quota is %d bytes now', node.queries['quota'](None)['limit'])
-
-
-async def _automatic_quota(node: Node, present: int | None) -> int | None:
-    """Return the quota for the smallest voter; None if no voter knows its memory."""
-    reports, voters = await node.operations.report_members(), node.status.voters
-    of_voters = [report for url, report in reports.items() if url in voters]
-    limits = [quota_for(report.memory_limit) for report in of_voters if report.memory_limit]
-    if present is not None and any(report.error for report in of_voters):
-        limits.append(present)  # the silent voter may be the smallest
-    return min(limits, default=None)

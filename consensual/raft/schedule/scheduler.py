@@ -35,6 +35,7 @@ from consensual.raft.handlers import (
     failure_of,
     is_interruption,
     missing_handler,
+    run_without_caller,
     text_for_log,
     unknown_parameters,
 )
@@ -301,7 +302,7 @@ class Scheduler:
                 str(unknown_parameters(context.index, action, error))
             ) from error
         keywords = {'context': context} if handler.takes_context else {}
-        return partial(handler.function, decoded, **keywords)
+        return partial(run_without_caller, handler.function, decoded, **keywords)
 
 
 def _built_in(function: Callable[..., Any], parameters_type: Any) -> CommandHandler:

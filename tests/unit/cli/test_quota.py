@@ -9,7 +9,7 @@ import pytest
 
 from consensual._host.resources import MemoryUse
 from consensual.cli.config import retention, size
-from consensual.cli.serve.quota import INTERVAL, check_quota, keep_quota, quota_for
+from consensual.cli.serve.quota import check_quota, keep_quota, quota_for
 from consensual.etcd import EtcdApi
 from consensual.etcd.errors import EXHAUSTED, NO_SPACE, error_of
 from consensual.machines import KeyValueStore, QuotaExceeded
@@ -18,6 +18,7 @@ from consensual.machines.kv.history import Retention
 from consensual.raft import Problem
 from consensual.raft.driver import reports
 from consensual.raft.errors import InvalidParameters, ProcessorFailed
+from consensual.raft.quota import INTERVAL
 from tests.support.cluster import Cluster, join
 from tests.unit.http.serving import Open
 
