@@ -30,6 +30,7 @@ from consensual._net.dns import find_addresses
 from consensual._net.errors import InvalidResponse, NoResponse
 from consensual._net.framing import Connection
 from consensual._net.messages import access_denied
+from consensual.tls import client_context
 
 PROTOCOL = 'consensual/1'
 """The version of the framing, as the header `Upgrade` names it. Messages have their own versions.
@@ -170,7 +171,7 @@ async def open_http(url: URL, context: ssl.SSLContext | None) -> HTTPConnection:
 
 @cache
 def _default_context() -> ssl.SSLContext:
-    return ssl.create_default_context()
+    return client_context(None, None, None)
 
 
 def _encode_head(first_line: str, headers: Mapping[str, str]) -> bytes:

@@ -27,6 +27,7 @@ from consensual.cli.text_input import (
     BACKSLASH_ADVICE,
     advice_on,
     as_argument,
+    find_foreign_syntax,
     find_untyped,
     path_argument,
     path_of,
@@ -516,13 +517,22 @@ def read_tokens(path: Path | None, variable: str) -> Tokens:
         raise ConfigError(f'{source}, line {line}: the token contains {advice_on(character)}')
     tokens = tuple(line.strip() for line in text.split('\n') if line.strip()) or ('',)
     if len(tokens) > 2 or not all(re.fullmatch(rf'[!-~]{{1,{TOKEN_LIMIT}}}', it) for it in tokens):
+        for token in tokens:
+            if cause := find_foreign_syntax(token):
+                raise ConfigError(f'{source}: the token comes with {cause}')
         raise ConfigError(
             f'{source}: a token must be 1 to {TOKEN_LIMIT} printable ASCII characters, without '
             'spaces. While you replace it, a second one can be in the next line'
         )
     if len(tokens) == 1:
         return tokens[0]
-    # Either mistake would let anybody in who guesses a few characters.
+    _reject_stray_line(tokens, source)
+    return tokens
+
+
+def _reject_stray_line(tokens: tuple[str, ...], source: str) -> None:
+    """Raise `ConfigError` if one of two lines is not meant as a token."""
+    # Each of these mistakes would let anybody in who guesses a few characters.
     if len(tokens[0]) in WRAPPED_LENGTHS and len(tokens[1]) in (4, 8, 12):
         raise ConfigError(
             f'{source}: this looks like one token in base64 that is wrapped, but each line would '
@@ -530,7 +540,11 @@ def read_tokens(path: Path | None, variable: str) -> Tokens:
         )
     if any(token.startswith('#') for token in tokens):
         raise ConfigError(f'{source}: a line that begins with # would be a token, too. Remove it')
-    return tokens
+    if any(token.endswith(':') or token in ('EOF', 'EOT', 'END') for token in tokens):
+        raise ConfigError(
+            f'{source}: a line that ends in a colon, or is EOF, EOT or END, would be a token, too. '
+            'Remove it'
+        )
 
 
 SETTINGS = {item.name.replace('_', '-'): item for item in fields(Config)}
@@ -595,10 +609,13 @@ def read_file(path: Path) -> dict[str, Any]:
 
 
 def _describe(error: tomllib.TOMLDecodeError, text: str) -> str:
-    """Return the error's text, with advice if its line has a backslash or look-alike character."""
+    """Return the error's text, with advice if its line shows a common mistake."""
     position = re.search(r'at line (\d+)', str(error))
     line = text.split('\n')[int(position[1]) - 1] if position is not None else text
     if '\\' in line:
         return f'{error}; {BACKSLASH_ADVICE}'
+    # In TOML, # begins a valid comment.
+    if cause := find_foreign_syntax(line.partition('#')[0]):
+        return f'{error}; there is {cause}'
     character = find_untyped(line)
     return str(error) if character is None else f'{error}; there is {advice_on(character)}'

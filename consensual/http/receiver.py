@@ -134,7 +134,7 @@ class Receiver(_Receiver):
         self._own_app: web.Application | None = None  # of `start`; it logs to `server_logger`
         self._listener = Port(self._host, port if port is not None else (url.port or 0), context)
         if isinstance(context, Reloading) and isinstance(node, raft.Node):
-            node.add_check(partial(context.check, id_of(url)))
+            node.add_check(partial(context.check, id_of(url), url.host))
         # Called by `drain`. Each rejects new requests of one kind, and finishes those in progress.
         self._drains: list[Callable[[float], Awaitable[None]]] = []
 

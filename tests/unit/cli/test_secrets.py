@@ -55,7 +55,15 @@ def test_abbreviation_of_an_option_for_a_token_file_still_works(
 
 
 @pytest.mark.parametrize(
-    ('text', 'reason'), [(f'{"a" * 64}\nnw==\n', 'is wrapped'), ('#old\nnew\n', 'begins with #')]
+    ('text', 'reason'),
+    [
+        (f'{"a" * 64}\nnw==\n', 'is wrapped'),
+        ('#old\nnew\n', 'begins with #'),
+        ('token:\nnew', 'a colon'),
+        ('new\nEOF\n', 'is EOF'),
+        ('```\nnew\n```', 'a Markdown fence'),
+        ('# for clients\nnew', 'a comment'),
+    ],
 )
 def test_second_line_that_is_not_meant_as_a_token_is_refused(text, reason, tmp_path) -> None:
     (file := tmp_path / 'token').write_text(text)

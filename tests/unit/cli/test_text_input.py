@@ -59,6 +59,9 @@ def test_other_encodings_are_named_with_the_line(tmp_path: Path) -> None:
             'state-machine = "a\u2013b:C"',
             r'line 2: state-machine: .* an en dash \(.\): type - inst',
         ),
+        ('```toml', 'at line 2.* a Markdown fence'),
+        ('// a node', 'at line 2.* a comment'),
+        ('heartbeat = NaN # seconds', 'at line 2.* NaN or Infinity'),
         ('heartbeat = "x"', 'line 2: heartbeat: must be a number'),
     ],
 )

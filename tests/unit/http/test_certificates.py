@@ -22,10 +22,10 @@ from consensual.tls import Reloading
 pytestmark = [pytest.mark.asyncio, pytest.mark.more]
 
 
-def issue(folder: Path, authority: trustme.CA, **dates: Any) -> TLS:
+def issue(folder: Path, authority: trustme.CA, host: str = '127.0.0.1', **dates: Any) -> TLS:
     """Write the files of a node, and return them."""
     folder.mkdir(exist_ok=True)
-    issued = authority.issue_cert('127.0.0.1', **dates)
+    issued = authority.issue_cert(host, **dates)
     issued.cert_chain_pems[0].write_to_path(folder / 'node.pem')
     issued.private_key_pem.write_to_path(folder / 'node.key')
     authority.cert_pem.write_to_path(folder / 'ca.pem')
@@ -95,6 +95,17 @@ async def test_certificate_that_other_nodes_would_reject_is_a_problem(
         await node.operations.solo()
         reason = 'not yet valid' if is_early else 'issuer'
         assert [reason in problem.text for problem in node.problems()] == [True]
+
+
+async def test_certificate_for_another_host_is_a_problem_while_it_is_used(tmp_path: Path) -> None:
+    authority = trustme.CA()
+    async with node_with(issue(tmp_path, authority)) as node:
+        await node.operations.solo()
+        assert node.problems() == []
+        issue(tmp_path, authority, 'localhost')
+        assert ["not valid for '127.0.0.1'" in each.text for each in node.problems()] == [True]
+        issue(tmp_path, authority)
+        assert node.problems() == []
 
 
 async def test_authority_that_expires_first_counts(tmp_path: Path) -> None:
