@@ -32,6 +32,7 @@ logger = logging.getLogger('consensual')
 async def remind_while_unavailable(node: Node) -> None:
     """Log what the node waits for while it cannot serve, every `REMINDER` seconds. Never return."""
     await asyncio.sleep(FIRST_REMINDER)
+    is_first = True
     while True:
         status = node.status
         if (known := _url_with_other_scheme(status)) is not None:
@@ -43,7 +44,10 @@ async def remind_while_unavailable(node: Node) -> None:
                 known,
             )
         elif status.obstacles:
-            logger.warning('%s waits for its cluster: %s', node.url, '; '.join(status.obstacles))
+            if not is_first:  # at its start, the node says itself what it waits for
+                logger.warning(
+                    '%s waits for its cluster: %s', node.url, '; '.join(status.obstacles)
+                )
         elif status.role == 'detached' and not status.last_index:
             if problem := why_unreachable(node.url):  # once it has data, it must keep its URL
                 logger.warning('%s', problem)
@@ -69,6 +73,7 @@ async def remind_while_unavailable(node: Node) -> None:
                 '"consensual solo --node %(url)s"',
                 {'url': node.url},
             )
+        is_first = False
         await asyncio.sleep(REMINDER)
 
 

@@ -41,6 +41,9 @@ UNSENT_LIMIT = 4 * MESSAGE_LIMIT
 CONNECT_TIMEOUT = 5.0
 """Seconds to wait for a connection."""
 
+QUIET_START = 30.0
+"""Seconds in which a new sender logs no refused connection: its peers may be yet to start."""
+
 SILENCE_LIMIT = 7.5
 """Seconds without any data from the other node, until a connection counts as lost."""
 
@@ -88,6 +91,7 @@ class Sender(_Sender):
         self._handshake = HandshakeClient(self._url, token)
         self._random = Random() if random is None else random  # noqa: S311 - no secret
         self._warnings = RateLimitedWarnings()
+        self._first_attempt: float | None = None  # by the clock of the event loop
         self._urls: frozenset[URL] = frozenset()
         self._peers: dict[URL, _Peer] = {}
         self._former_peers: list[_Peer] = []  # whose connections may still be closing
@@ -159,6 +163,10 @@ class Sender(_Sender):
 
         Raises `ConnectionError` with the reason, and logs it.
         """
+        now = get_running_loop().time()
+        if self._first_attempt is None:
+            self._first_attempt = now
+        is_starting = now - self._first_attempt < QUIET_START
         try:
             async with timeout(CONNECT_TIMEOUT):
                 http = await open_http(url / PEER_PATH, current_context(self._ssl))
@@ -170,7 +178,8 @@ class Sender(_Sender):
                     raise
         except (OSError, ValueError) as error:
             reason = explain(error, url)
-            self._warnings.log(f'{self._url} cannot connect to {url}: {reason}')
+            if not (is_starting and isinstance(error, ConnectionRefusedError)):
+                self._warnings.log(f'{self._url} cannot connect to {url}: {reason}')
             raise ConnectionError(reason) from error
 
     async def close(self) -> None:

@@ -62,6 +62,9 @@ from consensual.raft.errors import NotMember
 PATIENCE = 4
 """Rounds of discovery for which an obstacle must stay before a further warning names it."""
 
+QUIET_START = 30.0
+"""Seconds after a start in which silent peers are only named. People start nodes one by one."""
+
 
 def reject_while_forming(state: State, request: Request) -> Refused | None:
     """Return the rejection of a command or a read that a cluster does not accept yet, or None."""
@@ -93,6 +96,12 @@ def _report_obstacles(state: State, found: list[str]) -> None:
     discovery = state.discovery
     discovery.stalled = discovery.stalled + 1 if found == state.obstacles else 0
     state.obstacles = found
+    if late := _peers_yet_to_start(state):
+        if not discovery.reported:
+            text = f'{state.id} waits for {", ".join(late)}'
+            discovery.reported = frozenset([text])
+            state.warn(text)
+        return
     if state.is_attached:
         is_urgent = False
     elif len(discovery.replies) < len(_others(state)):
@@ -102,6 +111,16 @@ def _report_obstacles(state: State, found: list[str]) -> None:
     if not discovery.reported.issuperset(found) and (is_urgent or discovery.stalled >= PATIENCE):
         discovery.reported = frozenset(found)
         state.warn(f'{state.id} waits for the other nodes: {"; ".join(found)}')
+
+
+def _peers_yet_to_start(state: State) -> list[NodeId]:
+    """Return the silent peers of a new node, if they are its only obstacles; see `QUIET_START`."""
+    discovery = state.discovery
+    if state.is_attached or discovery.round * state.settings.election_timeout >= QUIET_START:
+        return []
+    running = discovery.replies.keys() | discovery.wrong_ids.keys()
+    silent = [node_id for node_id in _others(state) if node_id not in running]
+    return silent if state.obstacles == [_obstacle(state, node_id) for node_id in silent] else []
 
 
 def handle_peers_found(state: State, peers: tuple[Address, ...]) -> None:

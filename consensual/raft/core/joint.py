@@ -67,13 +67,15 @@ def append_configuration(
 
 def append_change(state: State, leader: Leader, change: Reconfiguration) -> None:
     """Append a configuration, and send it to all peers without waiting for a heartbeat."""
+    is_new = change.configuration != state.configuration  # not just a mark or a version
     replication.append_as_leader(state, [change])
     replication.update_peers(state, leader)
     # A caller on a peer may have requested the change, and waits until that peer knows of the
     # commit. `awaited_commit` makes the leader tell the peers without waiting for a heartbeat.
     for progress in leader.peers.values():
         progress.awaited_commit = state.latest_configuration.index
-    state.log_message(INFO, f'{state.id} appended {_describe(change.configuration)}')
+    if is_new:
+        state.log_message(INFO, f'{state.id} appended {_describe(change.configuration)}')
 
 
 def begin_change(

@@ -92,9 +92,11 @@ SITUATIONS: Any = [
 
 @pytest.mark.parametrize(('situation', 'reason'), SITUATIONS, ids=[it[1] for it in SITUATIONS])
 async def test_log_and_errors_name_the_reason(
-    situation: Any, reason: str, caplog: pytest.LogCaptureFixture
+    situation: Any, reason: str, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The node logs it once, however often it tries. A client has it in the error of its call."""
+    if situation is closed_port:
+        monkeypatch.setattr('consensual.http.peer.sender.QUIET_START', 0)
     async with situation() as url:
         context = client_context() if url.scheme == 'https' else None
         async with sending_to(url, ssl=context) as send:
@@ -134,6 +136,13 @@ async def test_text_of_another_program_cannot_forge_a_line_of_the_log(
             await reply_of(url)
     assert all(record.getMessage().isprintable() for record in caplog.records)
     assert caplog.records[0].levelno == logging.WARNING
+
+
+async def test_new_sender_logs_no_refused_connection(caplog: pytest.LogCaptureFixture) -> None:
+    async with closed_port() as url:
+        with pytest.raises(ReceiverUnavailable, match='connection refused'):
+            await reply_of(url)
+    assert caplog.messages == []
 
 
 async def test_host_that_cannot_be_resolved_is_named() -> None:

@@ -1,7 +1,6 @@
 """`Cluster`: an object that several nodes have in common."""
 
 import asyncio
-import re
 from collections.abc import Coroutine
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
@@ -364,5 +363,6 @@ async def test_healthy_first_start_warns_once_of_each_node_that_waits(
     for node in nodes:
         await node.stop()
     warnings = [each.getMessage() for each in caplog.records if each.levelname == 'WARNING']
-    waiting = [re.findall(r'(\w) (?:waits for|does not reply)', text) for text in warnings]
-    assert waiting == [[order[0], *sorted(order[1:])], [*order[1:]]], warnings
+    first, second, third = order
+    others = ', '.join(sorted([second, third]))
+    assert warnings == [f'{first} waits for {others}', f'{second} waits for {third}']

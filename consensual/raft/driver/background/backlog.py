@@ -13,7 +13,7 @@ For example:
 from functools import partial
 
 from consensual._host.scheduling import Timer
-from consensual.raft.core.bootstrap import reason_for_silence
+from consensual.raft.core.bootstrap import QUIET_START, reason_for_silence
 from consensual.raft.core.configuration import Member, NodeId
 from consensual.raft.core.messages import GetReport, Reply, Request
 from consensual.raft.core.quorum import has_quorum
@@ -45,6 +45,7 @@ class BacklogReporter:
         self._last_text, self._last_done = '', 0.0
         self._had_leader = False  # at the last report
         self._silent: set[NodeId] = set()  # the voters in the last warning; a leader clears it
+        self._is_starting = True  # until there is a leader, for at most `QUIET_START`
 
     def start(self) -> None:
         """Start to report that the node is loading its data."""
@@ -103,8 +104,9 @@ class BacklogReporter:
         """
         state = self._runtime.state
         had_leader, self._had_leader = self._had_leader, state.leader is not None
-        if self._had_leader:
-            self._silent = set()
+        is_overdue = self._runtime.loop.time() - self._started_at >= QUIET_START
+        if self._had_leader or (self._is_starting and is_overdue):
+            self._silent, self._is_starting = set(), False
         if self._had_leader or had_leader or not (state.is_attached and state.is_open):
             return
         others = [member for member in state.configuration.all_voters if member != state.me]
@@ -118,7 +120,10 @@ class BacklogReporter:
             if replies_left or state.leader is not None or has_quorum(state.voter_groups, replying):
                 return
             silent = {it.id for it in others if it not in replying}
-            if silent != self._silent:
+            if self._is_starting:
+                if not self._silent:
+                    self._logger.warning('%s waits for %s', state.id, ', '.join(sorted(silent)))
+            elif silent != self._silent:
                 obstacles = '; '.join(
                     f'{node_id} does not reply{reason_for_silence(state, node_id)}'
                     for node_id in sorted(silent)

@@ -204,16 +204,22 @@ async def test_node_without_a_leader_names_the_nodes_that_do_not_reply(
             await asyncio.gather(*(node.stop() for node in cluster.nodes.values()))
             caplog.clear()
             await cluster['a'].start()
-            await sleep(30)
-            assert reports(caplog) == [waits_for('bcde')]
+            await sleep(25)
+            assert reports(caplog) == ['a waits for b, c, d, e']
+            await sleep(15)
+            assert reports(caplog)[1:] == [waits_for('bcde')]
             await cluster['b'].start()
-            await sleep(30)
-            assert reports(caplog)[1:] == [waits_for('cde'), waits_for('cde').replace('a', 'b', 1)]
+            await sleep(40)
+            assert set(reports(caplog)[2:]) == {
+                waits_for('cde'),
+                'b waits for c, d, e',
+                waits_for('cde').replace('a', 'b', 1),
+            }
             assert {record.levelno for record in caplog.records[-2:]} == {logging.WARNING}
             await cluster['c'].start()
             await cluster.until_led('abc')
             await sleep(6)
-            assert len(reports(caplog)) == 3
+            assert len(reports(caplog)) == 5
 
 
 def waits_for(names: str, reason: str = 'the node at memory://{} is stopped') -> str:
@@ -240,6 +246,7 @@ async def test_short_time_without_a_leader_is_not_reported(
 @pytest.mark.more
 async def test_each_outage_is_reported(caplog: pytest.LogCaptureFixture) -> None:
     async with Cluster('abc', heartbeat=0.5) as cluster:
+        await sleep(10)  # the start is over
         for _ in range(2):
             caplog.clear()
             cluster.network.cut_off('a')

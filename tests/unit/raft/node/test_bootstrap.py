@@ -35,6 +35,21 @@ async def test_nodes_with_the_same_peers_form_a_cluster() -> None:
         assert cluster['c'].status.obstacles == ()
 
 
+async def test_start_logs_causes_only_if_the_wait_lasts_and_no_line_twice(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    caplog.set_level('INFO')
+    async with Cluster('', peers=urls_of('ac')) as cluster:
+        await start(cluster, 'a')
+        await asyncio.sleep(25)
+        assert caplog.messages == ['a waits for c']
+        await asyncio.sleep(10)
+        assert caplog.messages[1:] == [f'a waits for the other nodes: c does not reply {REASON}']
+        await start(cluster, 'c')
+        await cluster['a'].execute('add', 'x')
+        assert len(set(caplog.messages)) == len(caplog.messages)
+
+
 async def test_single_peer_forms_a_cluster_at_once() -> None:
     async with Cluster('', peers=urls_of('a')) as cluster:
         await start(cluster, 'a')
