@@ -2,7 +2,7 @@
 FROM python:3.13-slim AS test
 WORKDIR /consensual
 COPY requirements*.txt ./
-COPY .ci/environment.py .ci/
+COPY .ci/environment.py .ci/requirements*.txt .ci/
 RUN python .ci/environment.py requirements-tests.txt
 COPY . .
 ENTRYPOINT ["./run-tests.sh"]

@@ -5,7 +5,7 @@ $PSNativeCommandUseErrorActionPreference = $false # the script reads the exit st
 
 $isPosix = $IsLinux -or $IsMacOS # Windows PowerShell has neither variable
 $python = if ($env:PYTHON) { $env:PYTHON } elseif ($isPosix) { 'python3' } else { 'python' }
-& $python "$PSScriptRoot/.ci/environment.py" requirements-demo.txt
+& $python "$PSScriptRoot/.ci/environment.py" .ci/requirements-demo.txt
 if ($LASTEXITCODE -ne 0) {
     exit $LASTEXITCODE
 }

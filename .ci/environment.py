@@ -1,7 +1,7 @@
 """Create `.venv` if it is missing, and install a requirements file into it.
 
 `python .ci/environment.py FILE` installs the packages in FILE, in the versions that
-`requirements-lock.txt` has. `python .ci/environment.py --renew` updates that file to the newest
+`.ci/requirements-lock.txt` has. `python .ci/environment.py --renew` updates that file to the newest
 versions.
 
 Works on every operating system, and needs only the standard library.
@@ -17,8 +17,8 @@ from tempfile import TemporaryDirectory
 
 ROOT = Path(__file__).resolve().parents[1]
 VENV = ROOT / '.venv'
-LOCK = ROOT / 'requirements-lock.txt'
-LOCKED = 'requirements-tests-more.txt', 'requirements-demo.txt'
+LOCK = ROOT / '.ci/requirements-lock.txt'
+LOCKED = '.ci/requirements-tests-more.txt', '.ci/requirements-demo.txt'
 HEAD = """\
 # The versions that the tests were run with. Generated: python .ci/environment.py --renew
 """
@@ -77,8 +77,8 @@ def install(name: str) -> None:
     """Install a requirements file, unless it is installed and no such file has changed since."""
     if not python_of(VENV).exists():
         create(VENV)
-    installed = VENV / f'installed-{name}'
-    files = sorted(ROOT.glob('requirements*.txt'))
+    installed = VENV / f'installed-{Path(name).name}'
+    files = sorted([*ROOT.glob('requirements*.txt'), *ROOT.glob('.ci/requirements*.txt')])
     requirements = ''.join(path.read_text(encoding='utf-8') for path in files)
     if installed.exists() and installed.read_text(encoding='utf-8') == requirements:
         return

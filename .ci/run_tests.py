@@ -92,7 +92,7 @@ def plan_runs(option: str) -> list[list[str]]:
 def main(arguments: list[str]) -> int:
     """Run every step, also after a failed one; return the exit status of the first that failed."""
     option = arguments.pop(0) if arguments[:1] in (['--more'], ['--long']) else ''
-    install('requirements-tests-more.txt' if option else 'requirements-tests.txt')
+    install('.ci/requirements-tests-more.txt' if option else 'requirements-tests.txt')
     os.chdir(ROOT)
     os.environ.update(VARIABLES)
     pytest = [python_of(VENV), '-m', 'pytest', *SELECTIONS[option]]

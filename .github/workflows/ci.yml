@@ -21,7 +21,7 @@ jobs:
         with:
           python-version: ${{ matrix.python }}
           cache: pip
-          cache-dependency-path: requirements*.txt
+          cache-dependency-path: '**/requirements*.txt'
       - run: ./run-tests.sh
         env:
           PYTHON: python
@@ -56,7 +56,7 @@ jobs:
         with:
           python-version: ${{ matrix.python }}
           cache: pip
-          cache-dependency-path: requirements*.txt
+          cache-dependency-path: '**/requirements*.txt'
       - run: ./run-demo.ps1
       - run: ./run-tests.ps1
       - run: >-

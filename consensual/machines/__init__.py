@@ -1,4 +1,4 @@
-"""Built-in state machines: pass one to `Node.from_url` as its `main`.
+"""Built-in state machines: pass one to `Node.from_url` as `state_machine`.
 
 Each has queries, and supports snapshots.
 """

@@ -11,13 +11,18 @@ from consensual import __version__
 from tests.integration.mutants.__main__ import ALL
 
 ROOT = Path(__file__).parents[3]
-PAGES = 'CONTRIBUTING.md', 'SECURITY.md', 'CODE_OF_CONDUCT.md'
+PAGES = 'CONTRIBUTING.md', '.github/SECURITY.md', '.github/CODE_OF_CONDUCT.md'
 CONTRIBUTING = (ROOT / PAGES[0]).read_text(encoding='utf-8')
 COMMANDS = re.findall(r'^    (\S.*)$', CONTRIBUTING, re.MULTILINE)
 FORMS = sorted((ROOT / '.github' / 'ISSUE_TEMPLATE').glob('[!c]*.yml'))  # all but config.yml
-REQUIREMENTS = [path for path in ROOT.glob('requirements*.txt') if 'lock' not in path.name]
+REQUIREMENTS = [
+    path
+    for folder in (ROOT, ROOT / '.ci')
+    for path in folder.glob('requirements*.txt')
+    if 'lock' not in path.name
+]
 RENEW = '.ci/environment.py --renew'
-"""The command that updates requirements-lock.txt."""
+"""The command that updates .ci/requirements-lock.txt."""
 
 
 def load_yaml(path: Path) -> Any:
@@ -73,7 +78,7 @@ def test_lock_file_has_a_version_for_each_requirement() -> None:
     """With this file, a new clone installs the versions that were tested."""
     text = '\n'.join(path.read_text('utf-8') for path in REQUIREMENTS)
     required = re.findall(r'^\w[\w-]*', text, re.MULTILINE)
-    lock = (ROOT / 'requirements-lock.txt').read_text(encoding='utf-8')
+    lock = (ROOT / '.ci/requirements-lock.txt').read_text(encoding='utf-8')
     assert RENEW in lock
     locked = {
         re.sub(r'[-_.]+', '-', name).lower()

@@ -32,7 +32,7 @@ def script(request: pytest.FixtureRequest, tmp_path: Path) -> list[str]:
     if shutil.which(interpreter[0]) is None:
         pytest.skip(f'{interpreter[0]} is not installed')
     root = tmp_path / 'a [b] c'
-    shutil.copytree(ROOT / '.ci', root / '.ci')
+    shutil.copytree(ROOT / '.ci', root / '.ci', ignore=shutil.ignore_patterns('*.txt'))
     programs = root / '.venv' / 'bin'
     programs.mkdir(parents=True)
     for name in ('python', 'docker', *CHECKS):
