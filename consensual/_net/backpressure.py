@@ -18,6 +18,8 @@ from msgspec import Struct
 
 from consensual import raft
 from consensual._host.resources import measure_memory_use
+from consensual._net.budgets import Budgets
+from consensual._net.refusals import Refusals
 from consensual.raft.errors import Overloaded
 
 TOTAL_LIMIT = 256 << 20
@@ -69,11 +71,16 @@ class Backpressure:
     limit: their largest total size, in bytes. Default: `TOTAL_LIMIT`, but no more than
         `MEMORY_SHARE` of the memory that the process may use.
     clock: returns seconds, to find clients that do not read.
+
+    budgets, refusals: the memory for the node's requests, and what it has refused. They are here
+        because all routes share this object. With a `limit`, the budgets do not follow the memory.
     """
 
     def __init__(self, limit: int | None = None, *, clock: Callable[[], float] = monotonic) -> None:
+        memory = measure_memory_use() if limit is None else None
+        self.refusals = Refusals(clock)
+        self.budgets = Budgets(memory.limit if memory else None, self.refusals)
         if limit is None:
-            memory = measure_memory_use()
             limit = min(TOTAL_LIMIT, int(memory.limit * MEMORY_SHARE)) if memory else TOTAL_LIMIT
         self._limit = limit
         self._clock = clock
@@ -81,6 +88,12 @@ class Backpressure:
         self._reserved = 0
         self._total = 0  # as last measured, plus all that was added since
         self._measured_at = -inf
+
+    def check(self, name: str) -> 'Iterator[raft.Problem | raft.Gauge]':
+        """Yield the metrics and the problems of the node with that id; see `Node.add_check`."""
+        yield raft.Gauge('request_memory_bytes', self.budgets.used)
+        yield raft.Gauge('waiting_requests', self.budgets.waiting)
+        yield from self.refusals.check(name)
 
     def check_room(self, size: int) -> None:
         """Raise `Overloaded` if there is no room for `size` bytes. Up to `CHUNK_SIZE` always fit.
@@ -90,6 +103,7 @@ class Backpressure:
         if size > CHUNK_SIZE and self._total + self._counted(size) > self._limit:
             self._measure()
             if self._total + self._counted(size) > self._limit:
+                self.refusals.add('responses')
                 raise Overloaded(
                     'too many responses of this node wait until their clients read them: retry '
                     'later, request less data, or use another node'
@@ -146,6 +160,7 @@ class Backpressure:
                 del self._readers[reader]
             elif now - progress.since >= STALL_TIMEOUT:
                 del self._readers[reader]
+                self.refusals.add('responses')
                 reader.abort()
             else:
                 self._total += self._counted(unsent)

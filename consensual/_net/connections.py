@@ -14,6 +14,7 @@ from typing import Any
 
 from aiohttp import web
 
+from consensual._net.framing import READ_SIZE
 from consensual._net.messages import Handler
 
 LOSS_TIMEOUT = 240
@@ -118,7 +119,8 @@ class HTTPProtocol(web.RequestHandler):
     def __init__(
         self, connections: AcceptedConnections, server: web.Server, **options: Any
     ) -> None:
-        super().__init__(server, loop=get_running_loop(), **options)
+        # While a body waits for memory, aiohttp stops reading at twice this size, not at 512 KiB.
+        super().__init__(server, loop=get_running_loop(), read_bufsize=READ_SIZE // 2, **options)
         self._connections = connections
         self.expect_headers()
 

@@ -105,6 +105,7 @@ class FastPathProtocol(HTTPProtocol):
             response = await handler(request)
         finally:
             head = self._end_request(request)
+            request[BODY] = b''  # aiohttp keeps the request until the next one arrives
         if head is None or not self._send(response):
             return response
         if len(self._calls) < HEAD_COUNT:

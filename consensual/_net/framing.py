@@ -23,6 +23,8 @@ from math import inf
 from struct import Struct
 from typing import Any
 
+from consensual._net.budgets import SMALL, Budget, Claim
+
 HEAD = Struct('>IQb')
 
 REPLY, FAILURE = 0, -1
@@ -47,6 +49,9 @@ READ_SIZE = 1 << 16
 asyncio allocates that much for each read. For its default of 256 KiB, the C library maps new memory
 each time, which costs more than the rest of a small read."""
 
+PONG_INTERVAL = 0.4
+"""Seconds between two pongs of a connection that waits for memory, and so reads no pings."""
+
 CLOSE_TIMEOUT = 1.0
 """Seconds in which the other end must close the connection after it was requested to."""
 
@@ -70,6 +75,7 @@ class Connection(asyncio.Protocol):
         It is called again every third of `silence_limit` until something arrives.
     unsent_limit: while more bytes than this are unsent, no messages are read. So a process that
         does not read the replies cannot send more requests.
+    budget: the memory for large messages that are arriving. Without room, reading pauses.
 
     ended: a future that is done when the connection has been closed or lost.
     close_reason: why the other end closed the connection on purpose; empty if it did not.
@@ -84,6 +90,7 @@ class Connection(asyncio.Protocol):
         silence_limit: float,
         unsent_limit: float = inf,
         on_silence: Callable[[float], None] | None = None,
+        budget: Budget | None = None,
     ) -> None:
         self._name = name
         self._on_message = on_message
@@ -94,6 +101,10 @@ class Connection(asyncio.Protocol):
         self._received = b''  # the beginning of a frame
         self._has_failed = False  # after invalid data, the beginning of the next frame is unknown
         self._received_chunks = bytearray()  # the beginning of a large message
+        self._budget = budget
+        self._claim: Claim | None = None  # for that message
+        self._pong_timer: TimerHandle | None = None  # set while that claim waits
+        self._is_reading = True
         # Large messages that are not sent yet, with their numbers.
         self._large: deque[tuple[int, memoryview]] = deque()
         self._large_size = 0  # unsent bytes in `_large`
@@ -196,12 +207,20 @@ class Connection(asyncio.Protocol):
 
     def _update_room(self) -> None:
         """Pause reading while `unsent` is above its limit, and resume afterwards."""
-        has_room = self.unsent <= self._unsent_limit
-        if has_room and not self._has_room.is_set():
+        if self.unsent <= self._unsent_limit:
             self._has_room.set()
-            self._transport.resume_reading()
-        elif not has_room and self._has_room.is_set():
+        else:
             self._has_room.clear()
+        self._update_reading()
+
+    def _update_reading(self) -> None:
+        may_read = self._has_room.is_set() and self._pong_timer is None
+        if may_read == self._is_reading or self._transport.is_closing():
+            return
+        self._is_reading = may_read
+        if may_read:
+            self._transport.resume_reading()
+        else:
             self._transport.pause_reading()
 
     def pause_writing(self) -> None:
@@ -278,8 +297,32 @@ class Connection(asyncio.Protocol):
         if missing < 0 or kind < FAILURE:
             raise InvalidFrame(f'invalid chunks of a message of kind {kind}')
         if not missing:
-            self._received_chunks = bytearray()
+            self._forget_chunks()
             self._handle_frame(kind, number, bytes(memoryview(received)[HEAD.size :]))
+        elif self._claim is None and self._budget is not None and size > SMALL:
+            self._claim = self._budget.claim(size, self._stop_waiting)
+            if not self._claim.is_granted:
+                self._keep_waiting()
+
+    def _keep_waiting(self) -> None:
+        """Read nothing until there is memory. Neither end may take that for silence."""
+        self._pong_timer = self._loop.call_later(PONG_INTERVAL, self._keep_waiting)
+        self._is_alive = True
+        self._send_pong()
+        self._update_reading()
+
+    def _stop_waiting(self) -> None:
+        if self._pong_timer is not None:
+            self._pong_timer.cancel()
+            self._pong_timer = None
+            self._update_reading()
+
+    def _forget_chunks(self) -> None:
+        self._received_chunks = bytearray()
+        if self._claim is not None:
+            claim, self._claim = self._claim, None
+            claim.release()
+            self._stop_waiting()  # the rest of the message may have been read before the pause
 
     # Opening and closing.
 
@@ -341,6 +384,7 @@ class Connection(asyncio.Protocol):
     def connection_lost(self, _: Exception | None) -> None:
         """Report that the connection has ended."""
         self._timer.cancel()
+        self._forget_chunks()
         self._large.clear()
         self._large_size = 0
         self._has_room.set()

@@ -124,12 +124,20 @@ class Port:
 
     host, port: the address to listen on. An empty host means all addresses of this machine.
     context: the settings for TLS, or None.
+    on_rejection: called for each client that is rejected.
 
     If there are too many unauthorised connections, the oldest one is closed. If there are too many
     connections of clients, new clients are rejected. Connections of other nodes are not limited.
     """
 
-    def __init__(self, host: str, port: int, context: AnyContext) -> None:
+    def __init__(
+        self,
+        host: str,
+        port: int,
+        context: AnyContext,
+        on_rejection: Callable[[], None] = lambda: None,
+    ) -> None:
+        self._on_rejection = on_rejection
         self._host = host
         self._port = port
         self._context = context
@@ -286,6 +294,7 @@ class Port:
             'or raise the limit of open files of this one (ulimit -n)'
         )
         self._warnings.log(f'port {self._port}: {text}')
+        self._on_rejection()
         return text
 
 

@@ -16,6 +16,7 @@ from yarl import URL
 
 from consensual import raft
 from consensual._host.logs import sendable
+from consensual._net.budgets import SMALL, TINY, Admission
 from consensual._net.limits import TIMEOUT_LIMIT
 from consensual.raft import errors
 from consensual.raft.errors import (
@@ -52,14 +53,16 @@ BODY = web.RequestKey('body', bytes)
 _decode = msgspec.json.Decoder().decode
 
 
-async def read_json(request: web.Request) -> Any:
+async def read_json(request: web.Request, admission: Admission | None = None) -> Any:
     """Return the JSON value in the request body, or `NO_BODY`.
+
+    admission: claims the memory for the request first, and raises `Overloaded` if there is none.
 
     Raises `TooLarge` if the body is larger than `BODY_LIMIT`, `InvalidParameters` if it is
     incomplete, not JSON, or nested too deeply, `HTTPRequestTimeout` if it does not arrive within
     `BODY_TIMEOUT`, and `HTTPUnsupportedMediaType` if it is compressed.
     """
-    body = await read_body(request)
+    body = await read_body(request, BODY_LIMIT, admission)
     if not body:
         return NO_BODY
     try:
@@ -70,26 +73,33 @@ async def read_json(request: web.Request) -> Any:
         raise InvalidParameters(f'the body is not valid JSON: {error}') from error
 
 
-async def read_body(request: web.Request, limit: int = BODY_LIMIT) -> bytes:
-    """Return the request body. Raises the errors of `read_json`.
+async def read_body(
+    request: web.Request, limit: int = BODY_LIMIT, admission: Admission | None = None
+) -> bytes:
+    """Return the request body. See `read_json` for `admission` and the errors.
 
     limit: the largest size, in bytes.
     """
     body = request.get(BODY)
     if body is None:
-        body = request[BODY] = await _receive_body(request, limit)
+        body = request[BODY] = await _receive_body(request, limit, admission)
     if len(body) > limit:
         raise _too_large(limit)
+    if len(body) > TINY and admission is not None:
+        await admission.admit_json(body)
     return body
 
 
-async def _receive_body(request: web.Request, limit: int) -> bytes:
+async def _receive_body(request: web.Request, limit: int, admission: Admission | None) -> bytes:
     if request.headers.get('Content-Encoding', 'identity') != 'identity':
         raise web.HTTPUnsupportedMediaType(
             reason='compressed bodies are not supported: send the body without compression'
         )
-    if (request.content_length or 0) > limit:
+    length = request.content_length or 0
+    if length > limit:
         raise _too_large(limit)
+    if length > SMALL and admission is not None:
+        await admission.admit(length)
     chunks: list[bytes] = []
     size = 0
     try:
@@ -102,6 +112,8 @@ async def _receive_body(request: web.Request, limit: int) -> bytes:
                 if size > limit:
                     raise _too_large(limit)
                 chunks.append(chunk)
+                if size > SMALL and admission is not None:
+                    await admission.admit(limit)  # for a body without a `Content-Length`
     except TimeoutError:
         raise web.HTTPRequestTimeout(
             reason=f'the body did not arrive within {BODY_TIMEOUT:g} s'

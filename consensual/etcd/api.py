@@ -20,6 +20,7 @@ from msgspec import Raw
 from consensual import raft
 from consensual._net.access import Access, mark_as_public, reject_foreign_page
 from consensual._net.backpressure import Backpressure
+from consensual._net.budgets import Admission
 from consensual._net.messages import Handler, read_body
 from consensual.etcd import requests, responses
 from consensual.etcd.backups import BackupFiles
@@ -148,6 +149,9 @@ KEY_SIZE = 150
 LOGIN_LIMIT = 1 << 14
 """Largest body of a login, in bytes. Anybody can send one, so it must not take much memory. A token
 has less than half of this size, because it must fit into a header."""
+
+PATIENCE = 5.0
+"""Seconds for which a request without a deadline waits for memory."""
 
 Call = Callable[[Any], Awaitable[dict[str, Any]]]
 """Handles a request: takes its JSON value, and returns the fields of the response."""
@@ -331,13 +335,15 @@ class EtcdApi:
         """
 
         async def handle(request: web.Request) -> web.StreamResponse:
-            body = await read_body(request, limit)
-            try:
-                value = msgspec.json.decode(body) if body else None
-            except (msgspec.DecodeError, UnicodeDecodeError) as error:
-                raise EtcdError(INVALID, f'invalid JSON: {error}') from error
-            call = self.call_for(path, request.headers.get('Authorization'))
-            return _response(await call(value))
+            with Admission(self.unread.budgets, PATIENCE) as admission:
+                # Without a token, nobody may take the memory of clients.
+                body = await read_body(request, limit, None if path == LOGIN else admission)
+                try:
+                    value = msgspec.json.decode(body) if body else None
+                except (msgspec.DecodeError, UnicodeDecodeError) as error:
+                    raise EtcdError(INVALID, f'invalid JSON: {error}') from error
+                call = self.call_for(path, request.headers.get('Authorization'))
+                return _response(await call(value))
 
         return handle
 

@@ -132,7 +132,15 @@ class Receiver(_Receiver):
         self._switch: ProtocolSwitch | None = None  # while gRPC is served
         self._runner: web.AppRunner | None = None
         self._own_app: web.Application | None = None  # of `start`; it logs to `server_logger`
-        self._listener = Port(self._host, port if port is not None else (url.port or 0), context)
+        self._backpressure = Backpressure()
+        self._listener = Port(
+            self._host,
+            port if port is not None else (url.port or 0),
+            context,
+            partial(self._backpressure.refusals.add, 'connections'),
+        )
+        if isinstance(node, raft.Node):
+            node.add_check(partial(self._backpressure.check, id_of(url)))
         if isinstance(context, Reloading) and isinstance(node, raft.Node):
             node.add_check(partial(context.check, id_of(url), url.host))
         # Called by `drain`. Each rejects new requests of one kind, and finishes those in progress.
@@ -161,9 +169,9 @@ class Receiver(_Receiver):
         requests = RequestsInFlight()
         requests.install(app)
         self._drains.append(requests.drain)
-        PeerServer(self._node, self._access, self._handshake).install(app)
+        PeerServer(self._node, self._access, self._handshake, self._backpressure).install(app)
         if isinstance(self._node, raft.Node):
-            unread = Backpressure()
+            unread = self._backpressure
             clients = ClientServer(self._node, self._access, unread=unread)
             clients.install(app)
             self._drains.append(clients.drain)

@@ -24,6 +24,7 @@ from consensual.raft.core.log import (
     Reconfiguration,
     payload_count,
     payload_size,
+    text_size,
 )
 from consensual.raft.core.routing import assign_to_node
 from consensual.raft.core.versions import PROTOCOL_2, PROTOCOL_3, PROTOCOL_4, RELEASE, Program
@@ -57,5 +58,6 @@ __all__ = [
     'payload_count',
     'payload_size',
     'split',
+    'text_size',
     'unpack',
 ]

@@ -360,6 +360,11 @@ class Call:
         seconds = int(match[1]) * _UNITS[match[2]]
         self._deadline = get_running_loop().call_later(seconds, self._expire)
 
+    @property
+    def remaining_time(self) -> float | None:
+        """The seconds until the deadline; None without one."""
+        return None if self._deadline is None else self._deadline.when() - get_running_loop().time()
+
     def _expire(self) -> None:
         if self.connection.is_closed:
             return
@@ -383,6 +388,7 @@ class Call:
 
     def _close(self) -> None:
         self._output = _NOTHING
+        self._input.clear()
         if self._deadline is not None:
             self._deadline.cancel()
         self.connection.forget(self)
@@ -424,6 +430,17 @@ class Call:
         self.connection.end_message(self)
         return message
 
+    @property
+    def next_size(self) -> int | None:
+        """The size of the next request, in bytes; None until its prefix has arrived."""
+        return PREFIX.unpack_from(self._input)[1] if len(self._input) >= PREFIX.size else None
+
+    async def until_announced(self) -> None:
+        """Wait until `next_size` of the first request is known, or until none can arrive."""
+        while self.next_size is None and not self._has_all_requests and self.code is None:
+            self._readable = get_running_loop().create_future()
+            await self._readable
+
     async def read(self, limit: int) -> bytes | None:
         """Return the next request; None after the last one. Raises `EtcdError`.
 
@@ -437,8 +454,7 @@ class Call:
                 if data:
                     raise EtcdError(INTERNAL, 'grpc: the request ends in the middle of a message')
                 break
-            size = PREFIX.unpack_from(data)[1] if len(data) >= PREFIX.size else 0
-            self.connection.allow(self, PREFIX.size + size, len(data))
+            self.connection.allow(self, PREFIX.size + (self.next_size or 0), len(data))
             self._readable = get_running_loop().create_future()
             await self._readable
         return message

@@ -6,19 +6,20 @@ connection is authorised after its first call with a valid token.
 
 from asyncio import BaseProtocol, CancelledError, Protocol, Task, create_task, sleep, wait
 from asyncio import timeout as time_limit
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack, ExitStack, suppress
 from functools import partial
 from logging import DEBUG
 from time import perf_counter
-from typing import Any
+from typing import Any, TypeVar
 
 from consensual import raft
 from consensual._host.logs import filtering
+from consensual._net.budgets import TINY, Admission
 from consensual._net.limits import CLOSE_DELAY, SEND_TIMEOUT
 from consensual._net.messages import BODY_TIMEOUT
 from consensual.etcd import EtcdApi
-from consensual.etcd.api import LOGIN, LOGIN_LIMIT
+from consensual.etcd.api import LOGIN, LOGIN_LIMIT, PATIENCE
 from consensual.etcd.counters import MethodCounters
 from consensual.etcd.errors import (
     INTERNAL,
@@ -31,13 +32,15 @@ from consensual.etcd.errors import (
 )
 from consensual.etcd.grpc import messages
 from consensual.etcd.grpc.connection import Call, Connection, Turns
-from consensual.etcd.grpc.http2 import LOGGERS
+from consensual.etcd.grpc.http2 import LOGGERS, STREAM_WINDOW
 from consensual.etcd.grpc.messages import METHODS, Method
 from consensual.etcd.grpc.services import Members, renew_leases
 from consensual.etcd.streams import MESSAGE_LIMIT, Stream
 from consensual.machines.parameters import REQUEST_LIMIT
 from consensual.raft.errors import ConsensualError, Overloaded
 from consensual.tls import AnyContext
+
+T = TypeVar('T')
 
 PATHS: Mapping[str, str] = {
     '/etcdserverpb.KV/Range': '/kv/range',
@@ -210,6 +213,7 @@ class GrpcServer:
         if requires_leader:
             self._health.with_leader.check()
         if not self._count(call, method):
+            self._api.unread.refusals.add('calls')
             raise error_of(Overloaded('too many calls are open on this node: use another one'))
         self._started += 1
         call.task = create_task(
@@ -269,7 +273,10 @@ class GrpcServer:
                     await self._streams[path](self._read_all(call, method, limit), send)
             else:
                 function = self._calls.get(path) or self._api.call_for(path, token)
-                fields = await function(await self._read(call, method, limit))
+                with Admission(self._api.unread.budgets, _patience_of(call)) as admission:
+                    if path not in PUBLIC:  # without a token, nobody may take the memory of clients
+                        await _admit(call, limit, admission)
+                    fields = await function(await self._read(call, method, limit))
                 self._send(call, await self._encode(method, fields))
         except CancelledError:
             pass  # the task would keep the traceback, which refers to it: work for the collector
@@ -322,12 +329,7 @@ class GrpcServer:
     async def _read(self, call: Call, method: Method, limit: int) -> dict[str, Any]:
         """Return the fields of the only request. Raises `EtcdError`."""
         if (data := call.take(limit)) is None:
-            try:
-                async with time_limit(BODY_TIMEOUT):
-                    data = await call.read(limit)
-            except TimeoutError:
-                text = f'etcdserver: the request did not arrive within {BODY_TIMEOUT:g} s'
-                raise EtcdError(UNAVAILABLE, text) from None
+            data = await _in_time(call.read(limit))
         if data is None:
             raise EtcdError(INTERNAL, 'grpc: the call has no request')
         return self._decode(method, data)
@@ -346,3 +348,28 @@ class GrpcServer:
     def _decode(self, method: Method, data: bytes) -> dict[str, Any]:
         self._api.counters.received_bytes += len(data)
         return messages.decode(method.request, data)
+
+
+def _patience_of(call: Call) -> float:
+    """Return the seconds for which a call may wait for memory. It needs the rest of its time."""
+    remaining = call.remaining_time
+    return PATIENCE if remaining is None else remaining / 2
+
+
+async def _admit(call: Call, limit: int, admission: Admission) -> None:
+    """Claim the memory for the only request of a call, before its client gets more window."""
+    if call.next_size is None:
+        await _in_time(call.until_announced())
+    size = call.next_size or 0
+    if TINY < size <= limit:  # `Call.take` refuses a larger one
+        await admission.admit(size, STREAM_WINDOW)
+
+
+async def _in_time(arrival: Awaitable[T]) -> T:
+    """Wait for data of a request. Raises `EtcdError` after `BODY_TIMEOUT`."""
+    try:
+        async with time_limit(BODY_TIMEOUT):
+            return await arrival
+    except TimeoutError:
+        text = f'etcdserver: the request did not arrive within {BODY_TIMEOUT:g} s'
+        raise EtcdError(UNAVAILABLE, text) from None

@@ -21,6 +21,7 @@ from consensual import raft
 from consensual._host.logs import describe_error
 from consensual._net.access import Access
 from consensual._net.backpressure import CHUNK_SIZE, Backpressure
+from consensual._net.budgets import ITEM_SIZE, TINY, Claim
 from consensual._net.framing import Connection, InvalidFrame, close_all
 from consensual._net.limits import TIMEOUT_LIMIT
 from consensual._net.messages import encode_result, error_response, hide_node_failure
@@ -66,8 +67,11 @@ from consensual.raft.errors import (
 )
 from consensual.raft.handlers import Outcome
 from consensual.raft.parameters import decode
+from consensual.raft.records import text_size
 
 Served = TypeVar('Served')
+
+_Call = Execute | ExecuteRound | OpenSession | Query | Watch
 
 MAX_LOOP_TIME = 0.005
 """Seconds for which queries may block the event loop at a time."""
@@ -268,6 +272,7 @@ class _Client:
         # (None for a query), and the number of characters of the parameters.
         self._in_flight: dict[int, tuple[PendingCommand | PendingRound | None, int]] = {}
         self._size = 0  # characters of all parameters in `_in_flight`
+        self._claims: dict[int, Claim] = {}  # for those above `TINY`, by number
         self._tasks: dict[Future[Any], None] = {}  # in the order of their starts
         self._watches: dict[int, Future[Any]] = {}  # those of `_tasks` that wait for a change
         self.connection = Connection(
@@ -276,6 +281,7 @@ class _Client:
             message_limit=REQUEST_LIMIT,
             silence_limit=SILENCE_LIMIT,
             unsent_limit=UNSENT_LIMIT,
+            budget=unread.budgets.client_messages,
         )
 
     async def cancel(self) -> None:
@@ -283,6 +289,8 @@ class _Client:
         for call, _ in self._in_flight.values():
             if call is not None:
                 call.abandon()
+        for number in [*self._claims]:
+            self._release(number)
         for task in [*self._tasks]:
             await self._budget.wait()
             task.cancel()
@@ -360,7 +368,7 @@ class _Client:
         """
         number, call = request.number, None
         if type(request) is Execute:
-            self._check_limits(request.timeout, size := len(request.parameters))
+            self._admit(request, size := len(request.parameters))
             call = self._sessions.execute(
                 request.action,
                 request.parameters,
@@ -370,7 +378,7 @@ class _Client:
                 timeout=request.timeout,
             )
         elif type(request) is Query:
-            self._check_limits(request.timeout, size := len(request.parameters))
+            self._admit(request, size := len(request.parameters))
             # `Node.query` checks the name of a local query, which may be a built-in one.
             if request.is_linearizable and request.name not in self._node.queries:
                 raise UnknownQuery(
@@ -384,13 +392,13 @@ class _Client:
         elif type(request) is ExecuteRound:
             return self._start_round(request)
         elif type(request) is Watch:
-            self._check_limits(request.timeout, size := len(request.parameters))
+            self._admit(request, size := len(request.parameters))
             self._watches[number] = task = self._start_task(self._run_watch(request))
             task.add_done_callback(partial(self._end_watch, request))
         elif type(request) is Unwatch:
             return self._cancel_watch(request.watch)
         elif isinstance(request, OpenSession):
-            self._check_limits(request.timeout, size := 0)
+            self._admit(request, size := 0)
             call = self._sessions.open_session(request.timeout)
         elif isinstance(request, Disconnect):
             if request.session:
@@ -405,7 +413,7 @@ class _Client:
 
     def _start_round(self, request: ExecuteRound) -> None:
         round_ = Round(request.actions, request.parameters)
-        self._check_limits(request.timeout, round_.size)
+        self._admit(request, round_.size)
         call = self._sessions.execute_round(
             round_,
             session=request.session,
@@ -417,8 +425,9 @@ class _Client:
         self._size += round_.size
         call.future.add_done_callback(partial(self._end_round, request.number, round_))
 
-    def _check_limits(self, timeout: float, size: int) -> None:
-        """Raise `ConsensualError` if a call with parameters of that size must be rejected."""
+    def _admit(self, request: _Call, size: int) -> None:
+        """Claim the memory for a call with so many characters. Raises `ConsensualError`."""
+        timeout = request.timeout
         if self._is_draining:
             raise NodeStopped(f'{self._node.url} is shutting down: use another node')
         if not 0 < timeout <= TIMEOUT_LIMIT:
@@ -426,11 +435,19 @@ class _Client:
                 f'invalid timeout {timeout!r}: use seconds above 0, at most {TIMEOUT_LIMIT:g}'
             )
         if len(self._in_flight) >= CALL_LIMIT or self._size + size > SIZE_LIMIT:
+            self._backpressure.refusals.add('calls')
             raise Overloaded(
                 f'too many calls on this connection ({len(self._in_flight)} of {CALL_LIMIT}, with '
                 f'{self._size} of {SIZE_LIMIT} characters): nothing was done; wait for responses, '
                 'then retry'
             )
+        if size > TINY:
+            claim = self._backpressure.budgets.claim_call(_memory_of(request))
+            self._claims[request.number] = claim
+
+    def _release(self, number: int) -> None:
+        if (claim := self._claims.pop(number, None)) is not None:
+            claim.release()
 
     def _cancel_all(self) -> None:
         """Cancel all commands, and report for each whether it may have been applied.
@@ -535,6 +552,8 @@ class _Client:
         """Batch a response of `size` characters with the other responses of this loop iteration."""
         if (ended := self._in_flight.pop(response.number, None)) is not None:
             self._size -= ended[1]
+        if self._claims:
+            self._release(response.number)
         if size > LARGE_TEXT:
             self._send([response])
         else:
@@ -619,6 +638,14 @@ class _Client:
         if (task := self._watches.pop(number, None)) is not None:
             task.cancel()
             self._size -= self._in_flight.pop(number)[1]
+            self._release(number)
+
+
+def _memory_of(request: _Call) -> int:
+    """Return about how many bytes of memory the parameters of a call take."""
+    if isinstance(request, ExecuteRound):
+        return text_size(''.join(request.parameters)) + 2 * ITEM_SIZE * len(request.actions)
+    return 0 if isinstance(request, OpenSession) else text_size(request.parameters)
 
 
 def _encode_value(value: Any) -> str:

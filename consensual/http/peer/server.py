@@ -14,6 +14,7 @@ from yarl import URL
 
 from consensual import raft
 from consensual._net.access import Access
+from consensual._net.backpressure import Backpressure
 from consensual._net.framing import FAILURE, REPLY, Connection, close_all
 from consensual._net.limits import PEER_PATH
 from consensual._net.messages import error_response
@@ -42,9 +43,17 @@ class PeerServer:
 
     access: checks the host name of each request.
     handshake: checks that the other node knows the peer token, and proves that this node does, too.
+    limits: has the memory for the messages, and counts refusals.
     """
 
-    def __init__(self, node: Endpoint, access: Access, handshake: HandshakeServer) -> None:
+    def __init__(
+        self,
+        node: Endpoint,
+        access: Access,
+        handshake: HandshakeServer,
+        limits: Backpressure | None = None,
+    ) -> None:
+        self._limits = Backpressure() if limits is None else limits
         self._node = node
         self._access = access
         self._handshake = handshake
@@ -77,7 +86,7 @@ class PeerServer:
             )
         proof = self._handshake.accept(request, peer)
         check_upgrade(request)
-        calls = _Calls(self._node, peer)
+        calls = _Calls(self._node, peer, self._limits)
         connection = calls.connection
         self._connections[connection] = peer
         try:
@@ -99,7 +108,8 @@ class PeerServer:
 class _Calls:
     """The connection of another node, and its messages that have no reply yet."""
 
-    def __init__(self, node: Endpoint, peer: URL) -> None:
+    def __init__(self, node: Endpoint, peer: URL, limits: Backpressure) -> None:
+        self._refusals = limits.refusals
         self._node = node
         self._receive_directly = node.receive_directly if isinstance(node, DirectEndpoint) else None
         self.connection = Connection(
@@ -108,6 +118,7 @@ class _Calls:
             message_limit=MESSAGE_LIMIT,
             silence_limit=SILENCE_LIMIT,
             unsent_limit=UNSENT_LIMIT,
+            budget=limits.budgets.peer_messages,
         )
         self._count = 0
         self._bytes = 0
@@ -116,6 +127,7 @@ class _Calls:
     def _start(self, kind: int, number: int, data: bytes) -> None:
         """Pass a message to the node, or reject it if too many calls are in progress."""
         if self._count >= CALL_LIMIT or self._bytes > CALL_BYTES:
+            self._refusals.add('calls')
             return self.connection.send(FAILURE, number, b'too many calls on this connection')
         self._count += 1
         self._bytes += len(data)

@@ -23,6 +23,7 @@ from consensual._net.access import (
     reject_foreign_page,
 )
 from consensual._net.backpressure import Backpressure
+from consensual._net.budgets import Admission
 from consensual._net.limits import ATTACH_LIMIT, MAX_LAG
 from consensual._net.messages import (
     NO_BODY,
@@ -200,6 +201,11 @@ class Rest:
 
         return handle
 
+    async def _read_operation(self, request: web.Request) -> Any:
+        """Return the body of an operator's request. A valid one is too small to count for long."""
+        with Admission(self._backpressure.budgets, CALL_TIMEOUT) as admission:
+            return await read_json(request, admission)
+
     # status
 
     async def health(self, _: web.Request) -> web.StreamResponse:
@@ -257,7 +263,7 @@ class Rest:
         """
         timeout = timeout_of(request, CHANGE_TIMEOUT, ATTACH_LIMIT)
         operations = self._node.operations
-        body = await read_json(request)
+        body = await self._read_operation(request)
         self._check_list_or_self(request, body)
         if body is NO_BODY:
             await _within(timeout, 'the creation of the cluster', operations.solo())
@@ -274,7 +280,7 @@ class Rest:
         timeout = timeout_of(request, CHANGE_TIMEOUT)
         operations = self._node.operations
         is_reset = bool_parameter(request, 'reset')
-        body = await read_json(request)
+        body = await self._read_operation(request)
         if is_reset and body is not NO_BODY:
             raise InvalidParameters(
                 'reset=true erases the node that gets the request: send no body'
@@ -315,7 +321,7 @@ class Rest:
         Without a body, the leader chooses the voter.
         """
         timeout = timeout_of(request, CHANGE_TIMEOUT)
-        body = await read_json(request)
+        body = await self._read_operation(request)
         url = None if body is NO_BODY else parse_url(body)
         transfer = self._node.operations.transfer_leadership(url)
         await _within(timeout, 'the transfer', transfer)
@@ -362,10 +368,18 @@ class Rest:
                 f'unknown action or query {name!r}; this node has the actions '
                 f'{sorted(self._node.processors)} and the queries {sorted(self._node.queries)}'
             )
-        body = await read_json(request)
-        parameters = None if body is NO_BODY else body
-        if is_command:
-            return json_response(await self._node.execute(name, parameters, timeout=timeout))
+        # With less than half of its time, a command would often end with an unknown outcome.
+        with Admission(self._backpressure.budgets, timeout / 2) as admission:
+            body = await read_json(request, admission)
+            parameters = None if body is NO_BODY else body
+            timeout -= admission.waited
+            if is_command:
+                return json_response(await self._node.execute(name, parameters, timeout=timeout))
+            return await self._query(request, name, parameters, timeout)
+
+    async def _query(
+        self, request: web.Request, name: str, parameters: Any, timeout: float
+    ) -> web.StreamResponse:
         consistency: Any = request.query.get('consistency', 'linearizable')
         query = self._node.query(name, parameters, consistency=consistency, timeout=timeout)
         try:

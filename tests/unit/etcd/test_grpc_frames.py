@@ -10,6 +10,7 @@ from random import Random
 
 import pytest
 
+from consensual._net.backpressure import Backpressure
 from consensual.etcd import EtcdApi
 from consensual.etcd.grpc import GrpcServer, messages
 from tests.support.marks import in_virtual_time
@@ -30,9 +31,9 @@ def _frames_take_no_time(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @asynccontextmanager
-async def serving() -> AsyncIterator[GrpcServer]:
+async def serving(limits: Backpressure | None = None) -> AsyncIterator[GrpcServer]:
     async with Stores('a') as cluster:
-        api = EtcdApi(cluster['a'], Open())
+        api = EtcdApi(cluster['a'], Open(), unread=limits)
         server = GrpcServer(cluster['a'], api, lambda _: None)
         server.start()
         try:
@@ -150,6 +151,26 @@ async def test_burst_without_a_token_is_answered_unless_its_calls_stay_open(
         wire = await connect(server)
         await wire.send(b''.join(wire.requests.call(method) for _ in statuses))
         assert [wire.status(stream) for stream in range(1, 60, 2)] == statuses
+
+
+async def test_large_request_gets_no_window_without_memory_and_waits_for_half_its_time() -> None:
+    limits = Backpressure()
+    others = limits.budgets.large.claim(1 << 40)
+    async with serving(limits) as server:
+        wire = await connect(server)
+        data = message(PUT, key=b'a', value=bytes(200_000))
+        for stream, timeout in (1, '2S'), (3, '60S'), (5, '60S'):
+            await wire.send(wire.requests.begin(PUT, grpc_timeout=timeout))
+            await wire.send(f.data_frames(stream, data[:WINDOW], 0))
+        assert wire.status(await call(wire, PUT, key=b'b', value=bytes(5000))) == '0'
+        await wire.send(frame(f.RESET, (8).to_bytes(4), 3))
+        await asyncio.sleep(1)
+        assert (wire.status(1), wire.status(5), [*wire.allowed]) == ('8', None, [0])
+        others.release()
+        await wire.send(b'')
+        await wire.send(f.data_frames(5, data[WINDOW:]))
+        await asyncio.sleep(0.01)
+        assert (wire.status(5), limits.budgets.used, limits.budgets.waiting) == ('0', 0, 0)
 
 
 async def test_client_that_does_not_read_is_not_read_either() -> None:

@@ -13,6 +13,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from consensual._net.budgets import Budget
 from consensual._net.framing import CLOSE_TIMEOUT, FRAME_SIZE, Connection, InvalidFrame
 from tests.unit.http.fake_transports import FakeTransport
 from tests.unit.http.raw_connections import CLOSE, HEAD, PART, PING, PONG, Message, frames_of
@@ -321,3 +322,35 @@ async def test_frames_after_the_request_to_close_do_not_use_the_closed_transport
     connection, _ = connected()
     connection.data_received(frames_of(CLOSE, data=b'one') + frames_of(PING) + frames_of(CLOSE))
     await connection.ended
+
+
+# memory
+
+
+async def test_large_message_waits_unread_for_memory_and_neither_end_seems_silent() -> None:
+    budget, data, received = Budget(len(LARGE)), frames_of(1, 7, LARGE), []
+    others = budget.claim(1)
+    connection, transport = connected(lambda *message: received.append(message), budget=budget)
+    connection.data_received(data[:50_000])
+    for _ in range(int(4 * SILENCE_LIMIT)):
+        transport.sent.clear()
+        await sleep(0.5)
+        assert Message(PONG) in messages_in(transport.sent)
+    assert (connection.is_open, transport.is_reading) == (True, False)
+    others.release()
+    assert (budget.used, transport.is_reading) == (len(LARGE), True)
+    connection.data_received(data[50_000:])
+    assert (budget.used, received) == (0, [(1, 7, LARGE)])
+
+
+async def test_memory_goes_to_the_next_connection_when_one_is_lost_or_needs_it_no_more() -> None:
+    budget, data = Budget(len(LARGE)), frames_of(1, 7, LARGE)
+    connections, transports = zip(*(connected(budget=budget) for _ in range(4)), strict=True)
+    for connection in connections:
+        connection.data_received(data[:50_000])
+    connections[2].data_received(data[50_000:])  # it was read before the pause
+    assert [each.is_reading for each in transports] == [True, False, True, False]
+    for connection in connections[1::-1]:
+        connection.abort()
+        await connection.ended
+    assert (transports[3].is_reading, budget.used, len(budget.waiting)) == (True, len(LARGE), 0)

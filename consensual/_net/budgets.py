@@ -1,0 +1,230 @@
+"""Budgets for the memory of the requests that a node is reading or handling.
+
+A large request claims its memory before it is read. While it waits for that, its data stays with
+the sender. Each kind of request has a budget of its own, so that large writes keep out neither
+small requests nor other nodes. See `backpressure` for responses.
+"""
+
+from asyncio import Event, get_running_loop
+from asyncio import timeout as time_limit
+from collections import OrderedDict
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Self
+
+from consensual._net.refusals import Refusals
+from consensual.raft.errors import Overloaded
+
+TINY = 1 << 10
+"""Requests of up to so many bytes claim nothing, so renewals and health checks never wait. They
+need less memory than their connection or their call, whose numbers are limited."""
+
+SMALL = 1 << 16
+"""Requests of up to so many bytes fit into the buffer of a connection or stream. So they are read
+first, and claim their memory before they are decoded."""
+
+BUFFERED = 1 << 18
+"""About how many bytes of an HTTP body arrive while it waits: one read of the event loop."""
+
+COPIES = 6
+"""Bytes of memory for each byte of a request by HTTP or gRPC: it is held as it has arrived, as a
+value, and as a command, partly in base64."""
+
+UNITS = 32
+"""The memory is divided into so many parts. `Budgets.large` has two, the others one."""
+
+LEAST_UNIT, LARGEST_UNIT = 8 << 20, 256 << 20
+"""Bounds of such a part, in bytes."""
+
+
+class Budget:
+    """Bytes of memory that requests take and give back. An unused budget has room for any size.
+
+    limit, used: in bytes.
+    waiting: the claims that are not granted yet, the oldest first.
+    buffered: the bytes that have arrived of the requests that wait in an `Admission`.
+    """
+
+    __slots__ = 'buffered', 'limit', 'used', 'waiting'
+
+    def __init__(self, limit: int) -> None:
+        self.limit = limit
+        self.used = self.buffered = 0
+        self.waiting: OrderedDict[Claim, None] = OrderedDict()
+
+    def has_room(self, size: int) -> bool:
+        """Return whether `size` bytes can be taken now, without passing a claim that waits."""
+        return not self.waiting and self._fits(size)
+
+    def _fits(self, size: int) -> bool:
+        return self.used + size <= self.limit or not self.used
+
+    def claim(self, size: int, on_grant: Callable[[], None] = lambda: None) -> 'Claim':
+        """Take `size` bytes, at once or when it is their turn. Release the result in any case.
+
+        on_grant: called when the claim is granted, unless that is at once.
+        """
+        claim = Claim(self, size, on_grant, is_granted=self.has_room(size))
+        if claim.is_granted:
+            self.used += size
+        else:
+            self.waiting[claim] = None
+        return claim
+
+    def release(self, claim: 'Claim') -> None:
+        """End a claim, and grant those that fit then. Does nothing the second time."""
+        if claim.is_granted:
+            claim.is_granted = False
+            self.used -= claim.size
+        else:
+            self.waiting.pop(claim, None)
+        while self.waiting and self._fits(next(iter(self.waiting)).size):
+            first, _ = self.waiting.popitem(last=False)
+            self.used += first.size
+            first.is_granted = True
+            first.on_grant()
+
+
+class Claim:
+    """The bytes that a request has taken from a budget, or waits for; see `Budget.claim`."""
+
+    __slots__ = '_budget', 'is_granted', 'on_grant', 'size'
+
+    def __init__(
+        self, budget: Budget, size: int, on_grant: Callable[[], None], *, is_granted: bool
+    ) -> None:
+        self._budget = budget
+        self.size = size
+        self.on_grant = on_grant
+        self.is_granted = is_granted
+
+    def release(self) -> None:
+        """Give the bytes back, or stop waiting for them."""
+        self._budget.release(self)
+
+
+class Budgets:
+    """The budgets of one node.
+
+    memory: the bytes that the process may use; None if that is not known.
+
+    small: for `SMALL` requests by HTTP and gRPC.
+    large: for larger ones.
+    values: for what JSON needs beyond `COPIES` when it is decoded. A request claims it last, so
+        its holders wait for no budget, and there is no deadlock.
+    client_messages, peer_messages: for the large messages of `framing`, until they have arrived.
+    small_calls, large_calls: for the parameters of the open calls of `Client`s. These calls do not
+        wait, which would block their connections: a `Client` retries by itself.
+    """
+
+    def __init__(self, memory: int | None, refusals: Refusals) -> None:
+        unit = LARGEST_UNIT if memory is None else min(memory // UNITS, LARGEST_UNIT)
+        unit = max(unit, LEAST_UNIT)
+        self._refusals = refusals
+        self._all: list[Budget] = []
+        self.small, self.large, self.values = map(self._add, (unit, 2 * unit, unit))
+        self.client_messages, self.peer_messages = map(self._add, (unit, unit))
+        self.small_calls, self.large_calls = map(self._add, (unit, unit))
+
+    def _add(self, limit: int) -> Budget:
+        self._all.append(budget := Budget(limit))
+        return budget
+
+    @property
+    def used(self) -> int:
+        """The bytes that all requests have taken."""
+        return sum(budget.used for budget in self._all)
+
+    @property
+    def waiting(self) -> int:
+        """The number of requests that wait."""
+        return sum(len(budget.waiting) for budget in self._all)
+
+    def claim_call(self, size: int) -> Claim:
+        """Take so many bytes of memory for a call of a `Client`. Raises `Overloaded`."""
+        budget = self.small_calls if size <= SMALL else self.large_calls
+        if not budget.has_room(size):
+            raise self.refuse(budget)
+        return budget.claim(size)
+
+    def refuse(self, budget: Budget) -> Overloaded:
+        """Count a request for which a budget has no room, and return its error."""
+        self._refusals.add('requests')
+        return Overloaded(
+            f'nothing was done, because other requests use the {budget.limit} bytes of memory that '
+            'this node has for them: retry later, and send fewer large requests at a time'
+        )
+
+
+class Admission:
+    """The claims of one request by HTTP or gRPC. The end of its `with` block releases them.
+
+    patience: seconds for which the request may wait for memory.
+    waited: seconds for which it has.
+    """
+
+    __slots__ = '_budgets', '_claims', '_patience', 'waited'
+
+    def __init__(self, budgets: Budgets, patience: float) -> None:
+        self._budgets = budgets
+        self._patience = patience
+        self._claims: tuple[Claim, ...] = ()
+        self.waited = 0.0
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        for claim in self._claims:
+            claim.release()
+
+    async def admit(self, size: int, buffered: int = BUFFERED) -> None:
+        """Wait for the memory for a request of `size` bytes, unless it has got that already.
+
+        buffered: how many of these bytes can arrive meanwhile.
+
+        Raises `Overloaded` when the patience is over, or at once if too many requests wait.
+        """
+        if size > TINY and not self._claims:
+            budget = self._budgets.small if size <= SMALL else self._budgets.large
+            await self._claim(budget, COPIES * size, min(size, buffered))
+
+    async def admit_json(self, text: bytes) -> None:
+        """Wait for the memory to decode and handle a JSON text. Raises `Overloaded`."""
+        await self.admit(len(text))
+        if (excess := estimate_memory(text) - COPIES * len(text)) > 0:
+            await self._claim(self._budgets.values, excess, 0)
+
+    async def _claim(self, budget: Budget, size: int, buffered: int) -> None:
+        if budget.has_room(size):
+            self._claims += (budget.claim(size),)
+            return
+        if budget.buffered + buffered > budget.limit:
+            raise self._budgets.refuse(budget)
+        granted, loop = Event(), get_running_loop()
+        self._claims += (claim := budget.claim(size, granted.set),)
+        budget.buffered += buffered
+        start = loop.time()
+        try:
+            with suppress(TimeoutError):
+                async with time_limit(self._patience - self.waited):
+                    await granted.wait()
+        finally:
+            budget.buffered -= buffered
+        self.waited = min(self.waited + loop.time() - start, self._patience)
+        if not claim.is_granted:
+            raise self._budgets.refuse(budget)
+
+
+ITEM_SIZE = 100
+"""Bytes of memory for an item of a decoded list or dict, without its characters."""
+
+_ITEM_STARTS = b',:[{'
+
+
+def estimate_memory(text: bytes) -> int:
+    """Return at least the bytes for a JSON text, its value, and the command with that value."""
+    # With one emoji, each character of a str takes four bytes, and CPython keeps its UTF-8, too.
+    width = 1 if text.isascii() and b'\\u' not in text else 5
+    items = len(text) - len(text.translate(None, _ITEM_STARTS))
+    return (1 + 2 * width) * len(text) + ITEM_SIZE * items

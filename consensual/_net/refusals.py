@@ -1,0 +1,53 @@
+"""Counts what the routes of a node refuse at their limits, for its metrics and its problems."""
+
+from collections.abc import Callable, Iterator, Mapping
+from math import inf
+from typing import Literal
+
+from consensual import raft
+
+Limit = Literal['requests', 'responses', 'calls', 'connections']
+
+PROBLEM_TIME = 30.0
+"""Seconds for which a refusal is a problem."""
+
+_TEXTS: Mapping[Limit, tuple[str, str]] = {
+    'requests': (
+        'requests, because others use the memory for them',
+        'Send fewer large requests at a time, or give the node more memory.',
+    ),
+    'responses': (
+        'large reads, or drops clients, because many responses are unread',
+        'Read in pages, and look for clients that hang.',
+    ),
+    'calls': ('calls, because too many are open', 'Make fewer calls at a time.'),
+    'connections': (
+        'clients, because too many are connected',
+        'Share connections, or raise its limit of open files (ulimit -n).',
+    ),
+}
+"""What the node refuses at each limit, and the advice."""
+
+
+class Refusals:
+    """The refusals of one node.
+
+    clock: returns seconds.
+    """
+
+    def __init__(self, clock: Callable[[], float]) -> None:
+        self._clock = clock
+        self._counts = dict.fromkeys(_TEXTS, 0)
+        self._latest = dict.fromkeys(_TEXTS, -inf)
+
+    def add(self, limit: Limit) -> None:
+        """Count a refusal."""
+        self._counts[limit] += 1
+        self._latest[limit] = self._clock()
+
+    def check(self, name: str) -> 'Iterator[raft.Problem | raft.Gauge]':
+        """Yield the counts, and the problems of the node with that id."""
+        for limit, (what, advice) in _TEXTS.items():
+            yield raft.Gauge(f'refused_{limit}_total', self._counts[limit])
+            if self._clock() - self._latest[limit] < PROBLEM_TIME:
+                yield raft.Problem('refusals', f'{name} refuses {what}.', advice)
