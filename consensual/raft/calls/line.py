@@ -10,7 +10,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
 from typing import Generic, Protocol, TypeVar
 
-LAST_SHARE = 0.1
+LAST_SHARE = 0.2
 """A call that has given way is not sent in this last share of its timeout."""
 
 

@@ -60,6 +60,8 @@ def takes_entries(state: State, leader: Leader, progress: Progress) -> bool:
     """
     if progress.pressure is not Pressure.FULL:
         return True
+    if leader.detachment is not None:  # it begins once the remaining voters have the log
+        return progress.member.id not in leader.detachment.node_ids
     is_settled = state.latest_configuration.index <= state.commit_index
     if is_settled and has_committed_in_own_term(state, leader):
         return False

@@ -2,7 +2,7 @@
 
 `stop` does the following, in this order:
 
-1. A leader transfers leadership, while the node still works as usual (`_hand_over`).
+1. While the node still works as usual, it records the time, and a leader hands over.
 2. From now on every new call raises `NodeStopped`, and all waiting calls fail.
 3. Messages to other nodes are cancelled. The write in progress completes, and the rest of the
    log is written.
@@ -54,6 +54,7 @@ class Run:
         self.round_requests = RoundRequests(runtime, check, commands)
         self.retained_results = RetainedResults(runtime)
         self.read_requests = ReadRequests(runtime)
+        self.expiry_requests = ExpiryRequests(runtime, commands)
         self.watches = Watches(runtime)
         self.membership_requests = MembershipRequests(runtime)
         self.snapshotter = Snapshotter(runtime)
@@ -67,7 +68,7 @@ class Run:
             runtime.workload,
             self.verifier,
             Divergence(runtime, reports, self.verifier, self.snapshotter),
-            ExpiryRequests(runtime, commands),
+            self.expiry_requests,
             self.retained_results,
             self.round_requests,
             self.command_requests,
@@ -249,6 +250,7 @@ class Lifecycle:
         if run is None:
             return
         try:
+            await run.expiry_requests.record_time()
             await self._hand_over(run)
         finally:
             # The node accepted calls during the transfer. Calls that arrive from now on must fail

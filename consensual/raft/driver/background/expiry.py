@@ -6,6 +6,7 @@ needs `expire`; see `Expiring` in `interfaces`. Any other command deletes its ex
 """
 
 from asyncio import Future
+from contextlib import suppress
 from math import inf
 from typing import Any
 
@@ -35,6 +36,9 @@ CLOCK_INTERVAL = 60.0
 After a restart of all nodes, the cluster's clock goes on from the last entry. Otherwise an idle
 cluster that is restarted each night would never reach a timer that waits for two days.
 """
+
+CLOCK_TOLERANCE = 1.0
+"""Replaces `CLOCK_INTERVAL` when a node is stopped."""
 
 TIMEOUT = 5.0
 """Seconds after which a command that was not applied is sent again."""
@@ -106,6 +110,19 @@ class ExpiryRequests(Component):
         self._unfinished -= 1
         if not self._unfinished:
             self._runtime.schedule()
+
+    async def record_time(self) -> None:
+        """Record the time before this node stops, if a timer or a lease waits.
+
+        Followers do that, too: if all nodes stop together, the entry needs them for its commit.
+        """
+        runtime, state = self._runtime, self._runtime.state
+        if state.leader is None or runtime.applier.schedule.next_time == inf:
+            return
+        if cluster_time(state) - state.log.time_at(state.commit_index) > CLOCK_TOLERANCE:
+            timeout = runtime.settings.election_timeout
+            with suppress(ConsensualError):  # the time is then as old as after a crash
+                await self._commands.submit(RUN_DUE, 'null', timeout, is_urgent=True).future
 
     def index_advanced(self) -> None:
         """Plan again if a command has set an earlier timer. The next turn may be far away."""

@@ -218,6 +218,7 @@ class CommandRequests(CommandSender[PendingCommand]):
         self._pending: dict[Key | None, PendingCommand] = {}
         self._duplicates: dict[Key | None, list[PendingCommand]] = {}
         self._pending_size = self._waiting_size = 0
+        self._is_draining = False  # `_work` has reached `WINDOW`, and is still above half of it
         self._work = 0.0  # the costs of `_pending` and `_abandoned`
         # Commands that are in the log without a caller: its last index by then, and their cost.
         self._abandoned: deque[tuple[int, float]] = deque()
@@ -308,6 +309,8 @@ class CommandRequests(CommandSender[PendingCommand]):
             (self._session, self._lowest) not in self._pending
         ):
             self._lowest += 1
+        # Refill the window in batches. Otherwise each command would need a write of its own.
+        self._is_draining &= self._work > WINDOW / 2
         costs, now = self._workload.costs, self._workload.clock()
         is_in_time = partial(self._is_in_time, self._runtime.loop.time(), self._find_delay(now))
         for call in self._backlog.take(self._has_room, self._has_reserve, is_in_time):
@@ -339,6 +342,7 @@ class CommandRequests(CommandSender[PendingCommand]):
             if not call.is_urgent:
                 call.cost = costs.get(call.action, FIRST_COST)
                 self._work += call.cost
+                self._is_draining = self._work >= WINDOW
             self._unsent.append(call)
         if unfit:
             self._backlog.put_back(call for call in unfit if not call.future.done())
@@ -346,7 +350,7 @@ class CommandRequests(CommandSender[PendingCommand]):
     def _has_room(self) -> bool:
         settings = self._runtime.settings
         return (
-            self._work < WINDOW
+            not self._is_draining
             and len(self._pending) < settings.pending_limit
             and self._pending_size < settings.pending_size_limit
             and not self._workload.is_log_full

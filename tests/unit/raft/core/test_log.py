@@ -16,6 +16,7 @@ from consensual.raft.core.log import (
     Payload,
     Reconfiguration,
     payload_size,
+    text_size,
 )
 from consensual.raft.errors import InvariantViolated
 from tests.support.core_values import address, command, configuration, log_of, member
@@ -225,3 +226,8 @@ def test_compaction_keeps_all_entries_after_the_base(own_terms, data):
         )
         assert log.size(index + 1, len(entries)) == whole.size(index + 1, len(entries))
     assert (log.last_index, log.last_term) == (whole.last_index, whole.last_term)
+
+
+@pytest.mark.parametrize(('last', 'size'), [('x', 1001), ('é', 2003), ('€', 3005), ('🙂', 5008)])
+def test_widest_character_sets_the_size_of_a_text(last, size):
+    assert text_size('x' * 1000 + last) == size

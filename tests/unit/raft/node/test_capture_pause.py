@@ -13,6 +13,7 @@ from tests.support.blockable_loop import BlockableLoop
 from tests.support.cluster import Cluster, join
 from tests.unit.raft.node.snapshotting_cluster import PausableExecutor
 from tests.unit.raft.node.test_captures import Words
+from tests.unit.raft.node.test_overload import rush
 
 LINES, PAUSE = 500, 10.0
 """A capture reads that many lines, in that many seconds."""
@@ -139,3 +140,12 @@ async def test_short_pause_causes_no_warning(caplog: pytest.LogCaptureFixture) -
         del cluster.machines['b'].words[10:]
         await cluster['b'].take_snapshot()
     assert 'may_fork' not in caplog.text
+
+
+@on_blockable_loop
+async def test_capture_is_no_overload() -> None:
+    async with SlowCaptures() as cluster:
+        taking = await cluster.capture('a')
+        calls = await rush(lambda: cluster['a'].execute('say', 'x', timeout=1), 20, 6)
+        assert not taking.done()
+        assert {*await asyncio.gather(*calls)} == {'done'}

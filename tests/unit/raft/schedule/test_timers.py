@@ -109,6 +109,18 @@ async def test_idle_cluster_reaches_a_timer_although_it_is_restarted_more_often(
         assert cluster.machines['a'].values == [1]
 
 
+@pytest.mark.parametrize('names', ['a', 'abc'])
+async def test_clean_stop_records_the_time(names: str) -> None:
+    async with agendas(names, heartbeat=0.5) as cluster:
+        await cluster['a'].execute('set', [[50, 'note', 1]])
+        await asyncio.sleep(40)
+        await asyncio.gather(*(cluster[name].stop() for name in names))
+        for name in names:
+            await cluster.recover(name).start()
+        await asyncio.sleep(11)
+        assert cluster.machines['a'].values == [1]
+
+
 @pytest.mark.parametrize('crash_after', [1.0, 2.0, 2.001])
 async def test_timer_runs_once_although_the_leader_fails(crash_after: float) -> None:
     async with agendas() as cluster:

@@ -1,0 +1,146 @@
+"""A node admits what it can apply in time, and refuses the rest before it enters the log."""
+
+import asyncio
+from collections import Counter
+from contextlib import suppress
+
+import pytest
+
+from consensual.machines import KeyValueStore, Lock
+from consensual.raft import CommandHandler, Gauge
+from consensual.raft.errors import BulkFailed, ConsensualError, Overloaded
+from tests.support.cluster import Cluster, delay
+from tests.support.ledger import Ledger
+from tests.support.limits import set_limits
+from tests.support.marks import in_virtual_time
+
+pytestmark = in_virtual_time
+
+COST = 0.05
+"""Seconds of the command 'work', so a node applies 20 a second."""
+
+
+class Workshop(Ledger):
+    def __init__(self):
+        super().__init__()
+        self.processors |= {'work': self.work, 'finish': CommandHandler(str, urgent=True)}
+
+    async def work(self, seconds):
+        await asyncio.sleep(seconds)
+        return self.add(seconds)
+
+
+class Workshops(Cluster):
+    def make(self, name, **options):
+        return super().make(name, state_machine=Workshop(), **options)
+
+
+async def outcome_of(call):
+    try:
+        await call
+    except ConsensualError as error:
+        return type(error).__name__
+    return 'done'
+
+
+async def rush(make_call, rate, seconds):
+    """Start calls at a rate, whatever becomes of the earlier ones. Return their tasks."""
+    calls = []
+    for _ in range(10 * seconds):
+        calls += [asyncio.create_task(outcome_of(make_call())) for _ in range(rate // 10)]
+        await asyncio.sleep(0.1)
+    return calls
+
+
+@pytest.mark.parametrize('names', ['a', 'b', pytest.param('abc', marks=pytest.mark.more)])
+async def test_surplus_is_refused_and_not_applied_while_a_lease_is_kept(names):
+    async with Workshops() as cluster, cluster['c'].lease(ttl=3):
+        rushes = (rush(lambda n=n: cluster[n].execute('work', COST), 60, 6) for n in names)
+        for calls in (every := await asyncio.gather(*rushes)):
+            outcomes = Counter(await asyncio.gather(*calls))
+            assert outcomes.keys() == {'done', 'Overloaded'}
+            assert outcomes['done'] >= 6 / COST / len(names)
+        done = sum(call.result() == 'done' for calls in every for call in calls)
+        assert await cluster['a'].execute('work', COST, timeout=0.2) == done + 1
+
+
+async def test_refusals_are_counted_and_are_a_problem_for_a_minute():
+    async with Workshops('a', heartbeat=5) as cluster:
+        node = cluster['a']
+        await node.execute('work', 1)
+        calls = [outcome_of(node.execute('work', 1, timeout=2.1)) for _ in range(5)]
+        assert await asyncio.gather(*calls) == ['done'] * 2 + ['Overloaded'] * 3
+        assert Gauge('refused_commands_total', 3) in node.inspect()
+        assert [each.kind for each in node.problems()] == ['overload']
+        await asyncio.sleep(60)
+        assert node.problems() == []
+
+
+@pytest.mark.parametrize('timeout', [0.2, 5])
+@pytest.mark.parametrize('is_known', [False, True])
+async def test_burst_that_needs_half_of_the_timeout_is_applied_in_order(timeout, is_known):
+    async with Workshops('a') as cluster:
+        node, cost = cluster['a'], timeout / 2 / 300
+        await node.execute('work' if is_known else 'add', cost)
+        calls = [node.execute('work', cost, timeout=timeout) for _ in range(300)]
+        assert await asyncio.gather(*calls) == [*range(2, 302)]
+
+
+async def test_one_slow_command_makes_no_other_fail():
+    async with Workshops() as cluster:
+        cluster.network.add(delay(0.05))
+        node = cluster['b']
+        slow = asyncio.create_task(node.execute('work', 2.4))
+        calls = await rush(lambda: node.execute('work', 0), 100, 4)
+        assert {*await asyncio.gather(*calls)} == {'done'}
+        await slow
+
+
+@pytest.mark.parametrize(
+    ('machine', 'action', 'parameters'),
+    [
+        (Ledger, 'finish', None),
+        (Lock, 'release', {'name': 'printer', 'token': 1}),
+        (KeyValueStore, 'keep_alive', {'id': 1}),
+    ],
+)
+async def test_urgent_commands_and_those_of_operators_overtake(machine, action, parameters):
+    processors = {'work': asyncio.sleep, 'finish': CommandHandler(str, urgent=True)}
+    async with Cluster('a', state_machine=machine(), processors=processors) as cluster:
+        node = cluster['a']
+        calls = await rush(lambda: node.execute('work', COST), 100, 1)
+        assert await outcome_of(node.execute('work', COST, timeout=0.5)) == 'Overloaded'
+        await node.execute(action, parameters, timeout=0.5)
+        await node.operations.administer('work', COST, timeout=0.5)
+        await asyncio.wait(calls)
+
+
+async def test_commands_of_callers_that_gave_up_still_count():
+    async def give_up():
+        with suppress(TimeoutError):
+            await asyncio.wait_for(cluster['a'].execute('work', COST), 0.09)
+
+    async with Workshops('a') as cluster:
+        await rush(give_up, 100, 4)
+        await cluster['a'].execute('finish', timeout=0.5)
+
+
+async def test_slow_commits_end_in_refusals_too(monkeypatch):
+    set_limits(monkeypatch, pending_limit=4)
+    async with Cluster() as cluster:
+        cluster.network.add(delay(0.2))
+        calls = await rush(lambda: cluster['a'].execute('add'), 60, 8)
+        assert {*await asyncio.gather(*calls)} == {'done', 'Overloaded'}
+
+
+async def test_bulk_call_behind_a_long_backlog_is_refused():
+    async with Workshops('a') as cluster:
+        node = cluster['a']
+        assert [each async for each in node.execute_many([('add', 1)])] == [1]
+        slow = asyncio.create_task(node.execute('work', 10, timeout=20))
+        await asyncio.sleep(3)
+        with pytest.raises(BulkFailed) as raised:
+            await anext(node.execute_many([('add', 2)]))
+        assert isinstance(raised.value.__cause__, Overloaded)
+        await slow
+        assert await node.query('entries') == [1, 10]
