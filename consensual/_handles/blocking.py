@@ -86,6 +86,10 @@ class BlockingHandle:
         """
         return BlockingBlock(self.__thread, partial(self.__handle.lease, ttl=ttl), ttl)
 
+    def reuse_lease(self, lease: Lease) -> None:
+        """Declare that a lease holds nothing any more; see `Cluster.reuse_lease`."""
+        self.__handle.reuse_lease(lease)
+
     def lock(
         self, name: str, *, ttl: float = 10.0, timeout: float | None = None
     ) -> AbstractContextManager[int]:

@@ -48,8 +48,8 @@ class Handle:
 
         `async for colour in cluster.watch(cluster.state.flags.get, 'colour'):`
 
-        States may be skipped, but the newest one never is. The query runs again whenever this node
-        has applied commands, so it should be quick. Watching writes nothing to the log.
+        States may be skipped, but the newest one never is. The query runs again when this node has
+        applied commands; a slow one runs less often. Watching writes nothing to the log.
 
         query: a method of `state` or of a part, with `@query`. Its arguments follow.
 
@@ -97,6 +97,15 @@ class Handle:
         See `Node.lease`, also for the errors. A client raises `ClientClosed` for `NodeStopped`.
         """
         return self._method_caller.backend.leases.hold(ttl)
+
+    def reuse_lease(self, lease: Lease) -> None:
+        """Declare that a lease holds nothing any more, as the last step of its block.
+
+        Unless the block raises, the next one of this process may get the lease, which saves two
+        commands. Otherwise it ends within a second. Never call this while a command that takes
+        something with the lease may still be applied.
+        """
+        self._method_caller.backend.leases.reuse(lease)
 
     def lock(
         self, name: str, *, ttl: float = 10.0, timeout: float | None = None

@@ -61,6 +61,9 @@ class ClusterHandle(Protocol):
     def lease(self, *, ttl: float = 10.0) -> AbstractAsyncContextManager[Lease]:
         """Hold a lease; see `Cluster.lease`."""
 
+    def reuse_lease(self, lease: Lease) -> None:
+        """Declare that a lease holds nothing; see `Cluster.reuse_lease`."""
+
     def lock(self, name: str, *, ttl: float = 10.0) -> AbstractAsyncContextManager[int]:
         """Hold a lock; see `Cluster.lock`."""
 

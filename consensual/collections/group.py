@@ -1,8 +1,10 @@
 """`Group`: which processes are alive, which of them leads, and which one owns a key."""
 
-from collections.abc import AsyncIterator
+from array import array
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
+from functools import lru_cache
 from hashlib import blake2b
 from typing import Generic, TypeVar
 
@@ -10,6 +12,9 @@ from consensual import Lease, at_caller, command, context, on_lease_end, query, 
 from consensual.collections.holding import hold
 
 T = TypeVar('T')
+
+MAX_WEIGHTS = 1 << 19
+"""Number of weights that are cached for one list of keys; each takes 8 bytes."""
 
 
 @dataclass
@@ -87,15 +92,33 @@ class Group(Generic[T]):
         A member that joins gets only its share of the keys, and only those of one that leaves move:
         rendezvous hashing. It takes one hash for each member.
         """
-        return self._find_owner(key)
+        return max(self.values, key=lambda name: _weigh(name, key), default=None)
 
     @query
     def owned(self, name: str, keys: list[str]) -> list[str]:
         """Return those of the keys that a member owns."""
-        return [key for key in keys if self._find_owner(key) == name]
+        return [*_share_out(tuple(self.values), tuple(keys)).get(name, ())]
 
-    def _find_owner(self, key: str) -> str | None:
-        def weigh(name: str) -> bytes:
-            return blake2b(f'{len(name)}:{name}{key}'.encode(), digest_size=8).digest()
 
-        return max(self.values, key=weigh, default=None)
+def _weigh(name: str, key: str) -> int:
+    return int.from_bytes(blake2b(f'{len(name)}:{name}{key}'.encode(), digest_size=8).digest())
+
+
+@lru_cache(maxsize=16)
+def _share_out(names: tuple[str, ...], keys: tuple[str, ...]) -> dict[str, list[str]]:
+    """Return the keys of each member. All members ask for the same, after each command."""
+    shares: dict[str, list[str]] = {name: [] for name in names}
+    for key, weights in zip(keys, zip(*map(_weigher_of(keys), names), strict=True), strict=False):
+        shares[names[weights.index(max(weights))]].append(key)
+    return shares
+
+
+@lru_cache(maxsize=4)
+def _weigher_of(keys: tuple[str, ...]) -> Callable[[str], Sequence[int]]:
+    """Return a function for the weights of a member, so that only a new member needs hashes."""
+
+    @lru_cache(maxsize=MAX_WEIGHTS // max(len(keys), 256))
+    def weigh_all(name: str) -> Sequence[int]:
+        return array('Q', [_weigh(name, key) for key in keys])
+
+    return weigh_all

@@ -7,8 +7,10 @@ from typing import TypeVar
 
 from consensual import (
     ClusterError,
+    LeadershipLost,
     Lease,
     LeaseLost,
+    NoLeader,
     NotInUse,
     OutcomeUnknown,
     TooManyWaiting,
@@ -50,7 +52,13 @@ async def hold(
                 seconds = find_remaining()
                 async with asyncio.timeout(None if seconds is None else seconds + OPENING_TIME):
                     lease = await stack.enter_async_context(cluster_of(part).lease(ttl=ttl))
-                taken = await claim(lease, find_remaining())
+                try:
+                    taken = await claim(lease, find_remaining())
+                except (LeadershipLost, NoLeader) as error:
+                    # With a spare lease, the only attempt is the first to meet an outage.
+                    if timeout is None:
+                        raise
+                    raise TimeoutError from error
                 has_begun = True
                 yield lease, taken
         except (LeaseLost, OutcomeUnknown, TimeoutError) as error:

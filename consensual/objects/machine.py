@@ -229,6 +229,7 @@ class MethodMachine:
         if method.when is not None:
             holds = marking_refusals(method.bind_condition(part.root, part.path))
             handler = replace(handler, when=lambda packed: run_in(self._decimal, holds, packed))
+            handler = replace(handler, when_key=lambda text: repr(method.condition_key(text)))
             conditional = replace(
                 self._handler(part, method, name + CONDITIONAL), when=handler.when
             )

@@ -209,6 +209,8 @@ class CommandHandler:
         lacks the command stops at the end of a lease.
     when: takes the decoded parameters, and returns whether the command can be applied now; see
         `Node.execute_when`. It must be deterministic, and change nothing.
+    when_key: takes the parameters as JSON text, and returns a text for all that `when` reads of
+        them. Processes with equal keys take turns. By default, the key is the whole text.
     urgent: under overload, the command overtakes those that wait for admission. This is for cheap
         commands that renew or release something.
 
@@ -229,6 +231,7 @@ class CommandHandler:
     unversioned: Callable[[str], str] | None = None
     at_lease_end: bool = False
     when: Callable[[Any], object] | None = None
+    when_key: Callable[[str], str] | None = None
     urgent: bool = False
 
     def __post_init__(self) -> None:

@@ -370,6 +370,7 @@ class Node:
             *(() if run is None else run.runtime.workload.inspect(run.runtime.state)),
             *check_host(status.id, self._storage, metrics.snapshot_size),
             *(finding for finding in self.measure_parts() if isinstance(finding, Problem)),
+            *(() if run is None else run.watches.inspect()),
             *(finding for check in self._checks for finding in self._run_check(check)),
         ]
 
@@ -414,7 +415,10 @@ class Node:
         Raises `WrongLoop` if the node runs on another event loop that is still open.
         """
         forbid_in_handler('stop')
-        await self._lifecycle.stop()
+        try:
+            await self._lease_holder.end_spares()
+        finally:
+            await self._lifecycle.stop()
 
     async def __aenter__(self) -> Self:
         await self.start()

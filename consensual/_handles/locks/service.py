@@ -53,9 +53,12 @@ class LockService:
     @asynccontextmanager
     async def lock(self, name: str, ttl: float, patience: float | None) -> AsyncIterator[int]:
         """Hold a lock while the body runs; see `Handle.lock`, where `patience` is `timeout`."""
-        started_at = get_running_loop().time()
+        clock = get_running_loop().time
+        started_at, is_queued = clock(), False
 
         def begin_to_wait() -> None:
+            nonlocal is_queued
+            is_queued = True
             if patience is not None and not limit.expired():
                 limit.reschedule(started_at + patience)
 
@@ -68,6 +71,12 @@ class LockService:
             except TimeoutError:
                 if not limit.expired():
                     raise
+                if not is_queued:
+                    raise TimeoutError(
+                        f'the lock {name!r} was not acquired within {clock() - started_at:.1f} s: '
+                        'the cluster does not respond. The first attempt may take as long as a '
+                        f'command, even with timeout={patience:g}'
+                    ) from None
                 raise TimeoutError(
                     f'the lock {name!r} was not acquired within {patience:g} s: another caller has '
                     'it, or the cluster does not respond'

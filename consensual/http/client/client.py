@@ -140,7 +140,7 @@ class PendingCall(Struct, eq=False):
     cluster: the id of the cluster to which the call was sent last.
     may_have_been_applied: the call was sent, but its response was lost or did not tell the outcome.
     error: why the last attempt was rejected.
-    seen, is_condition: those of a watch; see `protocol.Watch`.
+    seen, is_condition, place: those of a watch; see `protocol.Watch`, where `place` is `session`.
     round: the commands of a bulk call. `sequence` is then that of the first one, and an attempt has
         all that have no outcome yet.
     parts: the parts of the response to this attempt of a round that have arrived.
@@ -163,6 +163,7 @@ class PendingCall(Struct, eq=False):
     error: ConsensualError | None = None
     seen: str = ''
     is_condition: bool = False
+    place: int = 0
     round: Round | None = None
     parts: tuple[Outcomes, ...] = ()
     is_urgent: bool = False
@@ -230,7 +231,9 @@ def request_of(call: PendingCall, now: float) -> Request:
         return Status(call.number)
     if call.kind == 'watch':
         timeout = min(call.timeout * NODE_TIMEOUT_SHARE, TIMEOUT_LIMIT) if call.seen else timeout
-        return Watch(call.number, call.name, call.text, call.seen, call.is_condition, timeout)
+        return Watch(
+            call.number, call.name, call.text, call.seen, call.is_condition, timeout, call.place
+        )
     return Query(call.number, call.name, call.text, call.kind == 'linearizable query', timeout)
 
 
@@ -253,6 +256,9 @@ MAX_DOUBLINGS = 4
 
 SHORTEST_READ = 0.5
 """Seconds in which an interrupted watch may reach another node, even if its timeout is used up."""
+
+TRUST_TIME = 0.25
+"""Seconds between two checks of a condition whose commands are all applied; see `Conditions`."""
 
 SHORTEST_ATTEMPT = 1.0
 """Seconds for a conditional command that is sent just before its timeout; see `Conditions`."""
@@ -328,7 +334,7 @@ class Client(Handle):
         self._is_flush_due = False
         self._watch_count = 0
         self._conditions = Conditions(
-            self._next_result, self._timeout, is_temporary, self._find_overtime
+            self._next_result, self._timeout, is_temporary, self._find_overtime, TRUST_TIME
         )
         backend = _ClientBackend(
             self,
@@ -371,10 +377,16 @@ class Client(Handle):
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        if self._calls is None or self._tracking_task is None:
-            return
         if self._owning_loop is not None and self._owning_loop.is_forked:
             return  # the tasks run in the parent of this process
+        try:
+            await self._method_caller.backend.leases.end_spares()
+        finally:
+            await self._end_calls()
+
+    async def _end_calls(self) -> None:
+        if self._calls is None or self._tracking_task is None:
+            return
         calls, self._calls = self._calls, None
         calls.end()
         for call in calls:
@@ -582,6 +594,8 @@ class Client(Handle):
             call.is_urgent = name.endswith(URGENT_NAMES) if method is None else method.is_urgent
         else:
             call.is_urgent = kind in ('open session', 'status')
+        if is_condition and self._session is not None:
+            call.place = self._session.number
         self._calls.add(call)
         self._submit(call)
         return call

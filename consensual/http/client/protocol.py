@@ -115,6 +115,8 @@ class Watch(Struct, array_like=True, frozen=True, gc=False, tag=6):
     """Wait for another result of a query or condition; see `raft.calls.waiting.NextResult`.
 
     The response is that result. `timeout` limits only the time without a leader.
+
+    session: that of the client, by which it has its place in the line of a condition; 0 for none.
     """
 
     number: int
@@ -123,6 +125,7 @@ class Watch(Struct, array_like=True, frozen=True, gc=False, tag=6):
     seen: str
     is_condition: bool
     timeout: float
+    session: int = 0
 
 
 class Unwatch(Struct, array_like=True, frozen=True, gc=False, tag=7):

@@ -623,7 +623,12 @@ class _Client:
     async def _run_watch(self, watch: Watch) -> msgspec.Raw:
         await self._budget.wait()
         result = await self._sessions.next_result(
-            watch.name, watch.parameters, watch.seen, watch.timeout, is_condition=watch.is_condition
+            watch.name,
+            watch.parameters,
+            watch.seen,
+            watch.timeout,
+            is_condition=watch.is_condition,
+            session=watch.session,
         )
         return msgspec.Raw(result.encode())
 

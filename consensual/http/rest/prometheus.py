@@ -30,6 +30,8 @@ _PEER_GAUGES = (
 
 _CHECK_GAUGES = {
     'certificate_expiry_seconds': 'Unix time at which the certificate, or its CA, expires.',
+    'watch_delay_seconds': 'Estimated delay of the watches that have used up their share of time.',
+    'refused_watches': 'Watches that were refused since the start, because there were too many.',
     'memory_limit_bytes': 'Memory that the process may use.',
     'quota_bytes': 'The quota of the key-value store.',
     'quota_used_bytes': 'Size of the key-value store, as the quota counts it.',

@@ -8,6 +8,11 @@ Renewing a group also renews leases in it that no block holds: an attempt to ope
 outcome, or an attempt to end one has failed. The latter is repeated after each renewal. If a group
 may still have such a lease, its name is *retired*: new leases get another group, and the old one
 expires after its last block.
+
+A *spare* lease holds nothing, and saves the next block the round trip that opens one. A block that
+has followed another leaves one: its own if it has given everything back (`reuse`), or else one that
+is opened in the entry that ends its own. A group keeps spare leases only for a moment after it was
+renewed. So a block starts with nearly its whole `ttl`, as with a new lease.
 """
 
 import logging
@@ -15,7 +20,6 @@ from asyncio import AbstractEventLoop, CancelledError, Task, get_running_loop, s
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from dataclasses import dataclass, field
-from functools import partial
 from math import inf
 from typing import Any, TypeVar
 
@@ -46,6 +50,9 @@ COMMAND_TIMEOUT = 5.0
 SLOW_ATTEMPTS = 2
 """How often a lease is opened again, because the response has used up most of its `ttl`."""
 
+SPARE_TIME = 1.0
+"""Seconds after its renewal for which a group keeps spare leases; at most a tenth of its `ttl`."""
+
 Result = TypeVar('Result')
 
 logger = logging.getLogger('consensual')
@@ -59,6 +66,8 @@ class _Group:
     blocks: for each lease whose body runs, what cancels that body.
     users: the number of these leases, and of those that are about to start or to end.
     unreleased: leases whose blocks are over, but that the cluster may still have.
+    spare: leases that hold nothing, and have no block. They count as users.
+    blocked_for: the seconds by which the event loop has delayed the present renewal.
     """
 
     id: int
@@ -69,7 +78,19 @@ class _Group:
     blocks: dict[int, Holding] = field(default_factory=dict)
     users: int = 0
     unreleased: set[int] = field(default_factory=set)
+    spare: list[int] = field(default_factory=list)
+    blocked_for: float = 0.0
     is_lost: bool = False
+
+    @property
+    def fresh_until(self) -> float:
+        """The time until which a spare lease is as good as a new one."""
+        return -inf if self.is_lost else self.renewed_at + _spare_time(self.ttl)
+
+    @property
+    def next_time(self) -> float:
+        """When something has to be done for the group."""
+        return min(self.next_renewal, self.deadline, self.fresh_until if self.spare else inf)
 
     @property
     def deadline(self) -> float:
@@ -80,6 +101,26 @@ class _Group:
         """Record that a command which was sent at that time has renewed the group."""
         self.renewed_at = max(self.renewed_at, sent_at)
         self.next_renewal = max(self.next_renewal, self.renewed_at + self.ttl / 3)
+        self.blocked_for = 0.0
+
+    def measure_delay(self, now: float) -> None:
+        """Record for how long a renewal has been due."""
+        if not self.is_lost:
+            self.blocked_for = max(self.blocked_for, now - self.next_renewal)
+
+    def explain(self, loss: ConsensualError) -> ConsensualError:
+        """Return the error of a block, with the cause if that is in this process."""
+        self.measure_delay(get_running_loop().time())  # the timer may not have fired yet
+        if self.blocked_for < self.ttl / 3:
+            return loss
+        return type(loss)(
+            f'{loss}. The event loop was blocked, or the process was paused, for at least '
+            f'{self.blocked_for:.2f} s: run blocking code in a thread, or raise ttl={self.ttl:g}'
+        )
+
+
+def _spare_time(ttl: float) -> float:
+    return min(SPARE_TIME, ttl / 10)
 
 
 def lease_lost(lease: int) -> ConsensualError:
@@ -105,7 +146,7 @@ async def wait_for_release(release: Task[None], deadline: float) -> None:
 
 
 class LeaseHolder:
-    """Holds leases for the blocks of one node or client. Without a block, it sends nothing.
+    """Holds leases for the blocks of one node or client. While idle, it sends nothing.
 
     execute: `Node.execute`, or the same method of a client.
     make_name: returns hexadecimal digits that no other process uses, as the name of a group.
@@ -125,6 +166,8 @@ class LeaseHolder:
         self._loop: AbstractEventLoop | None = None  # that of the groups
         self._timer: Timer | None = None  # for the next renewal or deadline; None without groups
         self._renewals: dict[Task[None], None] = {}  # in order, so that simulations repeat
+        self._is_reusable: dict[int, bool] = {}  # for the lease of each block; see `reuse`
+        self._left_at = -inf  # when the latest block was left without an error
         self._tasks: set[Task[Any]] = set()  # each ends with its command, at the latest by a stop
 
     def hold(self, ttl: float) -> AbstractAsyncContextManager[Lease]:
@@ -134,6 +177,18 @@ class LeaseHolder:
                 f'invalid ttl {ttl!r}: pass a number of seconds above 0, at most {MAX_SECONDS:g}'
             )
         return self._hold(ttl)
+
+    def reuse(self, lease: int) -> None:
+        """Let another block have this lease after its own; see `Handle.reuse_lease`."""
+        if lease in self._is_reusable:
+            self._is_reusable[lease] = True
+
+    async def end_spares(self) -> None:
+        """End the spare leases, because the node or client is about to stop."""
+        if self._loop is get_running_loop():
+            releases = [task for group in self._groups.values() for task in self._end_spares(group)]
+            if releases:
+                await wait(releases, timeout=RELEASE_TIMEOUT)
 
     async def complete(self, work: Coroutine[Any, Any, None]) -> None:
         """Wait for work that must precede the end of a lease, for a moment even if cancelled."""
@@ -159,15 +214,56 @@ class LeaseHolder:
         subject: see `Holding`.
         on_loss: returns the error to raise if the lease was not renewed in time.
         """
-        lease, group = await self._open(ttl)
-        holding = Holding(subject, lambda: group.deadline, partial(on_loss, lease))
-        group.blocks[lease] = holding
+        clock = get_running_loop().time
+        is_in_loop, needs_spare = clock() < self._left_at + _spare_time(ttl), False
+        lease, group = self._take_spare(ttl) or await self._open(ttl)
+        holding = Holding(subject, lambda: group.deadline, lambda: group.explain(on_loss(lease)))
+        group.blocks[lease], self._is_reusable[lease] = holding, False
         try:
             with holding:
                 yield Lease(lease), holding
+            needs_spare = is_in_loop
         finally:
             del group.blocks[lease]
-            await wait_for_release(self._release(lease, group), group.deadline)
+            is_reusable = self._is_reusable.pop(lease, False)
+            if needs_spare and is_reusable and clock() < group.fresh_until:
+                self._keep(lease, group)
+            else:
+                if needs_spare:  # first, so that it is there when the release returns
+                    self.start(self._open_spare(ttl))
+                await wait_for_release(self._release(lease, group), group.deadline)
+        self._left_at = clock()
+
+    # Spare leases.
+
+    def _take_spare(self, ttl: float) -> tuple[int, _Group] | None:
+        if self._loop is not get_running_loop():
+            return None
+        now, name = get_running_loop().time(), self._names.get(ttl)  # not of a retired group
+        for group in self._groups.values():
+            if group.spare and group.name == name and now < group.fresh_until:
+                lease = group.spare.pop()
+                # One early renewal is cheaper than replacing the leases of all loops.
+                is_ageing = group.fresh_until - now < _spare_time(ttl) / 2
+                if is_ageing and group.users > 1 and not self._renewals:
+                    group.next_renewal = min(group.next_renewal, now)
+                    self._plan()
+                return lease, group
+        return None
+
+    async def _open_spare(self, ttl: float) -> None:
+        with suppress(ConsensualError):
+            if (opened := await self._try_to_open(ttl)) is not None:
+                self._keep(*opened)
+
+    def _keep(self, lease: int, group: _Group) -> None:
+        group.spare.append(lease)  # in a lost group, it expires
+        if len(group.spare) == 1:
+            self._plan()
+
+    def _end_spares(self, group: _Group) -> list[Task[None]]:
+        spare, group.spare = group.spare, []
+        return [self._release(lease, group) for lease in spare]
 
     # Opening.
 
@@ -265,7 +361,7 @@ class LeaseHolder:
         """Set the timer. Without groups, end all that was done for them."""
         if self._groups:
             self._timer = self._timer or Timer(get_running_loop(), self._handle_timer)
-            self._timer.set(min(min(it.next_renewal, it.deadline) for it in self._groups.values()))
+            self._timer.set(min(group.next_time for group in self._groups.values()))
             return
         if self._timer is not None:
             self._timer.set(None)
@@ -277,8 +373,12 @@ class LeaseHolder:
 
     def _handle_timer(self) -> None:
         now = get_running_loop().time()
-        for group in [each for each in self._groups.values() if each.deadline <= now]:
-            self._lose(group)
+        for group in [*self._groups.values()]:
+            group.measure_delay(now)
+            if group.deadline <= now:
+                self._lose(group)
+            elif group.fresh_until <= now:
+                self._end_spares(group)
         groups = [*self._groups.values()]
         if any(group.next_renewal <= now for group in groups):
             for group in groups:

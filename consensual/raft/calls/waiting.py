@@ -7,8 +7,10 @@ command of its own, named like the plain one with a question mark: `take?`. So a
 kind it is, and a version that adds a condition is activated like one that adds a command.
 """
 
-from asyncio import Event, Lock, get_running_loop, sleep, timeout_at
+from asyncio import Future, get_running_loop, sleep, timeout_at
+from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Hashable
+from functools import partial
 from hashlib import blake2b
 from inspect import isawaitable
 from math import inf
@@ -20,11 +22,17 @@ from consensual.raft.errors import ClusterError, ConsensualError, InvalidParamet
 CONDITIONAL = '?'
 """Follows the name of a command in the name of its conditional form."""
 
+HOLDS, HOLDS_FOR_OTHERS = 'true', 'null'
+"""Results of a condition, beside 'false'. With the second, other processes have their turn."""
+
 LIMIT = 100_000
 """Maximum number of calls that wait for conditions on one node or client."""
 
 MAX_WINDOW = 256
 """Maximum number of commands with the same condition that one node or client sends at once."""
+
+STREAK_TIME, MAX_STREAKS = 1.0, 256
+"""For how many seconds, and for how many conditions, a streak outlasts its last caller."""
 
 RETRY_DELAY = 0.1
 """Seconds until a waiting call goes on after a temporary error."""
@@ -99,24 +107,65 @@ async def _in_list(result: Awaitable[Any]) -> list[Any]:
 
 
 class _Line:
-    """The callers that wait for the same condition, in order of arrival.
+    """The callers of this process that wait for the same condition, in order of arrival.
 
-    Only the first one watches the condition. If all sent their commands when it becomes true, one
-    job for 400 workers would cost 400 commands. So they are sent in rounds. The first round has one
-    command, and each further one twice as many, as long as all of them are applied.
+    Only the first one checks the condition. If all sent their commands when it becomes true, one
+    job for 400 workers would cost 400 commands. So one is sent at a time, until two in a row were
+    applied. Each further success admits one more at a time. So the commands that are in vain at the
+    end of a streak are about as many as its successes at most.
 
-    turn: held by the first caller.
-    credit: the number of commands that may still be sent in this round.
-    window: the size of this round; 0 if one of its commands was not applied.
+    streak: the number of commands that were applied since a caller last had to wait.
+    trusted_until: the time until which callers need no further check during a streak.
     is_blocked: the latest check has found the condition false, or has failed.
+    error: the temporary error of the latest attempt, if it had one.
     """
 
     def __init__(self) -> None:
-        self.turn = Lock()
-        self.callers = self.credit = self.window = self.in_flight = 0
-        self.is_idle = Event()
-        self.is_idle.set()
-        self.is_blocked = False
+        self.callers = self.streak = self.in_flight = 0
+        self.trusted_until = self.left_at = -inf
+        self.is_blocked = self._is_checking = self._is_scheduled = False
+        self.error: ConsensualError | None = None
+        self.loop = get_running_loop()
+        # The result of each future says whether its caller has to check the condition.
+        self._waiting: OrderedDict[Future[bool], None] = OrderedDict()
+
+    async def enter(self, check: Callable[[], Awaitable[None]]) -> None:
+        """Wait until this caller may send its command. Then it must call `leave`."""
+        turn: Future[bool] = self.loop.create_future()
+        self._waiting[turn] = None
+        self._admit()
+        try:
+            if await turn:
+                await check()
+                self._is_checking = False
+                self._admit(is_checked=True)
+        except BaseException:
+            self._waiting.pop(turn, None)
+            if turn.done() and not turn.cancelled():
+                if turn.result():
+                    self._is_checking = False
+                self.leave()
+            raise
+
+    def leave(self) -> None:
+        """Admit others, after all outcomes that have arrived with this one are counted."""
+        self.in_flight -= 1
+        if self._waiting and not self._is_scheduled and not self.loop.is_closed():
+            self._is_scheduled = True
+            self.loop.call_soon(self._admit)
+
+    def _admit(self, *, is_checked: bool = False) -> None:
+        """Wake callers in one iteration of the event loop, so that they share an entry."""
+        self._is_scheduled, window = False, 1
+        if self.streak >= 2:
+            window = min(self.streak + 1, MAX_WINDOW)
+            is_checked = is_checked or self.loop.time() < self.trusted_until
+        while self._waiting and self.in_flight < window and not self._is_checking:
+            turn, _ = self._waiting.popitem(last=False)
+            if not turn.done():
+                self.in_flight += 1
+                self._is_checking = not is_checked
+                turn.set_result(self._is_checking)
 
 
 class Conditions:
@@ -127,6 +176,8 @@ class Conditions:
     can_retry: returns whether an error is temporary, so that a call goes on waiting.
     find_overtime: returns the seconds that an attempt gets even if its call has less time left.
         With 0, none begins after the timeout. By default, an attempt is never shortened.
+    trust_time: seconds after a check in which a streak needs no other, where that takes a round
+        trip. For so long, this process can overtake others.
     """
 
     def __init__(
@@ -135,10 +186,13 @@ class Conditions:
         timeout: float,
         can_retry: Callable[[ConsensualError], bool],
         find_overtime: Callable[[], float] = lambda: inf,
+        trust_time: float = 0.0,
     ) -> None:
         self._next_result, self._timeout, self._can_retry = next_result, timeout, can_retry
-        self._find_overtime = find_overtime
+        self._find_overtime, self._trust_time = find_overtime, trust_time
         self._lines: dict[Hashable, _Line] = {}
+        # Lines with a streak and no caller, by the hashes of their keys: a key can have 1 MiB.
+        self._idle: OrderedDict[int, _Line] = OrderedDict()
         self._count = 0
 
     def __len__(self) -> int:
@@ -166,7 +220,7 @@ class Conditions:
             )
         attempt_time = attempt_time or self._timeout
         key = action, text if group is None else group
-        line = self._lines.get(key) or self._lines.setdefault(key, _Line())
+        line = self._lines.get(key) or self._open_line(key, timeout)
         self._count, line.callers = self._count + 1, line.callers + 1
         try:
             if timeout == 0:
@@ -176,12 +230,30 @@ class Conditions:
         finally:
             self._count, line.callers = self._count - 1, line.callers - 1
             if not line.callers:
-                del self._lines[key]
-        if outcome is None:
-            raise TimeoutError(
-                f'{action!r} was not applied: its condition did not hold within {timeout:g} s'
-            )
-        return outcome[0]
+                self._close_line(key)
+        if outcome is not None:
+            return outcome[0]
+        if line.error is not None:
+            raise TimeoutError(f'{action!r} was not applied within {timeout:g} s: {line.error}')
+        raise TimeoutError(
+            f'{action!r} was not applied: its condition did not hold within {timeout:g} s'
+        )
+
+    def _open_line(self, key: Hashable, timeout: float | None) -> _Line:
+        line, loop = self._idle.pop(hash(key), None), get_running_loop()
+        if line is None or line.loop is not loop or line.left_at + STREAK_TIME < loop.time():
+            line = _Line()
+        if timeout is not None:  # in an outage, it can interrupt a check, but not a command
+            line.trusted_until = -inf
+        self._lines[key] = line
+        return line
+
+    def _close_line(self, key: Hashable) -> None:
+        line = self._lines.pop(key)
+        if line.streak and not line.is_blocked:
+            line.left_at, self._idle[hash(key)] = line.loop.time(), line
+            if len(self._idle) > MAX_STREAKS:
+                self._idle.popitem(last=False)
 
     async def _repeat(
         self,
@@ -195,62 +267,51 @@ class Conditions:
         """Return the outcome of the first attempt that was applied; None after the timeout."""
         clock = get_running_loop().time
         deadline = None if timeout is None else clock() + timeout
-        has_tried = False
+        check, has_tried = partial(self._wait_until_true, line, action, text), False
         while True:
             try:
                 async with timeout_at(deadline) as limit:
-                    await self._wait_for_turn(line, action, text)
+                    await line.enter(check)
             except TimeoutError:
                 if not limit.expired():
                     raise
                 if has_tried or line.is_blocked or not self._find_overtime():
                     return None
                 # The condition may have held all the time. A short timeout must not do less than 0.
-            remaining = inf if deadline is None else deadline - clock()
-            seconds = min(attempt_time, max(remaining, self._find_overtime()))
-            if seconds <= 0:
-                return None
-            line.in_flight += 1
-            line.is_idle.clear()
+                line.in_flight += 1
             outcome, has_tried = None, True
             try:
-                outcome = await send(timeout=seconds)
+                remaining = inf if deadline is None else deadline - clock()
+                seconds = min(attempt_time, max(remaining, self._find_overtime()))
+                if seconds <= 0:
+                    return None
+                outcome, line.error = await send(timeout=seconds), None
             except ClusterError as error:  # nothing was applied
+                line.error = error
                 await self._pause_after(error)
             finally:
-                line.in_flight -= 1
-                if outcome is None:
-                    line.window = line.credit = 0
-                if not line.in_flight:
-                    line.is_idle.set()
+                line.streak = 0 if outcome is None else line.streak + 1
+                line.leave()
             if outcome is not None:
                 return outcome
+            if deadline is not None and deadline <= clock():
+                return None
 
-    async def _wait_for_turn(self, line: _Line, action: str, text: str) -> None:
-        async with line.turn:
-            if not line.credit:
-                await line.is_idle.wait()
-                has_waited = await self._wait_until_true(line, action, text)
-                line.window = 1 if has_waited else min(2 * line.window or 1, MAX_WINDOW)
-                line.credit = min(line.window, line.callers)
-            line.credit -= 1
-
-    async def _wait_until_true(self, line: _Line, action: str, text: str) -> bool:
-        """Return when the condition holds on a node; return whether it did not hold before."""
+    async def _wait_until_true(self, line: _Line, action: str, text: str) -> None:
+        """Return when the condition holds on a node, and this process has its turn."""
         seen = ''
-        while True:
+        while seen != HOLDS:
+            has_waited = bool(seen)
             try:
-                result = await self._next_result(
-                    action, text, seen, self._timeout, is_condition=True
-                )
+                seen = await self._next_result(action, text, seen, self._timeout, is_condition=True)
             except ClusterError as error:
-                line.is_blocked = True
+                line.is_blocked, line.streak = True, 0
                 await self._pause_after(error)
                 continue
-            line.is_blocked = result != 'true'
-            if not line.is_blocked:
-                return bool(seen)
-            seen = result
+            line.is_blocked = seen not in (HOLDS, HOLDS_FOR_OTHERS)
+            if has_waited or seen != HOLDS:
+                line.streak, line.error = 0, None
+        line.trusted_until = line.loop.time() + self._trust_time
 
     async def _pause_after(self, error: ConsensualError) -> None:
         """Wait a moment after a temporary error. Raise any other one."""

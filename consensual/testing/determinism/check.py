@@ -203,6 +203,9 @@ class _Caller:
         finally:
             await self._end(lease)
 
+    def reuse_lease(self, lease: Lease) -> None:
+        """Do nothing: each block gets a new lease."""
+
     @asynccontextmanager
     async def lock(self, _name: str, **_: Any) -> AsyncIterator[int]:
         """Yield a new token: there is no other caller."""

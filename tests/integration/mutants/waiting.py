@@ -97,8 +97,8 @@ WAITING = (
         'last_watch_is_not_run_again',
         Edit(
             WATCHES,
-            'self._due.extend(self._watches.values())',
-            'self._due.extend([*self._watches.values()][:-1])',
+            'OrderedDict.fromkeys(self.watches)',
+            'OrderedDict.fromkeys([*self.watches][:-1] or self.watches)',
         ),
         'each watch runs again after a change',
         100,
@@ -108,8 +108,8 @@ WAITING = (
         'failed_attempt_blocks_its_line',
         Edit(
             'calls/waiting.py',
-            'if not line.in_flight:',
-            'if not line.in_flight and outcome is not None:',
+            'line.leave()',
+            'outcome is None or line.leave()',
         ),
         'callers go on after an attempt that came too late or was cancelled',
         100,

@@ -28,7 +28,7 @@ class AppliedCommands(Struct):
     lowest_pending: the lowest number whose outcome the client still needs, from the log entry.
     outcomes: all outcomes that the session keeps, also of other commands, by sequence number.
     size: characters of the new outcomes as JSON, without those that are numbers or None.
-    actions: the names of the commands.
+    actions, texts: their names, and their parameters as JSON text.
     """
 
     session: int
@@ -37,6 +37,7 @@ class AppliedCommands(Struct):
     outcomes: Mapping[int, Outcome]
     size: int
     actions: Sequence[str] = ()
+    texts: Sequence[str] = ()
 
 
 class EntryCommands:
@@ -152,8 +153,9 @@ class EntryCommands:
         """Return the commands that got their outcomes since the last call."""
         command, size = self._command, self._size
         sequences = range(command.sequence + self._reported, command.sequence + self.position)
-        actions = self._actions[self._reported : self.position]
+        done = slice(self._reported, self.position)
+        actions, texts = self._actions[done], self._texts[done]
         self._reported, self._size = self.position, 0
         return AppliedCommands(
-            command.session, sequences, command.lowest_pending, self._outcomes, size, actions
+            command.session, sequences, command.lowest_pending, self._outcomes, size, actions, texts
         )

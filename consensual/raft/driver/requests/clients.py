@@ -201,12 +201,21 @@ class ClientSessions:
         return await self._applier.call_between_commands(call_unless_reset)
 
     async def next_result(
-        self, name: str, text: str, seen: str, timeout: float, *, is_condition: bool
+        self,
+        name: str,
+        text: str,
+        seen: str,
+        timeout: float,
+        *,
+        is_condition: bool,
+        session: int | None = None,
     ) -> str:
         """Wait for another result of a query or condition; see `waiting.NextResult`.
 
         The result of a query is at least as new as one that any node has returned before the call.
         That of a condition may be out of date: the command checks it again. Its error never is.
+
+        session: that of a client, or 0 if it has none; None for a caller in this process.
 
         Raises `UnknownQuery`, `UnknownAction`, `InvalidParameters`, `NotInUse`, `TooManyWaiting`,
         the errors of `Node.ensure_linearizable`, and the exception of the function.
@@ -221,15 +230,17 @@ class ClientSessions:
                     f'waiting for {name!r} needs {PROTOCOL_3}, which is not active yet: start the '
                     'newest version on all members, then run `consensual upgrade`'
                 )
-        key = is_condition, name, text
+        if not is_condition:
+            return await run.watches.wait(('query', name, text), read, seen, timeout)
+        session = run.command_requests.own_session if session is None else session
         try:
-            return await run.watches.wait(key, read, seen, timeout)
+            return await run.watches.wait_in_line(name, text, session, read, seen, timeout)
         except Exception as error:
-            if not is_condition or isinstance(error, ClusterError | NodeStopped):
+            if isinstance(error, ClusterError | NodeStopped):
                 raise
         # The condition may have read old state: one without an account that was just opened.
         await self.begin_read(timeout)
-        return await run.watches.wait(key, read, seen, timeout)
+        return await run.watches.wait_in_line(name, text, session, read, seen, timeout)
 
     @property
     def watch_count(self) -> int:

@@ -262,6 +262,11 @@ class CommandRequests(CommandSender[PendingCommand]):
         call.payload, call.key = command, (command.session, command.sequence)
         return call
 
+    @property
+    def own_session(self) -> int:
+        """The session of the callers in this process; 0 if there is none yet."""
+        return self._session or 0
+
     def open_session(self, timeout: float) -> PendingCommand:
         """Open a session for a client. The future of the returned object receives its id."""
         self._client_session_requests += 1

@@ -1,7 +1,11 @@
 """Watches: calls that wait until a function of this node's state has another result.
 
 The functions are run again after entries were applied or a snapshot was restored, between two
-commands. Nothing is written meanwhile. Calls for the same function share one run of it.
+commands. Nothing is written meanwhile. Calls for the same function share one run of it. Those for a
+condition are woken in turn; see `lines`.
+
+Quick queries, quick conditions and slow functions run in three *lanes*. Each lane rests when it has
+used its share of the time, so its watches skip states, and delay neither commands nor other lanes.
 
 A follower usually learns of a commit from the next heartbeat. While it has watches, it asks the
 leader to send commits at once; see `WatchChanged`.
@@ -11,15 +15,22 @@ So while it has watches and applies nothing, it checks that the leader hears it.
 """
 
 from asyncio import Future
-from collections import deque
-from collections.abc import Callable, Hashable
+from collections import OrderedDict
+from collections.abc import Callable, Hashable, Iterator
+from math import inf
+from time import perf_counter
 from typing import Any
 
 from consensual._host.scheduling import Timer
-from consensual.raft.calls.waiting import digest
+from consensual.raft.built_in import OPEN_LEASE, RENEW_LEASES
+from consensual.raft.calls.waiting import HOLDS, HOLDS_FOR_OTHERS, digest
 from consensual.raft.core.events import WatchChanged
 from consensual.raft.core.messages import ReadIndex, ReadIndexReply, Reply, Request
+from consensual.raft.core.versions import LEASES
 from consensual.raft.driver.apply.component import Component
+from consensual.raft.driver.apply.entries import AppliedCommands
+from consensual.raft.driver.problems import Gauge, Problem
+from consensual.raft.driver.requests.lines import Line, Lines
 from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.errors import ConsensualError, NoLeader, NotMember, TooManyWaiting
 
@@ -28,6 +39,24 @@ LIMIT = 10_000
 
 MAX_LOOP_TIME = 0.005
 """Seconds for which the functions may block the event loop at a time."""
+
+SHARE = 0.1
+"""The share of the event loop's time that each lane may use in the long run."""
+
+QUICK = 0.001
+"""Seconds up to which a function counts as quick."""
+
+QUICK_BURST, SLOW_BURST = 0.2, 0.01
+"""Seconds for which a lane that was idle may run before it has to rest."""
+
+LATE = 1.0
+"""Seconds by which rests must delay a watch until that is a problem."""
+
+REPORT_TIME = 60.0
+"""Seconds for which a refusal is reported."""
+
+TURN_TIME = 0.1
+"""Seconds for a turn in a line. With a longer heartbeat, processes are far apart, and get that."""
 
 LINGER = 5.0
 """Seconds for which a node without watches still gets commits at once: the next may follow soon."""
@@ -44,11 +73,62 @@ class _Watch:
 
     calls: for the future of each call, the `digest` of the result that it knows, its timeout,
         and when it began.
+    asking: the calls that only ask for the present result, with their sessions.
+    line: decides when the other calls are woken; None unless the function is a condition.
+    cost: the seconds of a recent run.
     """
 
-    def __init__(self, read: Read) -> None:
-        self.read = read
+    def __init__(self, key: Hashable, read: Read, line: Line | None, cost: float) -> None:
+        self.key, self.read, self.line, self.cost = key, read, line, cost
         self.calls: dict[Future[str], tuple[str, float, float]] = {}
+        self.asking: dict[Future[str], int] = {}
+
+
+class _Lane:
+    """Watches that share a budget of time. A round ends before the next, so none is starved.
+
+    due: those that have not run in the present round.
+    is_stale: the state may have changed since that round began.
+    rests_until: in the time of the event loop. The further it is past, the more may run at once.
+    """
+
+    def __init__(self, burst: float) -> None:
+        self._burst = burst
+        self.watches: dict[_Watch, None] = {}
+        self.due: OrderedDict[_Watch, None] = OrderedDict()
+        self.is_stale = False
+        self.rests_until = -inf
+
+    @property
+    def next_time(self) -> float:
+        """When the next watch may run; infinity if none has to."""
+        return self.rests_until if self.due or (self.is_stale and self.watches) else inf
+
+    def add_due(self, watch: _Watch) -> None:
+        """Let one of the watches run even if nothing changes."""
+        if not self.is_stale:  # or a stream of new calls would keep the next round from beginning
+            self.due[watch] = None
+
+    def pop(self) -> _Watch:
+        """Return the next watch to run."""
+        if not self.due:
+            self.due, self.is_stale = OrderedDict.fromkeys(self.watches), False
+        return self.due.popitem(last=False)[0]
+
+    def remove(self, watch: _Watch) -> None:
+        """Remove one of the watches."""
+        del self.watches[watch]
+        self.due.pop(watch, None)
+
+    def charge(self, seconds: float, began_at: float) -> None:
+        """Take a run from the budget."""
+        self.rests_until = max(self.rests_until, began_at - self._burst / SHARE) + seconds / SHARE
+
+    def estimate_delay(self, now: float) -> float:
+        """Return the seconds for a round if the lane has had to rest lately; otherwise 0."""
+        if self.rests_until < now - self._burst / SHARE / 2:
+            return 0.0
+        return sum(watch.cost for watch in self.watches) / SHARE
 
 
 class Watches(Component):
@@ -58,14 +138,31 @@ class Watches(Component):
         self._runtime, self._applier = runtime, runtime.applier
         self._watches: dict[Hashable, _Watch] = {}
         self._count = 0
-        self._due: deque[_Watch] = deque()  # those that have not run in the present round
-        self._new: dict[_Watch, None] = {}  # those with a new call; they run first
-        self._read_at = -1  # `Applier.applied_count` when the present round began
+        self._queries, self._conditions = _Lane(QUICK_BURST), _Lane(QUICK_BURST)
+        self._slow = _Lane(SLOW_BURST)
+        self._lanes = self._conditions, self._queries, self._slow
+        self._asked: OrderedDict[_Watch, None] = OrderedDict()  # they run at once, as queries do
+        # Those of slow watches, by the hashes of their keys: a watch ends with each new result.
+        self._costs: OrderedDict[int, float] = OrderedDict()
+        # The loop's clock keeps a simulation independent of real time. But that of uvloop counts
+        # only whole milliseconds.
+        is_uvloop = type(runtime.loop).__module__.startswith('uvloop')
+        self._clock = perf_counter if is_uvloop else runtime.loop.time
+        handlers = self._applier.handlers
+        self._lines = Lines(handlers, max(TURN_TIME, runtime.settings.heartbeat))
+        self._renewals = {  # they change nothing that a function can read, unless they are a user's
+            name
+            for name in (OPEN_LEASE, RENEW_LEASES)
+            if name in handlers and handlers[name].release == LEASES
+        }
+        self._refusals, self._refused_at = 0, -inf
         self._is_scheduled = self._is_watched = False
         self._leaderless_since: float | None = None
         self._checked_at = -1  # `Applier.applied_count` at the last `_check_contact`
         self._awaits_reply = False  # to the request of the last `_check_contact`
         self._is_unheard = False  # the request before that has got no reply, either
+        self._rest_timer = Timer(runtime.loop, self._schedule)
+        self._turn_timer = Timer(runtime.loop, self._end_turns)
         self._contact_timer = Timer(runtime.loop, self._check_contact)
         self._leader_timer = Timer(runtime.loop, self._fail_without_leader)
         self._idle_timer = Timer(runtime.loop, self._end_watching)
@@ -82,19 +179,80 @@ class Watches(Component):
 
         Raises the exception of `read`, `TooManyWaiting`, `NotMember`, and what stops the node.
         """
+        self._check_room()
+        watch = self._watches.get(key) or self._add(key, read, None)
+        return await self._wait(watch, seen, timeout, 0)
+
+    async def wait_in_line(
+        self, action: str, text: str, session: int, read: Read, seen: str, timeout: float
+    ) -> str:
+        """Like `wait` for the condition of a command, but it `HOLDS` only in the caller's turn.
+
+        session: the one in which the caller will send the command; 0 if that is not known.
+        """
+        self._check_room()
+        key = self._lines.key_of(action, text)
+        watch = self._watches.get(key) or self._add(key, read, self._lines.open(key))
+        return await self._wait(watch, seen, timeout, session)
+
+    def inspect(self) -> Iterator[Problem | Gauge]:
+        """Yield how much watches are delayed and refused, and whether that is a problem."""
+        now, name = self._runtime.loop.time(), self._runtime.address.id
+        delay = max(lane.estimate_delay(now) for lane in self._lanes)
+        yield Gauge('watch_delay_seconds', delay)
+        yield Gauge('refused_watches', self._refusals)
+        if delay > LATE:
+            text = f'Watches on {name} are over {LATE:g} s late, because they need too much time.'
+            yield Problem('watches', text, 'Watch fewer or quicker queries, with smaller results.')
+        if now < self._refused_at + REPORT_TIME:
+            text = f'{name} has refused watches, because it had {LIMIT}, which is the limit.'
+            yield Problem('watches', text, 'Share watches between tasks, or use more nodes.')
+
+    def _check_room(self) -> None:
         self._runtime.raise_if_stopped()
         if self._is_removed:
             raise self._removal_error()
         if self._count >= LIMIT:
+            self._refusals, self._refused_at = self._refusals + 1, self._runtime.loop.time()
             raise TooManyWaiting(
                 f'{LIMIT} calls watch or wait on {self._runtime.address.id}, which is the limit: '
                 'share one watch between tasks, or use more nodes'
             )
-        watch = self._watches.get(key) or self._watches.setdefault(key, _Watch(read))
+
+    def _add(self, key: Hashable, read: Read, line: Line | None) -> _Watch:
+        watch = self._watches[key] = _Watch(key, read, line, self._costs.pop(hash(key), 0.0))
+        lane = self._lane_of(watch)
+        if not lane.watches:
+            lane.is_stale = False
+        lane.watches[watch] = None
+        return watch
+
+    def _remove(self, watch: _Watch) -> None:
+        del self._watches[watch.key]
+        self._asked.pop(watch, None)
+        self._lane_of(watch).remove(watch)
+        if watch.line is not None:
+            self._lines.close(watch.key)
+        if watch.cost > QUICK:
+            self._costs[hash(watch.key)] = watch.cost
+            if len(self._costs) > LIMIT:
+                self._costs.popitem(last=False)
+
+    def _lane_of(self, watch: _Watch) -> _Lane:
+        if watch.cost > QUICK:
+            return self._slow
+        return self._queries if watch.line is None else self._conditions
+
+    async def _wait(self, watch: _Watch, seen: str, timeout: float, session: int) -> str:
         future: Future[str] = self._runtime.loop.create_future()
         watch.calls[future] = seen, timeout, (now := self._runtime.loop.time())
         self._count += 1
-        self._new[watch] = None
+        if not seen:
+            watch.asking[future], self._asked[watch] = session, None
+        else:
+            self._lane_of(watch).add_due(watch)
+            if watch.line is not None:
+                watch.line.join(session, future)
         self._set_watched(is_watched=True)
         self._schedule()
         if self._contact_timer.time is None:
@@ -106,9 +264,11 @@ class Watches(Component):
         finally:
             self._count -= 1
             del watch.calls[future]
+            watch.asking.pop(future, None)
+            if watch.line is not None:
+                watch.line.leave(session, future)
             if not watch.calls:
-                del self._watches[key]
-                self._new.pop(watch, None)
+                self._remove(watch)
             if not self._count and self._is_watched:
                 self._idle_timer.set(self._runtime.loop.time() + LINGER)
 
@@ -122,15 +282,36 @@ class Watches(Component):
 
     # Running the functions.
 
-    def index_advanced(self) -> None:
-        """Run the functions again if the state may have changed."""
-        if self._count and self._read_at != self._applier.applied_count:
-            self._schedule()
+    def commands_applied(self, _: int, applied: AppliedCommands) -> None:
+        """Run the functions again, unless only leases were renewed."""
+        self._lines.record(applied, self._runtime.loop.time())
+        if self._count and not self._renewals.issuperset(applied.actions):
+            self._handle_change()
+
+    def configuration_applied(self, *_: object) -> None:
+        """Run the functions again: a snapshot was restored, or the state may be converted."""
+        self._handle_change()
+
+    def _handle_change(self) -> None:
+        for lane in self._lanes:
+            lane.is_stale = True
+        self._schedule()
+
+    def _end_turns(self) -> None:
+        for watch in self._watches.values():
+            if watch.line is not None and watch.line.next_time is not None:
+                self._lane_of(watch).add_due(watch)
+        self._schedule()
 
     def _schedule(self) -> None:
-        if not self._is_scheduled:
+        if self._is_scheduled or not self._is_watched:
+            return
+        next_time = min(lane.next_time for lane in self._lanes)
+        if self._asked or next_time <= self._runtime.loop.time():
             self._is_scheduled = True
             self._runtime.loop.call_soon(self._start_reading)
+        elif next_time < inf:
+            self._rest_timer.set(next_time + QUICK)  # some loops round shorter delays to 0
 
     def _start_reading(self) -> None:
         reading = self._applier.call_between_commands(self._read_some)
@@ -138,23 +319,33 @@ class Watches(Component):
         reading.add_done_callback(lambda done: done.cancelled() or done.exception())
 
     def _read_some(self) -> None:
-        """Run functions until the time is up. A round ends before the next, so none is starved."""
-        clock = self._runtime.loop.time  # so that a simulation does not depend on real time
-        end = clock() + MAX_LOOP_TIME
-        if not self._due and self._read_at != self._applier.applied_count:
-            self._read_at = self._applier.applied_count
-            self._due.extend(self._watches.values())
-            self._new.clear()
-        self._due.extendleft(self._new)
-        self._new.clear()
-        while self._due:
-            _read(self._due.popleft())
-            if clock() > end:
-                break
+        """Run functions until the time is up, from each lane in turn."""
+        end, has_run = self._clock() + MAX_LOOP_TIME, True
+        while has_run and self._is_watched and self._clock() <= end:
+            now, has_run = self._runtime.loop.time(), bool(self._asked)
+            if self._asked:
+                self._run(self._asked.popitem(last=False)[0], now)
+            for lane in self._lanes:
+                if lane.next_time <= now:
+                    lane.charge(self._run(lane.pop(), now), now)
+                    has_run = True
         self._is_scheduled = False
-        if self._due:
-            self._schedule()
-        self.index_advanced()
+        self._schedule()
+
+    def _run(self, watch: _Watch, now: float) -> float:
+        """Run a function, and complete the calls that it concerns. Return the seconds to charge."""
+        lane, began_at = self._lane_of(watch), self._clock()
+        _read(watch, now)
+        seconds = self._clock() - began_at
+        # One long run proves nothing: the process may have been paused, or collected garbage.
+        charged = min(seconds, 2 * watch.cost + QUICK)
+        watch.cost = max(seconds, watch.cost / 2)
+        if self._lane_of(watch) is not lane:
+            lane.remove(watch)
+            self._lane_of(watch).watches[watch] = None
+        if watch.line is not None and (turn_end := watch.line.next_time) is not None:
+            self._turn_timer.set(min(turn_end, self._turn_timer.time or inf))
+        return charged
 
     # Errors.
 
@@ -231,6 +422,8 @@ class Watches(Component):
         """Fail all calls, because the node stops."""
         self._leader_timer.set(None)
         self._idle_timer.set(None)
+        self._rest_timer.set(None)
+        self._turn_timer.set(None)
         self._contact_timer.set(None)
         self._is_watched = False
         self._fail_all(error)
@@ -240,19 +433,27 @@ class Watches(Component):
             _fail(watch, error)
 
 
-def _read(watch: _Watch) -> None:
-    if not watch.calls:
-        return
+def _read(watch: _Watch, now: float) -> None:
     try:
         result = watch.read()
     except StopIteration as error:  # a future cannot contain it
         return _fail(watch, RuntimeError(f'the function raised {error!r}'))
     except BaseException as error:  # noqa: BLE001 - of the user's function; raised to the callers
         return _fail(watch, error)
+    if watch.line is not None:
+        return _give_turns(watch, watch.line, result, now)
     present = digest(result)
     for future, (seen, _, _) in watch.calls.items():
         if seen != present and not future.done():
             future.set_result(result)
+
+
+def _give_turns(watch: _Watch, line: Line, result: str, now: float) -> None:
+    line.update(now, holds=result == HOLDS)
+    for future, session in watch.asking.items():
+        if not future.done():
+            must_wait = result == HOLDS and not line.admits(session)
+            future.set_result(HOLDS_FOR_OTHERS if must_wait else result)
 
 
 def _fail(watch: _Watch, error: BaseException) -> None:

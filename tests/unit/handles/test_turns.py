@@ -1,0 +1,121 @@
+"""Which waiters a change wakes, and that no process starves."""
+
+import asyncio
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import Any
+
+import pytest
+
+from consensual import with_timeout
+from consensual.collections import Queue, Semaphore
+from consensual.testing import Simulation
+from tests.unit.objects.test_waiting import Shelf, start
+
+
+@dataclass
+class Depot:
+    shelf: Shelf = field(default_factory=Shelf)
+    jobs: Queue[int] = field(default_factory=Queue)
+    permit: Semaphore = field(default_factory=lambda: Semaphore(1))
+
+
+@pytest.fixture
+def simulation() -> Iterator[Simulation]:
+    with Simulation(Depot, seed=1, is_watched=False, is_traced=False) as simulation:
+        yield simulation
+
+
+def line_up(simulation: Simulation, count: int, *, has_session: bool = True) -> list[Any]:
+    """Return the calls of so many clients, which begin to wait one after another."""
+    calls = []
+    for number in range(count):
+        client = simulation.client()
+        shelf = client.object(Depot).shelf
+        client.call(shelf.add(0) if has_session else shelf.count()).result()
+        calls.append(client.call(shelf.take(who=str(number))))
+        simulation.run(0.03)
+    return calls
+
+
+@pytest.mark.parametrize('has_session', [True, False])
+def test_change_wakes_only_the_client_that_has_waited_longest(simulation, has_session) -> None:
+    (node,) = simulation.start_cluster(1)
+    node.call(node.machine.shelf.add(0)).result()  # opens its session
+    calls = line_up(simulation, 6, has_session=has_session)
+    for served in 1, 2, 3:
+        before = node.status.applied_count
+        node.call(node.machine.shelf.add(1)).result()
+        simulation.run(0.3)
+        assert [call.is_done for call in calls] == [True] * served + [False] * (6 - served)
+        assert node.status.applied_count - before == (2 if has_session else 3)
+
+
+def test_change_that_serves_all_wakes_them_in_a_few_round_trips(simulation) -> None:
+    (node,) = simulation.start_cluster(1)
+    calls = line_up(simulation, 15)
+    began_at = simulation.now
+    node.call(node.machine.shelf.add(15))
+    calls[0].result()
+    for_one = simulation.now - began_at
+    assert sorted(call.result() for call in calls) == [*range(15)]
+    assert simulation.now - began_at < 6 * for_one
+
+
+def test_dead_waiters_delay_a_job_briefly_and_use_no_attempt(simulation) -> None:
+    async def receive(jobs: Queue[int]) -> int:
+        async with jobs.receive() as delivery:
+            return delivery.attempt
+
+    (node,) = simulation.start_cluster(1)
+    for client in (clients := [simulation.client() for _ in range(8)]):
+        last = client.call(receive(client.object(Depot).jobs))
+        simulation.run(0.1)
+    for client in clients[:-1]:
+        client.pause(60)
+    node.call(node.machine.jobs.put(1)).result()
+    assert last.result(limit=0.5) == 1
+
+
+def test_short_timeout_makes_an_attempt_during_the_turn_of_another(simulation) -> None:
+    (node,), client = simulation.start_cluster(1), simulation.client()
+    client.call(client.object(Depot).shelf.take())
+    simulation.run(0.2)
+    client.pause(60)
+    node.call(node.machine.shelf.add(1)).result()
+    assert node.call(with_timeout(node.machine.shelf.take, 0.01)()).result() == 0
+
+
+async def use_permit(depot: Depot, seconds: float, turns: Counter[str], name: str) -> None:
+    while True:
+        async with depot.permit.acquire():
+            turns[name] += 1
+            await asyncio.sleep(seconds)
+
+
+@pytest.mark.parametrize('seconds', [0, 0.2])
+def test_processes_on_all_nodes_and_a_client_share_a_permit(simulation, seconds) -> None:
+    nodes, client, turns = start(simulation), simulation.client(), Counter[str]()
+    for node in nodes:
+        node.call(use_permit(node.machine, seconds, turns, node.name))
+    client.call(use_permit(client.object(Depot), seconds, turns, 'client'))
+    simulation.run_until(lambda: turns.total() >= 30)
+    assert (len(turns), min(turns.values()) >= 3) == (4, True), turns
+
+
+def test_client_that_always_succeeds_lets_a_slower_one_in(simulation) -> None:
+    (_, slow, _), fast, turns = start(simulation), simulation.client(), Counter[str]()
+    fast.call(use_permit(fast.object(Depot), 0.02, turns, 'fast'))
+    simulation.run_until(lambda: turns['fast'] > 3)
+    slow.slow_down(0.003)
+    slow.call(use_permit(slow.machine, 0.02, turns, 'slow'))
+    simulation.run_until(lambda: turns['slow'] > 1, limit=2)
+
+
+def test_follower_that_applies_late_gets_its_turn(simulation) -> None:
+    (leader, follower, _), turns = start(simulation), Counter[str]()
+    leader.call(use_permit(leader.machine, 0.2, turns, 'leader'))
+    follower.slow_down(0.008)
+    follower.call(use_permit(follower.machine, 0.2, turns, 'follower'))
+    simulation.run_until(lambda: turns['follower'] > 1, limit=4)
