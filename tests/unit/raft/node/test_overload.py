@@ -136,7 +136,7 @@ async def test_slow_commits_end_in_refusals_too(monkeypatch):
 async def test_bulk_call_behind_a_long_backlog_is_refused():
     async with Workshops('a') as cluster:
         node = cluster['a']
-        assert [each async for each in node.execute_many([('add', 1)])] == [1]
+        assert [each.result() async for each in node.execute_many([('add', 1)])] == [1]
         slow = asyncio.create_task(node.execute('work', 10, timeout=20))
         await asyncio.sleep(3)
         with pytest.raises(BulkFailed) as raised:
