@@ -225,6 +225,8 @@ _ITEM_STARTS = b',:[{'
 def estimate_memory(text: bytes) -> int:
     """Return at least the bytes for a JSON text, its value, and the command with that value."""
     # With one emoji, each character of a str takes four bytes, and CPython keeps its UTF-8, too.
-    width = 1 if text.isascii() and b'\\u' not in text else 5
-    items = len(text) - len(text.translate(None, _ITEM_STARTS))
+    has_escapes = b'\\' in text and b'\\u' in text  # one byte is found much faster
+    width = 1 if text.isascii() and not has_escapes else 5
+    # `rfind` is faster than `count`, and mostly skips the one long string of a request.
+    items = sum(text.count(byte, 0, text.rfind(byte) + 1) for byte in _ITEM_STARTS)
     return (1 + 2 * width) * len(text) + ITEM_SIZE * items

@@ -378,7 +378,8 @@ class Connection(asyncio.Protocol):
 
     def abort(self) -> None:
         """Close the connection immediately. The other end regards it as lost."""
-        if self._transport is not None:
+        # asyncio's `abort` raises if the transport was closed with unsent data, and has ended.
+        if self._transport is not None and not self.ended.done():
             self._transport.abort()
 
     def connection_lost(self, _: Exception | None) -> None:

@@ -258,6 +258,21 @@ def hide_node_failure(node: 'Node', error: ConsensualError) -> ConsensualError:
     return error
 
 
+def drop_tracebacks(error: Exception) -> None:
+    """Free the request that has failed with an error, of which its client gets only the text.
+
+    The frames in the tracebacks hold copies of the request, and the future with the error. Only the
+    garbage collector would end that cycle, and it counts objects, not bytes.
+    """
+    link: BaseException | None = error
+    seen: set[int] = set()  # a handler can make an error its own cause
+    # The application gets the error that has stopped its node, too.
+    while link is not None and id(link) not in seen and not isinstance(link, _NODE_FAILURES):
+        seen.add(id(link))
+        BaseException.with_traceback(link, None)  # also for a frozen dataclass
+        link = link.__context__ if link.__cause__ is None else link.__cause__
+
+
 def _encode_url(value: Any) -> str:
     """Encode a URL; msgspec calls this for types that JSON does not have."""
     if isinstance(value, URL):

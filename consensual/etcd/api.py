@@ -21,7 +21,7 @@ from consensual import raft
 from consensual._net.access import Access, mark_as_public, reject_foreign_page
 from consensual._net.backpressure import Backpressure
 from consensual._net.budgets import Admission
-from consensual._net.messages import Handler, read_body
+from consensual._net.messages import Handler, drop_tracebacks, read_body
 from consensual.etcd import requests, responses
 from consensual.etcd.backups import BackupFiles
 from consensual.etcd.counters import Counters
@@ -303,6 +303,7 @@ class EtcdApi:
                     self.health.with_leader.check()
                 return self.unread.send(request, await handler(request))
             except (EtcdError, ConsensualError) as error:
+                drop_tracebacks(error)
                 return error_response(error)
             except RecursionError:
                 return error_response(invalid('too many operations in txn request'))

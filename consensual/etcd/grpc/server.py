@@ -17,7 +17,7 @@ from consensual import raft
 from consensual._host.logs import filtering
 from consensual._net.budgets import TINY, Admission
 from consensual._net.limits import CLOSE_DELAY, SEND_TIMEOUT
-from consensual._net.messages import BODY_TIMEOUT
+from consensual._net.messages import BODY_TIMEOUT, drop_tracebacks
 from consensual.etcd import EtcdApi
 from consensual.etcd.api import LOGIN, LOGIN_LIMIT, PATIENCE
 from consensual.etcd.counters import MethodCounters
@@ -283,6 +283,7 @@ class GrpcServer:
         except EtcdError as error:
             call.finish(error.code, str(error))
         except ConsensualError as error:
+            drop_tracebacks(error)
             # etcd's client continues a watch at another member only if the code is `UNAVAILABLE`,
             # and the text is not etcd's own text for a missing leader.
             is_stream = method.has_many_responses

@@ -24,7 +24,12 @@ from consensual._net.backpressure import CHUNK_SIZE, Backpressure
 from consensual._net.budgets import ITEM_SIZE, TINY, Claim
 from consensual._net.framing import Connection, InvalidFrame, close_all
 from consensual._net.limits import TIMEOUT_LIMIT
-from consensual._net.messages import encode_result, error_response, hide_node_failure
+from consensual._net.messages import (
+    drop_tracebacks,
+    encode_result,
+    error_response,
+    hide_node_failure,
+)
 from consensual._net.upgrade import check_upgrade, serve_connection
 from consensual.http.client.protocol import (
     CALL_LIMIT,
@@ -544,6 +549,8 @@ class _Client:
         self._queue(failure, failure.size)
 
     def _failure(self, number: int, error: Exception) -> Failure:
+        if number in self._claims:
+            drop_tracebacks(error)
         if isinstance(error, ConsensualError):
             error = hide_node_failure(self._node, error)
         return failure_of(number, error)

@@ -30,6 +30,7 @@ from consensual._net.messages import (
     Handler,
     bool_parameter,
     check_cluster,
+    drop_tracebacks,
     error_response,
     hide_node_failure,
     json_errors,
@@ -191,6 +192,7 @@ class Rest:
             except web.HTTPException:  # `json_errors` handles it
                 raise
             except ConsensualError as error:
+                drop_tracebacks(error)
                 error = hide_node_failure(self._node, error)
                 text, declared = str(error) or type(error).__name__, declared_in(error)
                 result = Raw(declared.encode()) if declared else None

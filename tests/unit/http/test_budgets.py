@@ -1,10 +1,12 @@
 """The memory for requests: they wait for it unread, are refused without it, and give it back."""
 
 import asyncio
+import gc
 import tracemalloc
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from io import BytesIO
+from types import FrameType
 
 import msgspec
 import pytest
@@ -151,6 +153,18 @@ async def test_memory_is_claimed_by_the_headers_and_released_with_the_connection
             'POST /put HTTP/1.1', {'Host': '127.0.0.1', 'Content-Length': '100000'}
         )
         await until(lambda: limits.budgets.used == 600_000)
+
+
+async def test_failed_request_is_freed_without_the_garbage_collector() -> None:
+    async with served(Backpressure()) as client:
+        gc.collect(0)
+        gc.disable()
+        try:
+            assert await status_of(client, '/delete', 'failed') == 422
+            frames = [it for it in gc.get_objects(0) if isinstance(it, FrameType)]
+        finally:
+            gc.enable()
+        assert [it for it in frames if it.f_locals.get('parameters') == put('failed')] == []
 
 
 async def test_client_repeats_a_call_for_which_the_node_had_no_memory() -> None:

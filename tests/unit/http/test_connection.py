@@ -324,6 +324,14 @@ async def test_frames_after_the_request_to_close_do_not_use_the_closed_transport
     await connection.ended
 
 
+async def test_connection_that_has_ended_does_not_abort_its_transport() -> None:
+    """That of asyncio raises `AttributeError` then, if it was closed with unsent data."""
+    connection, transport = connected()
+    connection.connection_lost(None)
+    connection.abort()
+    assert not transport.was_aborted
+
+
 # memory
 
 
