@@ -46,7 +46,7 @@ SHARE = 0.1
 QUICK = 0.001
 """Seconds up to which a function counts as quick."""
 
-QUICK_BURST, SLOW_BURST = 0.2, 0.01
+QUICK_BURST, SLOW_BURST = 0.2, 0.002
 """Seconds for which a lane that was idle may run before it has to rest."""
 
 LATE = 1.0
@@ -55,8 +55,8 @@ LATE = 1.0
 REPORT_TIME = 60.0
 """Seconds for which a refusal is reported."""
 
-TURN_TIME = 0.1
-"""Seconds for a turn in a line. With a longer heartbeat, processes are far apart, and get that."""
+MIN_TURN, MAX_TURN = 0.1, 1.0
+"""Limits for a turn in a line, in seconds. It lasts a heartbeat, which reflects the distances."""
 
 LINGER = 5.0
 """Seconds for which a node without watches still gets commits at once: the next may follow soon."""
@@ -149,7 +149,7 @@ class Watches(Component):
         is_uvloop = type(runtime.loop).__module__.startswith('uvloop')
         self._clock = perf_counter if is_uvloop else runtime.loop.time
         handlers = self._applier.handlers
-        self._lines = Lines(handlers, max(TURN_TIME, runtime.settings.heartbeat))
+        self._lines = Lines(handlers, min(max(MIN_TURN, runtime.settings.heartbeat), MAX_TURN))
         self._renewals = {  # they change nothing that a function can read, unless they are a user's
             name
             for name in (OPEN_LEASE, RENEW_LEASES)
