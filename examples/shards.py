@@ -6,19 +6,23 @@ While a shard moves, two processes may work on it for a moment. If that does har
 import asyncio
 import os
 
-from consensual import Cluster
+from consensual import Cluster, ClusterError, LeaseLost
 from consensual.collections import Group
 
 SHARDS = [f'shard-{number}' for number in range(12)]
 
 
 async def main(url: str, peers: list[str]) -> None:
-    async with (
-        Cluster(url, peers=peers, state=Group[None](), data='shards') as cluster,
-        cluster.state.join(url, None, ttl=5),  # a member is removed `ttl` seconds after a crash
-    ):
-        async for shards in cluster.watch(cluster.state.owned, url, SHARDS):
-            print(f'my shards: {" ".join(shards)}', flush=True)
+    async with Cluster(url, peers=peers, state=Group[None](), data='shards') as cluster:
+        while True:
+            try:
+                # A member is removed `ttl` seconds after a crash.
+                async with cluster.state.join(url, None, ttl=5):
+                    async for shards in cluster.watch(cluster.state.owned, url, SHARDS):
+                        print(f'my shards: {" ".join(shards)}', flush=True)
+            except (LeaseLost, ClusterError):  # an outage: give up all shards, and join again
+                print('my shards:', flush=True)
+                await asyncio.sleep(1)
 
 
 asyncio.run(main(os.environ['NODE'], os.environ['PEERS'].split()))

@@ -4,7 +4,7 @@ import asyncio
 import os
 from dataclasses import dataclass, field
 
-from consensual import Cluster, command, context, query
+from consensual import Cluster, ClusterError, command, context, query
 
 
 @dataclass
@@ -31,8 +31,13 @@ class Orders:
 
 async def main(url: str, peers: list[str]) -> None:
     async with Cluster(url, peers=peers, state=Orders(), data='timers') as cluster:
-        async for names in cluster.watch(cluster.state.list_cancelled):
-            print(f'cancelled: {names}', flush=True)
+        changes = cluster.watch(cluster.state.list_cancelled)
+        while True:
+            try:
+                async for names in changes:
+                    print(f'cancelled: {names}', flush=True)
+            except ClusterError:  # the watch goes on after an outage
+                await asyncio.sleep(1)
 
 
 asyncio.run(main(os.environ['NODE'], os.environ['PEERS'].split()))
