@@ -1,0 +1,120 @@
+"""queue: the work queue beside PostgreSQL, Redis streams and NATS JetStream.
+
+Tasks of one process empty a backlog of jobs with 100 bytes. Each has one job at a time, which is
+durably done before it starts the next. In the batch forms, as in `work`, one request finishes all
+jobs that are complete, and takes as many. A run counts only if each job came exactly once.
+
+The systems take turns, each time with new servers. One that is not installed is left out.
+"""
+
+import argparse
+import json
+import os
+import subprocess
+import sys
+import tempfile
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+from benchmarks.host import file_system
+from benchmarks.queue_systems import SYSTEMS
+from benchmarks.tables import Figures, Target, describe_runs, format_values
+from benchmarks.workers import ROOT
+
+OURS, EARLIER = 'consensual', 'earlier release'
+TAKE, WORK = f'{OURS}, take', f'{OURS}, work'
+TABLES = {
+    'empty': 'empty jobs per second',
+    'random': 'jobs of 0 to 10 ms per second',
+    'latency': 'ms from put to a waiting worker',
+    'crowd': 'commands per job',
+}
+WORK_GOALS, TAKE_GOALS = {1: 0.4, 16: 1.5, 256: 4}, {1: 1.5, 16: 3, 256: 2}
+
+
+def main(arguments: Sequence[str]) -> int:
+    """Run the benchmark and print tables; return the exit status."""
+    options = parse(arguments)
+    turns = [] if options.earlier is None else [(EARLIER, OURS, options.earlier)]
+    for name in options.systems:
+        if missing := SYSTEMS[name].find_missing():
+            print(f'{name} is not measured; it needs {missing}.')
+        else:
+            turns.append((name, name, ROOT))
+    print(f'Files on {file_system(options.directory)}; {describe_runs(options.runs)}.')
+    tables: dict[str, Figures] = defaultdict(lambda: defaultdict(list))
+    for run in range(options.runs):
+        for label, name, checkout in reversed(turns) if run % 2 else turns:
+            # A count needs no repetition.
+            parts = [it for it in options.only if it != 'crowd' or (label == OURS and not run)]
+            description, *figures = run_turn(name, checkout, parts, options)
+            if not run:
+                print(f'{label}: {description}', flush=True)
+            for part, form, load, value in figures:
+                tables[part][load, f'{label}, {form}'].append(value)
+    for part, title in TABLES.items():
+        if part in tables:
+            print_table(title, tables[part])
+    print('\n| | measured | to reach | result |\n|---|---:|---:|---|')
+    for target in list_targets(options.clients):
+        name, value, goal, _, result = target.cells(tables['empty'] | tables['crowd'])
+        print(f'| {name} | {value} | {goal} | {result} |')
+    return 0
+
+
+def parse(arguments: Sequence[str]) -> argparse.Namespace:
+    parser = argparse.ArgumentParser(prog='python -m benchmarks queue', description=__doc__)
+    add = parser.add_argument
+    add('--runs', type=int, default=3, help='turns of each system; default 3')
+    add('--seconds', type=float, default=0.8, help='aim for one measurement; default 0.8')
+    add('--workers', nargs='+', type=int, default=[*WORK_GOALS], help='default 1 16 256')
+    add('--clients', type=int, default=400, help='waiting clients in the crowd; default 400')
+    add('--samples', type=int, default=20, help='single jobs for latency and crowd; default 20')
+    add('--systems', nargs='+', choices=SYSTEMS, default=[*SYSTEMS])
+    add('--only', nargs='+', choices=TABLES, default=[*TABLES])
+    add('--earlier', type=Path, help='a checkout of an earlier release, to compare `take` with')
+    add('--directory', type=Path, default=tempfile.gettempdir(), help='for the files of servers')
+    options = parser.parse_args(arguments)
+    options.directory = options.directory.resolve()
+    if options.earlier is not None and not (options.earlier / OURS).is_dir():
+        parser.error(f'{options.earlier} is not a checkout: it has no directory {OURS}')
+    return options
+
+
+def run_turn(name: str, checkout: Path, parts: list[str], options: argparse.Namespace) -> list:
+    """Measure a system in a new process, with the library of that checkout; return its lines."""
+    plan = {key: vars(options)[key] for key in ('seconds', 'workers', 'clients', 'samples')}
+    with tempfile.TemporaryDirectory(dir=options.directory) as folder:
+        Path(folder, OURS).symlink_to(checkout.resolve() / OURS)
+        paths = folder, str(ROOT), os.environ.get('PYTHONPATH', '')
+        turn = subprocess.run(
+            [sys.executable, '-m', 'benchmarks.workers.queue_turn', name, json.dumps(plan), *parts],
+            stdout=subprocess.PIPE,
+            cwd=folder,
+            env=os.environ | {'PYTHONPATH': os.pathsep.join(paths)},
+            check=False,
+        )
+        if turn.returncode:
+            logs = (each.read_text('utf-8')[-2000:] for each in Path(folder).glob('*.log'))
+            raise SystemExit(f'{name} has failed. Its servers wrote:\n{"".join(logs)}')
+    return [*map(json.loads, turn.stdout.splitlines())]
+
+
+def print_table(title: str, figures: Figures) -> None:
+    loads = dict.fromkeys(load for load, _ in figures)
+    print(f'\n| {title} | {" | ".join(loads)} |\n|---|' + '---:|' * len(loads))
+    for form in dict.fromkeys(form for _, form in figures):
+        print(f'| {form} | {" | ".join(format_values(figures[load, form]) for load in loads)} |')
+
+
+def list_targets(clients: int) -> Iterator[Target]:
+    for form, baseline, goals in (
+        (WORK, 'PostgreSQL, single', WORK_GOALS),
+        (TAKE, f'{EARLIER}, take', TAKE_GOALS),
+    ):
+        for workers, goal in goals.items():
+            load = f'workers: {workers}'
+            yield Target(f'{form} / {baseline}; {load}', load, form, baseline, '≥', goal)
+    for form in TAKE, WORK:
+        yield Target(f'commands per job of {form}', f'clients: {clients}', form, None, '≤', 6)
