@@ -72,9 +72,9 @@ groups:
         expr: max(consensual_problems{job="consensual", kind=~"quota_exceeded|alarm"}) > 0
         labels: {severity: critical}
         annotations:
-          summary: 'The key-value store refuses writes: it is full, or an alarm is active. "consensual status" shows what to do.'
+          summary: 'The key-value store or the queues refuse writes: the quota is used up, or an alarm is active. "consensual status" shows what to do.'
       - alert: ConsensualProblem
-        expr: consensual_problems{job="consensual", kind=~"majority|voters|peers|storage|disk|memory|quota"} > 0
+        expr: consensual_problems{job="consensual", kind=~"majority|voters|peers|storage|disk|memory|quota|overload|log|watches|refusals|settings|check"} > 0
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -84,3 +84,21 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} keeps {{ $value }} entries: are snapshots taken?"
+      # Every node reports the same queues. `min` leaves out a node that is cut off, whose jobs only seem to get older.
+      - alert: ConsensualJobsFailed
+        expr: max by (part) (consensual_part_queue_jobs{job="consensual", state="failed"}) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: 'The queue "{{ $labels.part }}" has {{ $value }} failed jobs. The dashboard shows their errors. Retry or drop them.'
+      - alert: ConsensualJobsWait
+        expr: min by (part) (consensual_part_queue_oldest_ready_seconds{job="consensual"}) > 300
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: 'A job in the queue "{{ $labels.part }}" has waited for more than five minutes. Do enough workers run?'
+      - alert: ConsensualJobsRetried
+        expr: max by (part) (rate(consensual_part_queue_retried_total{job="consensual"}[5m])) > max by (part) (rate(consensual_part_queue_finished_total{job="consensual"}[5m]))
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Most attempts in the queue "{{ $labels.part }}" fail. The logs of its workers show why.'

@@ -56,7 +56,7 @@ async def find_automatic_quota(
     quota_for: returns the quota for that many bytes of memory.
     present: the quota in the log, if there is one.
     """
-    reports, voters = await node.operations.report_members(), node.status.voters
+    reports, voters = await node.operations.report_members(replicas=False), node.status.voters
     of_voters = [report for url, report in reports.items() if url in voters]
     limits = [quota_for(report.memory_limit) for report in of_voters if report.memory_limit]
     if present is not None and any(report.error for report in of_voters):

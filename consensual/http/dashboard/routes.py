@@ -18,6 +18,7 @@ from consensual._net.access import Access, reject_foreign_cookie
 from consensual._net.messages import json_response
 from consensual.http.dashboard.view import ClusterView
 from consensual.raft.errors import UnknownQuery
+from consensual.raft.overview import Metric, Table
 
 CONTENT_TYPES = {
     'html': 'text/html',
@@ -176,6 +177,9 @@ class Dashboard:
         state = self._view.read()
         state['has_keys'] = self._has_keys()
         state['application'] = self._node.overview().rows()
+        published = self._node.measure_parts()
+        state['metrics'] = [each for each in published if isinstance(each, Metric)]
+        state['tables'] = [each for each in published if isinstance(each, Table) and each.rows]
         state['needs_token'] = self._access.needs_token
         return _respond(state)
 

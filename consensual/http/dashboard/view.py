@@ -27,7 +27,7 @@ class Member(Struct):
 
     name: host and port.
     role: as in `NodeStatus`; 'silent' if it does not reply, 'unknown' if its role is not known yet.
-    membership: 'voter', 'learner', or '' if it is in no cluster.
+    membership: 'voter', 'learner', 'replica', or '' if it is in no cluster.
     lag: number of the leader's entries that it has not stored yet; None if that is unknown.
     snapshot_progress: the share of a snapshot that it has received; None if it receives none.
     seconds_since_reply: time since its last report; None if there was none.
@@ -78,7 +78,7 @@ def make_members(
     _, of_leader = fields.get(leader, ({}, {}))
     peers = {name_of(URL(peer['url'])): peer for peer in of_leader.get('peers', ())}
     members = {}
-    for url in (*status.voters, *status.learners) or (status.url,):
+    for url in (*status.voters, *status.learners, *status.replicas) or (status.url,):
         name = name_of(url)
         heard_at, report = reports.get(name, (None, MemberReport()))
         its_status, its_metrics = fields.get(name, ({}, {}))
@@ -121,6 +121,8 @@ def _lag(peer: Mapping[str, Any], its_status: Mapping[str, Any], status: NodeSta
 def _membership(url: URL, status: NodeStatus) -> str:
     if url in status.voters:
         return 'voter'
+    if url in status.replicas:
+        return 'replica'
     return 'learner' if url in status.learners or _is_joining(status) else ''
 
 
@@ -150,6 +152,8 @@ def find_problems(
             'cut off, and this page is out of date: open that of another member.'
         )
     for member in members.values():
+        if member.membership == 'replica':
+            continue  # they come and go, and nothing waits for them
         if member.role == 'silent':
             problems.append(f'{member.name} does not reply.')
         elif member.applied_index < member.snapshot_index:
@@ -173,9 +177,11 @@ def describe_changes(
     if leader is not None and (leader, status.term) != (old_status.leader, old_status.term):
         yield f'{name_of(leader)} is the leader of term {status.term}.'
     yield from _membership_changes(old_status, status)
+    if (count := len(status.replicas)) != len(old_status.replicas):
+        yield f'The cluster has {count} replica{"s" * (count != 1)} without a vote.'
     for name, member in members.items():
         old = old_members.get(name)
-        if old is None:
+        if old is None or member.membership == 'replica':  # dozens would crowd out the rest
             continue
         if old.role == 'silent' and member.role != 'silent':
             yield f'{name} replies again.'

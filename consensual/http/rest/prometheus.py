@@ -17,7 +17,7 @@ from prometheus_client.core import (
 from prometheus_client.registry import Collector
 
 from consensual._net.histogram import Histogram
-from consensual.raft import Gauge, Node, NodeMetrics, NodeStatus, Problem, RoleName
+from consensual.raft import Gauge, Node, NodeMetrics, NodeStatus, Problem, RoleName, overview
 
 if TYPE_CHECKING:
     from consensual.etcd import EtcdApi
@@ -33,8 +33,18 @@ _CHECK_GAUGES = {
     'watch_delay_seconds': 'Estimated delay of the watches that have used up their share of time.',
     'refused_watches': 'Watches that were refused since the start, because there were too many.',
     'memory_limit_bytes': 'Memory that the process may use.',
-    'quota_bytes': 'The quota of the key-value store.',
-    'quota_used_bytes': 'Size of the key-value store, as the quota counts it.',
+    'quota_bytes': 'The quota of the key-value store, or of the queues.',
+    'quota_used_bytes': 'Size of the key-value store or the queues, as the quota counts it.',
+    'backlog_seconds': 'Seconds for which the oldest committed entry has waited to be applied.',
+    'refused_commands_total': 'Commands that the node has refused with Overloaded.',
+    'log_bytes': 'Memory of the entries in the log.',
+    'log_pressure': '1 if the log takes only urgent commands, 2 if it is full, otherwise 0.',
+    'request_memory_bytes': 'Memory that is reserved for requests in progress.',
+    'waiting_requests': 'Requests that wait for memory before they are read.',
+    'refused_requests_total': 'Requests that were refused for lack of memory.',
+    'refused_responses_total': 'Reads and clients that were refused because of unread responses.',
+    'refused_calls_total': 'Calls that were refused because too many were open.',
+    'refused_connections_total': 'Connections of clients that were refused at their limit.',
 }
 """The description of each `Gauge` by its name. It has no sample unless a check measures it."""
 
@@ -98,11 +108,8 @@ class PrometheusCollector(Collector):
         yield roles
         yield from _node_metrics(status, metrics)
         yield from _check_metrics(self._node.inspect())
-        for name, field, text in _PEER_GAUGES:
-            peers = GaugeMetricFamily(f'consensual_peer_{name}', text, labels=['peer'])
-            for peer in metrics.peers:
-                peers.add_metric([peer.url.authority], float(getattr(peer, field)))
-            yield peers
+        yield from _part_metrics(self._node)
+        yield from _peer_metrics(status, metrics)
         verification = self._node.operations.latest_verification
         yield GaugeMetricFamily(
             'consensual_differing_members',
@@ -182,6 +189,17 @@ def _grpc_metrics(etcd: 'EtcdApi') -> Iterator[Metric]:
     yield from (started, handled, durations)
 
 
+def _peer_metrics(status: NodeStatus, metrics: NodeMetrics) -> Iterator[Metric]:
+    """Replicas have names of their own: alerts on peers must not fire whenever one of them ends."""
+    for kind in 'peer', 'replica':
+        peers = [it for it in metrics.peers if (it.url in status.replicas) == (kind == 'replica')]
+        for name, field, text in _PEER_GAUGES:
+            family = GaugeMetricFamily(f'consensual_{kind}_{name}', text, labels=['peer'])
+            for peer in peers:
+                family.add_metric([peer.url.authority], float(getattr(peer, field)))
+            yield family
+
+
 def _check_metrics(findings: list[Problem | Gauge]) -> Iterator[Metric]:
     problems = GaugeMetricFamily(
         'consensual_problems', 'Problems that the node reports, by kind.', labels=['kind']
@@ -191,7 +209,23 @@ def _check_metrics(findings: list[Problem | Gauge]) -> Iterator[Metric]:
     yield problems
     values = {it.name: float(it.value) for it in findings if isinstance(it, Gauge)}
     for name, text in _CHECK_GAUGES.items():
-        yield GaugeMetricFamily(f'consensual_{name}', text, value=values.get(name))
+        yield _family(f'consensual_{name}', text, values.get(name))
+
+
+def _part_metrics(node: Node) -> Iterator[Metric]:
+    families: dict[str, Metric] = {}
+    for each in node.measure_parts():
+        if isinstance(each, overview.Metric):
+            name = f'consensual_part_{each.name}'
+            if name not in families:
+                families[name] = _family(name, each.help)
+            families[name].add_sample(name, {'part': each.part, **each.labels}, each.value)
+    yield from families.values()
+
+
+def _family(name: str, text: str, value: float | None = None) -> Metric:
+    kind = CounterMetricFamily if name.endswith('_total') else GaugeMetricFamily
+    return kind(name, text, value=value)
 
 
 def _node_metrics(status: NodeStatus, metrics: NodeMetrics) -> Iterator[Metric]:
@@ -200,6 +234,8 @@ def _node_metrics(status: NodeStatus, metrics: NodeMetrics) -> Iterator[Metric]:
         ('term', 'Current term.', status.term),
         ('has_leader', '1 if the node knows a leader.', status.leader is not None),
         ('voters', 'Number of voters in the configuration of the node.', len(status.voters)),
+        ('replicas', 'Number of replicas without a vote.', len(status.replicas)),
+        ('is_replica', '1 if the node is a replica without a vote.', status.url in status.replicas),
         ('failed', '1 if the node has stopped because of an error.', status.failure is not None),
         ('last_index', 'Index of the last entry in the log.', status.last_index),
         ('commit_index', 'Index of the last entry known to be committed.', status.commit_index),

@@ -130,3 +130,24 @@ tests:
           - {labels: '{alertname="ConsensualApplyingLags"}', value: 1}
           - {labels: '{alertname="ConsensualDiskSlow"}', value: 1}
           - {labels: '{alertname="ConsensualLogGrows"}', value: 1}
+
+  - name: a queue in trouble, and a healthy one that a cut-off node sees as old
+    interval: 15s
+    input_series:
+      - {series: 'up{job="consensual", instance="a"}', values: 1x60}
+      - {series: 'consensual_part_queue_jobs{job="consensual", instance="a", part="bad", state="failed"}', values: 1x60}
+      - {series: 'consensual_part_queue_oldest_ready_seconds{job="consensual", instance="a", part="bad"}', values: 0+15x60}
+      - {series: 'consensual_part_queue_retried_total{job="consensual", instance="a", part="bad"}', values: 0+9x60}
+      - {series: 'consensual_part_queue_finished_total{job="consensual", instance="a", part="bad"}', values: 0+1x60}
+      - {series: 'consensual_part_queue_jobs{job="consensual", instance="a", part="good", state="ready"}', values: 9x60}
+      - {series: 'consensual_part_queue_oldest_ready_seconds{job="consensual", instance="a", part="good"}', values: 2x60}
+      - {series: 'consensual_part_queue_oldest_ready_seconds{job="consensual", instance="b", part="good"}', values: 0+15x60}
+      - {series: 'consensual_part_queue_retried_total{job="consensual", instance="a", part="good"}', values: 0+1x60}
+      - {series: 'consensual_part_queue_finished_total{job="consensual", instance="a", part="good"}', values: 0+9x60}
+    promql_expr_test:
+      - expr: count by (alertname, part) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="ConsensualJobsFailed", part="bad"}', value: 1}
+          - {labels: '{alertname="ConsensualJobsWait", part="bad"}', value: 1}
+          - {labels: '{alertname="ConsensualJobsRetried", part="bad"}', value: 1}

@@ -2,8 +2,9 @@
 
 import asyncio
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path
 from random import Random
 
@@ -14,10 +15,11 @@ from selenium.webdriver.common.by import By
 from selenium.webdriver.common.keys import Keys
 from yarl import URL
 
-from consensual import Cluster
+from consensual import Cluster, command
 from consensual.cli.cluster_status import fetch_cluster
 from consensual.cli.status import table
 from consensual.collections import Queue
+from consensual.objects import Metric, Table, metrics
 from tests.integration.processes.cluster import (
     Process,
     free_urls,
@@ -219,6 +221,44 @@ async def test_page_shows_the_application_with_names_as_text(browser: Chrome) ->
         shown = await asyncio.to_thread(text, browser, '#application')
         assert 'object Queue[str], jobs 1, ready 0, delayed 1' in shown
         assert 'timers 1, the next in' in shown
+        for size in (DESKTOP, PHONE):
+            await asyncio.to_thread(set_screen, browser, *size)
+            assert await asyncio.to_thread(browser.execute_script, FIND_LAYOUT_PROBLEMS) == [], size
+        await asyncio.to_thread(browser.get, 'about:blank')
+    browser.get_log('browser')
+
+
+@dataclass
+class Till:
+    sold: int = 0
+
+    @command
+    def sell(self) -> None:
+        self.sold += 1
+
+    @metrics
+    def measure(self, _now: float) -> Iterator[Metric | Table]:
+        yield Metric('sold_total', self.sold, plot='Sales')
+        yield Metric('stock', 1234, SCRIPT, labels={'item': SCRIPT}, plot=SCRIPT)
+        yield Metric('unknown', float('nan'))
+        yield Table(SCRIPT, ['id', SCRIPT], [(1, 'x' * 500), (2, SCRIPT)] if self.sold else [])
+
+
+async def test_page_plots_the_metrics_of_a_part_and_shows_its_table_as_text(
+    browser: Chrome,
+) -> None:
+    (url,) = free_urls(1)
+    async with (
+        asyncio.timeout(TIMEOUT),
+        Cluster(url, peers=[url], state=Till(), data=None) as cluster,
+    ):
+        await open_page(browser, url)
+        await until(lambda: '0/s' in text(browser, '#parts'))
+        assert '1,234' in await asyncio.to_thread(text, browser, '#parts')
+        await cluster.state.sell()
+        await until(lambda: f'2 {SCRIPT}' in text(browser, '#parts'))
+        await until(lambda: text(browser, '#parts figcaption :last-child') != 'peak 0')
+        assert await asyncio.to_thread(browser.find_elements, By.CSS_SELECTOR, '#parts img') == []
         for size in (DESKTOP, PHONE):
             await asyncio.to_thread(set_screen, browser, *size)
             assert await asyncio.to_thread(browser.execute_script, FIND_LAYOUT_PROBLEMS) == [], size

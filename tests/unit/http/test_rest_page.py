@@ -35,7 +35,7 @@ async def test_page_lists_each_metric_and_each_route() -> None:
         async with client.get('/metrics') as response:
             text = await response.text()
         metrics = set(re.findall(r'^# TYPE (consensual_\w+)', text, re.MULTILINE))
-        assert set(re.findall(r'`(consensual_\w+)', METRICS)) == metrics
+        assert set(re.findall(r'`(consensual_(?!part_)\w+)', METRICS)) == metrics
         routes = {(route.method, route.path) for route in Rest(cluster['a'], Open()).routes()}
         rows = re.findall(r'^\| `(GET|POST|DELETE) (/[a-z/{}]*)[?`]', PAGE, re.MULTILINE)
         documented = {

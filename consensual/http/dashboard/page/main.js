@@ -1,7 +1,8 @@
 // Requests the state of the cluster from the node that serves the dashboard, and passes it to the components.
 
 import { Keys } from './keys.js';
-import { Members, labelsOf, percent } from './members.js';
+import { Members, drawReplicas, labelsOf, percent } from './members.js';
+import { Parts } from './parts.js';
 import { drawPlots } from './plots.js';
 import { Ring } from './ring.js';
 import { setText } from './words.js';
@@ -12,6 +13,7 @@ const TIMEOUT = 5000; // milliseconds to wait for a response
 const byId = (id) => document.getElementById(id);
 const members = new Members(byId('members'));
 const keys = new Keys();
+const parts = new Parts(byId('parts'));
 const ring = new Ring(
   byId('ring'),
   (node) => `${node.url}: ${node.error || `${node.role}, term ${node.term}`}`,
@@ -53,18 +55,24 @@ function draw(state) {
   setText(byId('commit'), state.commit_index.toLocaleString('en'));
   setText(byId('voters'), state.is_stable ? state.voters : `${state.voters}, changing`);
   document.title = `${state.leader ?? 'no leader'} · consensual`;
-  const labels = labelsOf(state.members);
-  const nodes = state.members.map((member) => ({
+  const replicas = state.members.filter(({ membership }) => membership === 'replica');
+  const others = state.members.filter(({ membership }) => membership !== 'replica');
+  setText(byId('replica-count'), replicas.length);
+  byId('replica-count').parentElement.hidden = replicas.length === 0;
+  const labels = labelsOf(others);
+  const nodes = others.map((member) => ({
     ...member,
     label: labels.get(member.name),
     note: noteOf(member),
   }));
   ring.draw({ nodes });
   members.draw(nodes, state.url);
+  drawReplicas(byId('replicas'), replicas);
   drawPlots(state.points);
   drawProblems(state.problems);
   drawEvents(state.events);
   drawApplication(state.application);
+  parts.draw(state.metrics, state.tables);
   keys.draw(state.has_keys);
 }
 

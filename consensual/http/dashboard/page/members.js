@@ -1,5 +1,6 @@
 // The list of members: the state of each, and the commands that change it.
 
+import { add, fillTable } from './elements.js';
 import { roleOf, setText, termClass } from './words.js';
 
 export class Members {
@@ -81,6 +82,22 @@ class Card {
   }
 }
 
+// There can be dozens of replicas, so each has a row instead of a card.
+export function drawReplicas(table, replicas) {
+  table.hidden = replicas.length === 0;
+  fillTable(table, {
+    title: 'Replicas without a vote',
+    columns: ['address', 'version', 'behind', 'memory', 'state'],
+    rows: replicas.map((node) => [
+      node.name,
+      node.version || '–',
+      node.lag === null ? '–' : number(node.lag),
+      size(node.memory),
+      node.snapshot_progress === null || node.error ? node.error || node.role : `snapshot: ${percent(node.snapshot_progress)}`,
+    ]),
+  });
+}
+
 function factsOf(node) {
   const snapshot = node.snapshot_index ? `${number(node.snapshot_index)}, ${size(node.snapshot_size)}` : 'none';
   return [
@@ -154,11 +171,4 @@ function ago(seconds) {
   if (seconds === null) return 'never';
   if (seconds < 3) return 'now';
   return seconds < 120 ? `${Math.round(seconds)} s ago` : `${Math.round(seconds / 60)} min ago`;
-}
-
-function add(name, parent, className = '') {
-  const element = document.createElement(name);
-  element.className = className;
-  parent.append(element);
-  return element;
 }

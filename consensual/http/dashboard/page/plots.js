@@ -22,8 +22,15 @@ export function drawPlots(points) {
 
 // points: pairs of seconds before the last point, and a value or null.
 function drawPlot(svg, points) {
-  const duration = Math.max(SHORTEST, -(points[0]?.[0] ?? 0));
-  const highest = Math.max(1e-9, ...points.map(([, value]) => value ?? 0)) * 1.1;
+  const { curve, area } = pathsOf(points, points[0]?.[0] ?? 0, Math.max(...points.map(([, value]) => value ?? 0)));
+  svg.querySelector('.curve').setAttribute('d', curve);
+  svg.querySelector('.area').setAttribute('d', area);
+}
+
+// start, peak: the earliest time, and the highest value, of all curves in the plot.
+export function pathsOf(points, start, peak) {
+  const duration = Math.max(SHORTEST, -start);
+  const highest = Math.max(1e-9, peak) * 1.1;
   let curve = '';
   let area = '';
   let run = [];
@@ -42,6 +49,5 @@ function drawPlot(svg, points) {
     last = time;
   }
   finish();
-  svg.querySelector('.curve').setAttribute('d', curve);
-  svg.querySelector('.area').setAttribute('d', area);
+  return { curve, area };
 }

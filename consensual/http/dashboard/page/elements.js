@@ -1,0 +1,26 @@
+// Builds elements. Texts never become markup.
+
+import { setText } from './words.js';
+
+export function add(name, parent, className = '') {
+  const element = document.createElement(name);
+  element.className = className;
+  parent.append(element);
+  return element;
+}
+
+// Changes only the cells that differ, so that the user's selection stays.
+export function fillTable(table, { title, columns, rows }) {
+  setText(table.createCaption(), title);
+  fillRows(table.createTHead(), [columns], 'th');
+  fillRows(table.tBodies[0] ?? table.createTBody(), rows, 'td');
+}
+
+function fillRows(section, rows, cellName) {
+  while (section.rows.length > rows.length) section.deleteRow(-1);
+  rows.forEach((texts, number) => {
+    const row = section.rows[number] ?? section.insertRow();
+    while (row.cells.length > texts.length) row.deleteCell(-1);
+    texts.forEach((text, index) => setText(row.cells[index] ?? add(cellName, row), text));
+  });
+}
