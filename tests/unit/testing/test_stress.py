@@ -10,6 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from consensual.machines.kv.store import Store
+from consensual.raft.core.backpressure import LARGE_LOG
 from consensual.raft.core.log import Command, OpenSession, payload_count
 from consensual.raft.core.state import Settings
 from consensual.raft.errors import NoLeader
@@ -45,9 +46,13 @@ def find_broken(*schedule: ScheduledFault) -> set[str]:
 def test_each_seed_lowers_some_limits_and_each_limit_is_often_lowered() -> None:
     drawn = [draw_stress(seed, 20.0, has_large_values=False).limits for seed in range(100)]
     assert all(drawn)
-    assert all(value < getattr(SETTINGS, name) for each in drawn for name, value in each.items())
+    usual = replace(SETTINGS, log_limit=LARGE_LOG)
+    assert all(value < getattr(usual, name) for each in drawn for name, value in each.items())
     counts = Counter(name for limits in drawn for name in limits)
-    assert {name for name, count in counts.items() if 20 < count < 90} == TINY_LIMITS.keys()
+    assert {name for name, count in counts.items() if 20 < count < 90} == {
+        *TINY_LIMITS,
+        'log_limit',
+    }
 
 
 def test_stress_changes_nothing_else_in_the_plan_of_a_seed() -> None:

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Collection, Coroutine, Mapping, Sequence
+from enum import EnumType
 from functools import cache
 from types import UnionType
 from typing import Annotated, Any, NamedTuple, TypeVar, Union, get_args, get_origin, get_type_hints
@@ -42,6 +43,8 @@ def examples_of(type_: Any) -> st.SearchStrategy[Any]:
         fields = get_type_hints(type_, include_extras=True)
         names = [name for name in fields if name in type_.__struct_fields__]
         return st.builds(type_, **{name: examples_of(fields[name]) for name in names})
+    if isinstance(type_, EnumType):
+        return st.sampled_from(type_)
     arguments = get_args(type_)
     if get_origin(type_) in (Union, UnionType):
         return st.one_of(*map(examples_of, arguments))
