@@ -17,6 +17,8 @@ from tests.system.etcd.grpc_connection import OPTIONS, GrpcClient
 from tests.unit.etcd.json_api.test_etcd_api import Stores
 from tests.unit.http.serving import Open
 
+_running: set[GrpcServer] = set()
+
 
 class Served(NamedTuple):
     """A server that listens, and a client of it without a token."""
@@ -46,14 +48,17 @@ async def served(
     port = free_url().port or 0
     api = EtcdApi(node, access or Open(), unread=unread)
     server = GrpcServer(node, api, '127.0.0.1', port)
+    _running.add(server)
     try:
         await server.start()
         async with aio.insecure_channel(f'127.0.0.1:{port}', OPTIONS) as channel:
             yield Served(server, port, GrpcClient(channel), api)
     finally:
+        _running.remove(server)
         await server.stop()
         await api.close()
-        if calls := [task for task in asyncio.all_tasks() if 'cygrpc' in repr(task)]:
+        calls = [task for task in asyncio.all_tasks() if 'cygrpc' in repr(task)]
+        if calls and not _running:  # the calls to another server go on
             await asyncio.wait(calls, timeout=60)  # grpcio ends its own tasks from a thread
 
 
