@@ -30,7 +30,7 @@ CALLERS = (
         'condition_raises_from_old_state',
         Edit(
             'driver/requests/clients.py',
-            'if not is_condition or isinstance(error, ClusterError | NodeStopped):',
+            'if isinstance(error, ClusterError | NodeStopped):',
             'if True:',
         ),
         'a condition never fails a call from old state',
@@ -50,7 +50,7 @@ CALLERS = (
         'client_resends_under_a_new_number',
         Edit(
             '../http/client/client.py',
-            'self._waiting.extendleft(reversed(lost))  # at the front, in the same order',
+            'self._waiting.put_back(call for call in lost if not call.future.done())',
             'for call in lost: call.session = None; self._submit(call)',
         ),
         'a command keeps its number when it is sent again (thesis §6.3)',

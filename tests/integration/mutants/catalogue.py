@@ -20,6 +20,7 @@ from tests.integration.mutants.logs import LOGS
 from tests.integration.mutants.lost import LOST, NOTICED
 from tests.integration.mutants.members import MEMBERS
 from tests.integration.mutants.outcomes import OUTCOMES
+from tests.integration.mutants.overload import OVERLOAD
 from tests.integration.mutants.programs import IN_USE
 from tests.integration.mutants.replays import REPLAYS
 from tests.integration.mutants.retention import RETAINED
@@ -57,4 +58,5 @@ TESTED = (
     *RETAINED,
     *BATCHES,
     *SCHEDULED,
+    *OVERLOAD,
 )

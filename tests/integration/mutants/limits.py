@@ -14,7 +14,7 @@ LIMITS = (
         'commands_wait_without_a_limit',
         Edit(
             COMMAND_REQUESTS,
-            '        if self._waiting_size + call.size + COMMAND_OVERHEAD > MAX_WAITING_SIZE:',
+            '        if self._waiting_size + call.size + COMMAND_OVERHEAD > limit:',
             '        if False:',
         ),
         'commands that wait take a bounded amount of memory',

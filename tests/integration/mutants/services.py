@@ -159,10 +159,10 @@ SERVICES = (
         'retries_under_a_new_number',
         Edit(
             COMMAND_REQUESTS,
-            '        self._is_session_requested = self._is_proposing = False\n'
+            'the new leader may not have their entries\n'
             '        self._unsent = deque(self._pending.values())',
-            '        self._is_session_requested = self._is_proposing = False\n'
-            '        [setattr(call, "key", self._backlog.setdefault(call)) for call in '
+            'the new leader may not have their entries\n'
+            '        [setattr(call, "key", self._backlog.add(call)) for call in '
             'self._pending.values()]',
         ),
         'a retry has the same sequence (thesis §6.3)',

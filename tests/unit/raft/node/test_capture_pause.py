@@ -147,5 +147,6 @@ async def test_capture_is_no_overload() -> None:
     async with SlowCaptures() as cluster:
         taking = await cluster.capture('a')
         calls = await rush(lambda: cluster['a'].execute('say', 'x', timeout=1), 20, 6)
+        await cluster.until(lambda: cluster.machines['c'].words.count('x') == len(calls))
         assert not taking.done()
         assert {*await asyncio.gather(*calls)} == {'done'}
