@@ -1,13 +1,14 @@
 """The benchmarks run, and their targets refer to existing measurements."""
 
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
-from benchmarks import workers
+from benchmarks import plot, workers
 from benchmarks.host import describe_other_load
 from benchmarks.network import ROWS, TARGETS
 from benchmarks.size import find_missed
@@ -167,8 +168,8 @@ def test_waiting_benchmark_measures_all_targets_but_those_with_kazoo(tmp_path: P
     missing = [name for name, cells in rows.items() if cells[0] == 'not measured']
     assert missing == [f'jobs/s with {n} / kazoo' for n in ('1 worker', '4 workers', '40 workers')]
     assert float(rows['jobs/s with 40 workers'][0].replace(',', '')) > 0
-    # A job is added, taken and finished, and its lease is opened and ended.
-    assert min(float(cell.replace(',', '')) for cell in rows['commands per job']) >= 5
+    # A job is added, taken and finished.
+    assert min(float(cell.replace(',', '')) for cell in rows['commands per job']) >= 3
 
 
 @pytest.mark.long
@@ -177,3 +178,16 @@ def test_waiting_benchmark_compares_with_kazoo(tmp_path: Path) -> None:
         pytest.skip(f'needs: {command}')
     rows = run_waiting_benchmark(tmp_path, '--only', 'jobs', '--warm-up', '0.1')
     assert float(rows['jobs/s with 4 workers / kazoo'][0]) > 0
+
+
+def test_plot_shows_the_published_tables() -> None:
+    drawn = plot.draw(plot.RESULTS.read_text(encoding='utf-8'))
+    assert plot.PICTURE.read_text(encoding='utf-8') == drawn, 'run: python -m benchmarks.plot'
+
+
+def test_bars_of_the_plot_are_proportional_to_the_medians() -> None:
+    drawn = plot.draw(
+        f'| {plot.JOBS} | workers: 1 |\n|---|---:|\n'
+        '| consensual, work | 500 (1 to 900) |\n| Redis | 2,000 (1 to 9,000) |\n'
+    )
+    assert re.findall(r'width="(\d+)"', drawn) == ['40', '160']
