@@ -7,6 +7,7 @@ depend on both, so nothing here may depend on a node's memory, or on its version
 
 import re
 from collections.abc import Callable, Collection
+from types import NoneType
 from typing import Annotated, Any
 
 from msgspec import Meta, json
@@ -28,8 +29,8 @@ QuotaUsage = Annotated[int, 'consensual.QuotaUsage']
 PROTOCOL = 4
 """The first protocol version in which objects have a quota."""
 
-VALUE_SIZE, CONTAINER_SIZE = 8, 32
-"""Bytes that a scalar, and a list, dict or record, count beside their JSON text.
+OVERHEADS = {dict: 72, list: 24, str: 24, int: 8, float: 8, bool: 8, NoneType: 8}
+"""Bytes that each JSON value counts beside its text.
 
 Replicated state depends on them, so only a new protocol version can change them."""
 
@@ -42,9 +43,10 @@ def estimate_size(part: object, /, **values: object) -> int:
     A command adds the result to the `QuotaUsage` of its part. Store it beside the value, and
     subtract it when that is removed: after an upgrade, a new estimate can differ.
 
-    The estimate is the length of the JSON text, plus 8 bytes for each scalar, and 32 for each list,
-    dict or record. A string that is not ASCII adds 1, 2 or 4 bytes for each character, by its
-    widest one. It is 0 outside of a cluster, and until protocol version 4 is active.
+    The estimate is the length of the JSON text, plus a constant for each value inside of it: 72
+    bytes for a dict or record, 24 for a list or string, and 8 for any other. A string that is not
+    ASCII adds 1, 2 or 4 bytes for each character, by its widest one. The result is 0 outside of a
+    cluster, and until protocol version 4 is active.
 
     values: each has the name and the type of an attribute, as in `estimate_size(self, log=[line])`.
     """
@@ -177,15 +179,14 @@ ADVICE = (
 
 def _overhead_of(value: Any) -> int:
     """Return what a value of JSON types counts beside its text."""
-    size, values = 0, [value]
+    size, values = -OVERHEADS[type(value)], [value]  # the attribute itself is there anyway
     for each in values:  # the list grows meanwhile
-        kind = type(each)
-        if kind is dict or kind is list:
-            size += CONTAINER_SIZE
-            values += each.values() if kind is dict else each
-            continue
-        size += VALUE_SIZE
-        if kind is str and not each.isascii():  # CPython keeps it in two forms; see PEP 393
+        size += OVERHEADS[kind := type(each)]
+        if kind is dict:
+            values += each.values()
+        elif kind is list:
+            values += each
+        elif kind is str and not each.isascii():  # CPython keeps it in two forms; see PEP 393
             size += len(each) * (4 if _WIDEST.search(each) else 2 if _WIDE.search(each) else 1)
     return size
 

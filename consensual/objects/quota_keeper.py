@@ -1,6 +1,7 @@
 """Chooses the quota of a replicated object, and reports how much of it is used; see `quota`."""
 
 from collections.abc import Iterator
+from functools import partial
 from math import inf
 
 from consensual._handles.backend import protocol_version_of
@@ -13,18 +14,19 @@ from consensual.raft.quota import NEARLY_FULL, find_automatic_quota, keep_update
 RESERVE = 64 << 20
 """Bytes that a node needs whatever it stores."""
 
-COPIES = 3
+COPIES, COPIES_WITHOUT_FILES = 3, 5
 """How many times the quota must fit into the rest of the memory; see `benchmarks/quota.py`.
 
-Large values need that room for the log. Small ones take more memory than they count."""
+Large values need that room for the log. Small ones take more memory than they count. Without
+files, the last snapshot and the next one are in memory, too."""
 
 LEAST_QUOTA = 4 << 20
 """The automatic quota of a node with hardly more memory than `RESERVE`, in bytes."""
 
 
-def quota_for(memory: int) -> int:
+def quota_for(memory: int, copies: int = COPIES) -> int:
     """Return the automatic quota for nodes with that many bytes of memory."""
-    return max((memory - RESERVE) // COPIES, LEAST_QUOTA)
+    return max((memory - RESERVE) // copies, LEAST_QUOTA)
 
 
 class QuotaKeeper:
@@ -59,7 +61,8 @@ class QuotaKeeper:
         if protocol_version_of(node.status.in_use) < PROTOCOL:
             return
         if self._is_automatic:
-            limit = await find_automatic_quota(node, quota_for, self._quota.limit)
+            without_files = partial(quota_for, copies=COPIES_WITHOUT_FILES)
+            limit = await find_automatic_quota(node, quota_for, self._quota.limit, without_files)
         if limit != self._quota.limit:
             await node.operations.administer(SET_QUOTA, limit)
             node.logger.info('the quota is %s now', 'off' if limit is None else f'{limit} bytes')

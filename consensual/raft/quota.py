@@ -49,16 +49,24 @@ async def keep_updated(node: 'Node', update: Callable[[], Awaitable[None]]) -> N
 
 
 async def find_automatic_quota(
-    node: 'Node', quota_for: Callable[[int], int], present: int | None
+    node: 'Node',
+    quota_for: Callable[[int], int],
+    present: int | None,
+    without_files: Callable[[int], int] | None = None,
 ) -> int | None:
     """Return the quota for the smallest voter; None if no voter knows its memory.
 
     quota_for: returns the quota for that many bytes of memory.
     present: the quota in the log, if there is one.
+    without_files: replaces `quota_for` for a voter that keeps its snapshots in memory.
     """
     reports, voters = await node.operations.report_members(replicas=False), node.status.voters
     of_voters = [report for url, report in reports.items() if url in voters]
-    limits = [quota_for(report.memory_limit) for report in of_voters if report.memory_limit]
+    limits = []
+    for report in of_voters:
+        rule = without_files if without_files and report.disk_used is None else quota_for
+        if report.memory_limit:
+            limits.append(rule(report.memory_limit))
     if present is not None and any(report.error for report in of_voters):
         limits.append(present)  # the silent voter may be the smallest
     return min(limits, default=None)

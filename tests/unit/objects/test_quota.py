@@ -11,7 +11,6 @@ from consensual import Cluster, command, context, direct, prepare, with_timeout
 from consensual._host.resources import MemoryUse
 from consensual.objects import QuotaUsage, estimate_size, within_quota
 from consensual.objects.machine import ObjectMachine
-from consensual.objects.quota_keeper import quota_for
 from consensual.raft import Gauge
 from consensual.raft.driver import reports
 from consensual.raft.errors import InvalidParameters, Overloaded, ProcessorFailed
@@ -93,7 +92,7 @@ async def test_estimate_is_the_text_and_a_constant_for_each_value() -> None:
     async with one_node(Stack[Any]()) as cluster:
         values = ['abc', {'a': [1, None]}, 'abä', 'ab€', 'ab😀']
         sizes = [await cluster.state.push(each) for each in values]
-        assert sizes == [7 + 40, 16 + 112, 8 + 40 + 3, 9 + 40 + 6, 10 + 40 + 12]
+        assert sizes == [7 + 24, 16 + 112, 8 + 24 + 3, 9 + 24 + 6, 10 + 24 + 12]
     assert direct(Stack[str]().push)('abc') == 0
 
 
@@ -143,7 +142,7 @@ async def test_command_is_never_refused_halfway_and_a_timer_not_at_all() -> None
 async def test_quota_follows_the_memory_unless_it_is_off(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reports, 'measure_memory_use', lambda: MemoryUse(1 << 30, 0.0))
     async with three_nodes(Desk) as (a, b, c):
-        await until(lambda: limit_of(b) == quota_for(1 << 30))
+        await until(lambda: limit_of(b) == (960 << 20) // 5)
         await c.stop()
         async with Cluster(PEERS[2], peers=PEERS, state=Desk(), data=None, quota=inf) as other:
             assert quota_problems(other) == ['quota']
@@ -207,7 +206,7 @@ async def test_fields_and_parts_that_only_some_nodes_have_do_not_count() -> None
         await old.state.send()
         await new.state.send()
         assert not (await old.verify()).differing
-        assert new.state.shelf.stack.sizes == [86, 86]
+        assert new.state.shelf.stack.sizes == [110, 110]
 
 
 @pytest.mark.parametrize('quota', [0, -1, True, '1GB', float('nan'), 1e30])
