@@ -24,7 +24,7 @@ from weakref import ref
 from consensual._handles.handle import Handle
 from consensual._handles.jobs import JobFailed, JobPlan, check_job
 from consensual._handles.methods import Target
-from consensual._handles.proxy import RemoteObject
+from consensual._handles.proxy import CLEANS_UP, RemoteObject
 from consensual._host.portal import LoopThread
 from consensual._host.signals import is_from_signal_handler
 from consensual.raft.calls.bulk import AnyCommand, BlockingBulkCall, R
@@ -167,19 +167,20 @@ class BlockingObject:
             return BlockingObject(found, thread)
         if isinstance(found, Target):
             return found._replace(finish=thread.run)
+        cleans_up = getattr(found, CLEANS_UP)
 
         @wraps(found)
         def call(*arguments: Any, **keywords: Any) -> Any:
             result = found(*arguments, **keywords)
             if iscoroutine(result):
-                return thread.run(result)
+                return thread.run(result, awaits_cleanup=cleans_up)
             if isinstance(result, AbstractAsyncContextManager):
                 unused = [result]  # each further `with` statement needs a call of its own
 
                 def open_block() -> AbstractAsyncContextManager[Any]:
                     return unused.pop() if unused else found(*arguments, **keywords)
 
-                return BlockingBlock(thread, open_block, CHECK_INTERVAL)
+                return BlockingBlock(thread, open_block, CHECK_INTERVAL, cleans_up)
             return BlockingIterator(result, thread) if isinstance(result, AsyncIterator) else result
 
         return call
@@ -223,16 +224,24 @@ class BlockingBlock(ContextDecorator, AbstractContextManager[Result]):
     thread: the event loop that acquires, renews and releases the lock.
     open_lock: returns a new lock for the event loop.
     ttl: seconds. Every `ttl / 3`, the event loop checks whether the thread still needs the lock.
+    passes_errors: that exception is the one of the thread's body, if it is an `Exception`.
     """
 
-    def __init__(self, thread: LoopThread, open_lock: OpenLock[Result], ttl: float) -> None:
+    def __init__(
+        self,
+        thread: LoopThread,
+        open_lock: OpenLock[Result],
+        ttl: float,
+        passes_errors: bool = False,
+    ) -> None:
+        self._passes_errors = passes_errors
         self._thread, self._open_lock, self._ttl = thread, open_lock, ttl
         # The statements whose bodies run, oldest first, with the ids of their threads.
         self._inside: dict[_Statement, int] = {}
 
     def _recreate_cm(self) -> Self:
         """Return the lock for one call of a decorated function."""
-        return type(self)(self._thread, self._open_lock, self._ttl)
+        return type(self)(self._thread, self._open_lock, self._ttl, self._passes_errors)
 
     def __enter__(self) -> Result:
         statement = _Statement(self, self._open_lock, self._ttl)
@@ -248,7 +257,9 @@ class BlockingBlock(ContextDecorator, AbstractContextManager[Result]):
             raise
         return value
 
-    def __exit__(self, error_type: type[BaseException] | None, *_: object) -> None:
+    def __exit__(
+        self, error_type: type[BaseException] | None, error: object = None, *_: object
+    ) -> None:
         # The event loop releases the lock even if this method is interrupted: because of `is_left`,
         # or before the first line, when this object is garbage.
         try:
@@ -258,6 +269,8 @@ class BlockingBlock(ContextDecorator, AbstractContextManager[Result]):
             raise
         if statement is None:
             return
+        if self._passes_errors and isinstance(error, Exception):
+            statement.failure = error
         statement.has_succeeded = error_type is None
         statement.is_left = True
         self._inside.pop(statement, None)
@@ -306,11 +319,13 @@ class _Statement:
         the place of either.
     is_left: the thread has left the statement.
     has_succeeded: the thread has left its body without an exception.
+    failure: what ends the `async with` statement otherwise.
     """
 
     def __init__(self, lock: object, open_lock: OpenLock[object], ttl: float) -> None:
         self.messages: SimpleQueue[Any] = SimpleQueue()
         self.is_left = self.has_succeeded = False
+        self.failure: Exception = _BodyFailed()
         self._lock = ref(lock)
         self._open_lock, self._ttl = open_lock, ttl
         self._is_over = Event()
@@ -328,11 +343,9 @@ class _Statement:
                         async with timeout(self._ttl / 3):
                             await self._is_over.wait()
                 if not self.has_succeeded:
-                    raise _BodyFailed  # noqa: TRY301 - for `async with`
-        except _BodyFailed:
-            self.messages.put(0)
+                    raise self.failure  # noqa: TRY301 - for `async with`
         except BaseException as error:  # noqa: BLE001 - the thread raises it
-            self.messages.put(error)
+            self.messages.put(0 if error is self.failure else error)
         else:
             self.messages.put(0)
 

@@ -10,6 +10,9 @@ from typing import Any
 from consensual._handles.methods import Caller, Target
 from consensual._parts import AT_CALLER, class_of, find_method, find_parts, is_part
 
+CLEANS_UP = '_consensual_cleans_up'
+"""The name of the attribute in which a function keeps that argument of `at_caller`."""
+
 
 class RemoteObject:
     """A proxy with the decorated methods and the parts of a class. It has no replica.

@@ -107,8 +107,12 @@ class LoopThread:
                 'process, or in a function for `atexit`'
             )
 
-    def run(self, call: Coroutine[Any, Any, Result]) -> Result:
-        """Run a coroutine on the loop, and wait for its result."""
+    def run(self, call: Coroutine[Any, Any, Result], *, awaits_cleanup: bool = False) -> Result:
+        """Run a coroutine on the loop, and wait for its result.
+
+        awaits_cleanup: an interruption of this thread, which cancels the coroutine, is raised only
+            when that has ended. A second one cancels it again, and is raised at once.
+        """
         waiting = _Call(call)
         try:
             running = self._open_loop()
@@ -124,13 +128,21 @@ class LoopThread:
                 raise self.closed_during_call() from error
             raise
         except BaseException:
-            with suppress(self._error, RuntimeError):
-                self.submit(waiting.cancel())  # if this thread was interrupted
+            self._cancel(waiting)  # if this thread was interrupted
+            if awaits_cleanup:
+                try:
+                    waiting.wait_for_end()
+                finally:
+                    self._cancel(waiting)
             raise
         finally:
             running.waiting.pop(id(waiting), None)
         call.close()
         raise self._closed_error()
+
+    def _cancel(self, call: '_Call[Any]') -> None:
+        with suppress(self._error, RuntimeError):
+            self.submit(call.cancel())
 
     def closed_during_call(self) -> Exception:
         """Return the error for a call that was cancelled because the event loop was closed."""
@@ -374,6 +386,7 @@ class _Call(Generic[Result]):
         self._call = call
         self._error: BaseException | None = asyncio.CancelledError()  # until it has ended
         self._task: Task[Any] | None = None
+        self._has_ended = False
         self._end: SimpleQueue[None] = SimpleQueue()
 
     async def run(self) -> None:
@@ -384,6 +397,7 @@ class _Call(Generic[Result]):
             self._error = None
         except BaseException as error:  # noqa: BLE001 - passed on to the thread
             self._error = error
+        self._has_ended = True
         self._end.put(None)
 
     def drop(self) -> None:
@@ -394,12 +408,18 @@ class _Call(Generic[Result]):
 
     def give_up(self) -> None:
         """Wake the thread, because the loop has ended. An unfinished call counts as cancelled."""
+        self._has_ended = True
         self._end.put(None)
 
     async def cancel(self) -> None:
         """Cancel the coroutine, unless it has ended."""
         if self._task is not None:
             self._task.cancel()
+
+    def wait_for_end(self) -> None:
+        """Block the calling thread while the coroutine runs, after `result` was interrupted."""
+        if self._task is not None and not self._has_ended:
+            self._end.get()
 
     def result(self) -> Result:
         """Block the calling thread until the coroutine has ended. Return or raise its outcome."""

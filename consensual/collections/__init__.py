@@ -10,18 +10,26 @@ may add some, but must not change or remove any.
 from consensual.collections.barrier import Barrier
 from consensual.collections.containers import Counter, Dict, List, Set
 from consensual.collections.group import Group
-from consensual.collections.queue import Delivery, Queue, QueueSizes
+from consensual.collections.jobs import Delivery, FailedJob, JobStatus, QueueSizes, Retry
+from consensual.collections.queue import Queue
 from consensual.collections.semaphore import Semaphore
+from consensual.collections.worker import FailJob, RetryJob, current_delivery
 
 __all__ = [
     'Barrier',
     'Counter',
     'Delivery',
     'Dict',
+    'FailJob',
+    'FailedJob',
     'Group',
+    'JobStatus',
     'List',
     'Queue',
     'QueueSizes',
+    'Retry',
+    'RetryJob',
     'Semaphore',
     'Set',
+    'current_delivery',
 ]

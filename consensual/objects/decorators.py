@@ -10,7 +10,7 @@ from functools import partial, wraps
 from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, cast, overload
 
 from consensual._handles.methods import ClusterHandle, prepare_method, target_of
-from consensual._handles.proxy import RemoteObject, caller_of
+from consensual._handles.proxy import CLEANS_UP, RemoteObject, caller_of
 from consensual._parts import AT_CALLER, MARK, find_method
 from consensual.objects.exceptions import Raises
 from consensual.objects.methods import Method, in_scope
@@ -117,20 +117,34 @@ def on_lease_end(
     return _decorate(Method(method, is_command=True, at_lease_end=True))
 
 
-def at_caller(method: F) -> F:
+@overload
+def at_caller(method: F) -> F: ...
+
+
+@overload
+def at_caller(*, cleans_up: bool) -> Callable[[F], F]: ...
+
+
+def at_caller(method: Any = None, *, cleans_up: bool = False) -> Any:
     """Decorate a method that runs in the process of its caller, and uses commands and queries.
 
     It can be an async function, generator or context manager. The proxies of clients have it, too,
     and blocking proxies have it without `async`. `self` is always a proxy, so the method cannot
     read attributes. `cluster_of(self)` gives it leases and watches. Put this decorator first.
+
+    cleans_up: for blocking proxies. After Ctrl-C, the call waits until the cancelled method has
+        ended, or until a second Ctrl-C. A context manager gets the very exception of its body.
     """
+    if method is None:
+        return partial(at_caller, cleans_up=cleans_up)
 
     @wraps(method)
     def call(self: object, /, *args: Any, **kwargs: Any) -> Any:
         return method(_proxy_of(self), *args, **kwargs)
 
     setattr(call, AT_CALLER, True)
-    return cast(F, call)
+    setattr(call, CLEANS_UP, cleans_up)
+    return call
 
 
 def cluster_of(instance: object) -> ClusterHandle:
@@ -170,6 +184,18 @@ def with_timeout(method: Callable[P, R], seconds: float | None) -> Callable[P, R
     """
     target: Any = target_of(method, 'with_timeout(state.jobs.put, 5)')._replace(timeout=seconds)
     return cast(Callable[P, R], target)
+
+
+def with_strict_result(method: Callable[P, R]) -> Callable[P, R]:
+    """Return a command or query that raises `ValueError` unless it can read its whole result.
+
+    Otherwise a client drops the fields that only the nodes' version of a class has. The command
+    was applied in either case.
+
+    method: a method with `@command` or `@query`, of an object or of a proxy.
+    """
+    target: Any = target_of(method, 'with_strict_result(state.jobs.claim)')
+    return cast(Callable[P, R], target._replace(method=target.method.strict))
 
 
 @overload

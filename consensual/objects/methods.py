@@ -4,6 +4,7 @@ import inspect
 import sys
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping
 from copy import copy, deepcopy
+from dataclasses import replace
 from functools import cached_property, partial
 from math import isfinite
 from operator import attrgetter
@@ -38,6 +39,9 @@ _NOT_AWAITED = frozenset(
     )
 )
 """The special methods whose result Python drops or uses itself, so that nobody can await it."""
+
+_STRICT = replace(CURRENT, has_schemas=False)
+"""Refuses unknown fields. A client does not compare its schema with that of the nodes."""
 
 
 class Method:
@@ -90,6 +94,7 @@ class Method:
         if at_lease_end and names != ['lease']:
             raise TypeError(f'{self.name} must have one parameter beside self: `lease: Lease`')
         self._exceptions = DeclaredExceptions(raises, self.name)
+        self._is_strict = False
         self._types: TypeArguments = {}
         self._variants: list[Method] = []
 
@@ -173,6 +178,13 @@ class Method:
         return variant
 
     @cached_property
+    def strict(self) -> 'Method':
+        """This method for `with_strict_result`."""
+        variant = copy(self)
+        variant._is_strict = True  # noqa: SLF001
+        return variant
+
+    @cached_property
     def hints(self) -> dict[str, Any]:
         """The types of the parameters, and that of the result as 'return'."""
         hints = type_hints(self.function, self.name)
@@ -224,7 +236,9 @@ class Method:
         if not self._when_names:
             return ''
         arguments = msgspec.json.decode(text)
-        return msgspec.json.encode([arguments.get(name) for name in self._when_names])
+        return msgspec.json.encode(
+            {it: arguments[it] for it in self._when_names if it in arguments}
+        )
 
     def bind_condition(self, root: object, path: str) -> Callable[[Any], object]:
         """Like `bind`, for `when`."""
@@ -367,6 +381,8 @@ class Method:
             return result
         if self.result.type is float and result in ('inf', '-inf', 'nan'):
             return float(result)
+        if self._is_strict:
+            return self.result.restore(msgspec.json.encode(result), _STRICT)
         return self.result.read_result(result)
 
 

@@ -73,6 +73,30 @@ NAMES: dict[int, dict[str, str]] = {
         'Barrier.enter_round': 'lease',
         'Barrier.await_roll_call': 'after',
         'Barrier.answer_roll_call': 'lease number',
+        'JobStatus': 'state attempts error result',
+        'FailedJob': 'item id attempts error time',
+        'Retry': 'delay factor max_delay spread attempts',
+        'Outcome': 'kind result error retry delay',
+        'Job': 'size since',
+        'Notes': 'key keep error failed_at retry losses refusals',
+        'Holder': 'worker retry token',
+        'Kept': 'status until size',
+        'Ledger': (
+            'notes keys kept holders released suspects ready_since counted began_at cancelled '
+            'last_token finished retried'
+        ),
+        'Queue': (
+            'consensual_ledger consensual_size cancel consensual_claim consensual_claim? '
+            'consensual_exchange consensual_release consensual_expire consensual_sweep configure'
+        ),
+        'Queue.put': 'key keep',
+        'Queue.cancel': 'id',
+        'Queue.consensual_claim': 'lease worker retry',
+        'Queue.consensual_exchange': 'deliveries outcome goes_on',
+        'Queue.consensual_release': 'lease outcome',
+        'Queue.consensual_expire': 'id',
+        'Queue.consensual_sweep': 'after retries',
+        'Queue.configure': 'max_size max_attempts retry_delay',
     },
 }
 """By protocol version: the fields and commands of each class, and the parameters of each command.

@@ -19,6 +19,8 @@ from tests.unit.objects.clusters import one_node, use_protocol
 def names_in_code():
     found = {}
     for info in iter_modules(collections.__path__, PACKAGE):
+        if info.name == f'{PACKAGE}worker':  # nothing of it is stored
+            continue
         for name, cls in vars(import_module(info.name)).items():
             if not isinstance(cls, type) or cls.__module__ != info.name:
                 continue

@@ -1,0 +1,239 @@
+"""The records of a `Queue`: what it stores, what its callers get, and what its workers report."""
+
+from dataclasses import dataclass, field
+from typing import Any, Generic, Literal, TypeVar
+
+from consensual import Lease
+
+T = TypeVar('T')
+
+MAX_DELAY = 1e8
+"""The longest pause between two attempts, and the longest time to keep a result, in seconds."""
+
+
+@dataclass(frozen=True)
+class Delivery(Generic[T]):
+    """A job that a worker has taken.
+
+    id: the number that `put` returned. It is the same in each delivery of the job.
+    attempt: 1 in the first delivery.
+    token: the fencing token. It is greater than that of each earlier delivery of this queue.
+    """
+
+    item: T
+    id: int
+    attempt: int
+    token: int
+
+
+@dataclass(frozen=True)
+class QueueSizes:
+    """The numbers of jobs in each state."""
+
+    ready: int
+    delayed: int
+    taken: int
+    failed: int
+
+
+@dataclass(frozen=True)
+class JobStatus:
+    """What a queue knows of a job.
+
+    state: 'done' and 'cancelled' only during the time of `put(keep=…)`. Otherwise a job that has
+        left the queue is 'gone', like one that never existed.
+    error: that of the last attempt that has failed.
+    result: what the handler of `work` has returned, if the state is 'done'.
+    """
+
+    state: Literal['ready', 'delayed', 'taken', 'failed', 'done', 'cancelled', 'gone']
+    attempts: int = 0
+    error: str = ''
+    result: Any = None
+
+
+@dataclass(frozen=True)
+class FailedJob(Generic[T]):
+    """A job that gets no further attempt.
+
+    error, time: why and when its last attempt failed, by the cluster's clock (`Context.time`).
+        They are '' and None if that was before protocol version 4.
+    """
+
+    item: T
+    id: int
+    attempts: int
+    error: str
+    time: float | None
+
+
+@dataclass(frozen=True)
+class Retry:
+    """When a job is tried again. By default after 5, 20, 80 and 320 s, or up to half as much more.
+
+    delay: seconds after the first attempt. No pause is shorter than the queue's `retry_delay`.
+    factor: each pause is so many times as long as the one before.
+    max_delay: seconds at which the pauses stop growing.
+    spread: each pause is lengthened by up to this share, so that jobs do not return together.
+    attempts: replaces the queue's `max_attempts`, unless it is None.
+    """
+
+    delay: float = 5.0
+    factor: float = 4.0
+    max_delay: float = 3600.0
+    spread: float = 0.5
+    attempts: int | None = None
+
+    def __post_init__(self) -> None:
+        check_seconds('delay', self.delay)
+        check_seconds('max_delay', self.max_delay)
+        if not (1 <= self.factor <= 1000 and 0 <= self.spread <= 1):
+            raise ValueError(f'invalid {self}: pass a factor of 1 to 1000, and a spread of 0 to 1')
+        if self.attempts is not None and self.attempts < 1:
+            raise ValueError(f'invalid attempts {self.attempts}: pass at least 1, or None')
+
+    def delay_after(self, attempt: int, id: int) -> float:  # noqa: A002
+        """Return the seconds between that attempt of a job and its next one."""
+        delay = float(self.delay)
+        for _ in range(min(attempt - 1, 1000)):  # `**` rounds differently on some platforms
+            delay *= self.factor
+        # Fibonacci hashing: consecutive ids get shares that are far apart.
+        share = (id + attempt) * 40503 % 65536 / 65536
+        return min(delay, self.max_delay) * (1 + self.spread * share)
+
+
+def check_seconds(name: str, seconds: float) -> None:
+    """Raise `ValueError` unless a timer can wait so long."""
+    if not 0 <= seconds <= MAX_DELAY:
+        raise ValueError(f'invalid {name} {seconds!r}: pass 0 to {MAX_DELAY:g} seconds')
+
+
+Assignment = tuple[T, int, int, int, bool]
+"""The fields of a `Delivery`, and whether the queue keeps the result of the job."""
+
+
+@dataclass(frozen=True)
+class Outcome:
+    """How a delivery has ended. 'returned' and 'unreadable' do not count as attempts.
+
+    kind: 'hopeless' is a failure after which there is no further attempt.
+    delay: seconds until the next attempt, in place of those of `retry`.
+    """
+
+    kind: Literal['done', 'failed', 'hopeless', 'returned', 'unreadable']
+    result: Any = None
+    error: str = ''
+    retry: Retry | None = None
+    delay: float | None = None
+
+
+@dataclass(slots=True)
+class Job(Generic[T]):
+    """An item in a queue, and how often it was taken.
+
+    size: what it counts towards the quota, in bytes.
+    since: its key in `Ledger.ready_since`; 0 if it is not counted there.
+    """
+
+    item: T
+    priority: int
+    attempts: int = 0
+    size: int = field(default=0, compare=False, repr=False)
+    since: int = field(default=0, compare=False, repr=False)
+
+
+@dataclass(slots=True)
+class Notes:
+    """What only some jobs have. It is not in `Job`, so that a backlog stays small.
+
+    key, keep: see `Queue.put`.
+    error, failed_at, retry: of the last attempt that has failed.
+    losses: the attempts whose lease ended without an outcome.
+    refusals: the deliveries to workers that could not read it.
+    """
+
+    key: str | None = None
+    keep: float = 0.0
+    error: str = ''
+    failed_at: float | None = None
+    retry: Retry | None = None
+    losses: int = 0
+    refusals: int = 0
+
+
+@dataclass(slots=True)
+class Holder:
+    """A lease of `Queue.work`. It holds at most one job.
+
+    worker: the same for all leases of one call.
+    token: that of its latest delivery.
+    """
+
+    worker: int
+    retry: Retry
+    token: int = 0
+
+
+@dataclass(slots=True)
+class Kept:
+    """The status of a job that has left the queue, until when it is kept, and its size in bytes."""
+
+    status: JobStatus
+    until: float
+    size: int = 0
+
+
+@dataclass
+class Ledger:
+    """What a queue records beside its jobs. It stays empty until protocol version 4 is active."""
+
+    notes: dict[int, Notes] = field(default_factory=dict)
+    keys: dict[str, int] = field(default_factory=dict)  # of the jobs that have not failed
+    kept: dict[int, Kept] = field(default_factory=dict)
+    holders: dict[Lease, Holder] = field(default_factory=dict)
+    released: dict[Lease, None] = field(default_factory=dict)  # they get no further job
+    suspects: dict[int, int] = field(default_factory=dict)  # by worker: the one that it runs
+    # How many of the ready jobs became ready in the second before each time, the earliest first.
+    ready_since: dict[int, int] = field(default_factory=dict)
+    counted: int = 0  # the sum of these numbers
+    began_at: int = 0  # jobs that are ready and not counted have been so since before this time
+    cancelled: int = 0  # entries of `Queue.ready` without a job. The first entry is never one
+    last_token: int = 0
+    finished: int = 0
+    retried: int = 0
+
+    def count_ready(self, job: Job[T], time: float) -> None:
+        """Record that a job has become ready."""
+        job.since = int(time) + 1
+        self.ready_since[job.since] = self.ready_since.get(job.since, 0) + 1
+        self.counted += 1
+        self.began_at = self.began_at or job.since
+
+    def uncount_ready(self, job: Job[T]) -> None:
+        """Record that a job is not ready any more."""
+        since, job.since = job.since, 0
+        if since in self.ready_since:
+            self.counted -= 1
+            self.ready_since[since] -= 1
+            if not self.ready_since[since]:
+                del self.ready_since[since]
+
+    def find_age(self, ready: int, time: float) -> float:
+        """Return the seconds for which the oldest of so many ready jobs has been ready at least."""
+        since = self.began_at if ready > self.counted else next(iter(self.ready_since), 0)
+        return max(0.0, time - since) if ready and since else 0.0
+
+    def issue_token(self, lowest: int) -> int:
+        """Return the token of a delivery. That of its command may be needed for several."""
+        self.last_token = max(self.last_token + 1, lowest)
+        return self.last_token
+
+    def clear_suspect(self, holder: Holder, number: int) -> None:
+        """Record that a worker does not run that job any more."""
+        if self.suspects.get(holder.worker) == number:
+            del self.suspects[holder.worker]
+
+    def forget_jobs(self) -> None:
+        """Remove all that belongs to jobs in the queue."""
+        self.notes, self.keys, self.suspects, self.ready_since = {}, {}, {}, {}
+        self.counted = self.cancelled = 0
