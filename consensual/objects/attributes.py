@@ -41,10 +41,12 @@ from consensual.objects.codec.inspection import attributes_of, is_cached, seal, 
 from consensual.objects.codec.rules import CURRENT, Rules
 from consensual.objects.decimal_context import FindContext, run_in
 from consensual.objects.parts import ReplicatedPart
+from consensual.objects.ready_parts import settings_of
 from consensual.objects.schema import STANDS_FOR, Attribute
 from consensual.raft import SupportsSnapshot
 from consensual.raft.chunks import Batches, Divided, join
 from consensual.raft.parameters import check_round_trip
+from consensual.raft.schema.types import Record, Schema
 
 SLICE_SIZE = 100
 """Items of a large container that are converted at once."""
@@ -176,8 +178,11 @@ class Attributes:
         self._class = self._type.__name__
         self._is_own = isinstance(instance, SupportsSnapshot) if is_own is None else is_own
         self._stored: dict[str, StateCopier[Any] | Attributes] = {}
+        self._settings: dict[str, object] = {}  # as this process has passed them
+        self._active_defaults: dict[str, str] = {}
         if self._is_own:
             return
+        self._settings = {name: getattr(instance, name) for name in settings_of(self._type)}
         hints = annotations_of(part.type)
         self._check_class(hints)
         nested = _find_parts(part, known, is_annotated=True)
@@ -424,7 +429,53 @@ class Attributes:
                 f'{copier.name} is new, so it needs a default in the body of the class. That must '
                 'be the same on all nodes'
             )
-        return texts.pop()
+        text = texts.pop()
+        if name not in self._active_defaults or not self._has_settings(name):
+            return text
+        own, active = msgspec.json.decode(text), msgspec.json.decode(self._active_defaults[name])
+        adopted = self._adopt_settings(name, own, active)
+        if rules.is_legacy and adopted == own:  # earlier releases keep an int for a float
+            return text
+        return msgspec.json.encode(adopted)
+
+    def use(self, schema: Schema, position: object) -> None:
+        """Take the first settings of added parts from this record of the active schema.
+
+        A replay of the upgrade must give the same state, even if the class has other settings now.
+        """
+        record = schema.types[position] if isinstance(position, int) else None
+        fields = record.fields if isinstance(record, Record) else ()
+        self._active_defaults = {it.name: it.default for it in fields if it.has_constant_default}
+        for each in fields:
+            if isinstance(stored := self._stored.get(each.name), Attributes):
+                stored.use(schema, each.type)
+
+    def _has_settings(self, name: str) -> bool:
+        stored = self._stored[name]
+        if isinstance(stored, Attributes):
+            return any(settings_of(class_of(part.type)) for part in stored.walk())
+        return name in self._settings
+
+    def _adopt_settings(self, name: str, own: Any, active: Any) -> Any:
+        """Return a default of JSON types with the settings of the active one."""
+        stored = self._stored.get(name)
+        if isinstance(stored, Attributes) and type(own) is type(active) is dict:
+            adopt = stored._adopt_settings  # noqa: SLF001
+            return own | {key: adopt(key, own[key], active[key]) for key in own if key in active}
+        return active if name in self._settings else own
+
+    def find_ignored_settings(self) -> Iterator[str]:
+        """Yield a warning for each setting that this process has passed, and that does not hold."""
+        for name, passed in self._settings.items():
+            if (value := getattr(self._instance, name, passed)) != passed:
+                yield (
+                    f'{self._part.prefix}{name} stays {value!r}, although this version passes '
+                    f'{passed!r}, because settings are replicated state: call '
+                    f'{self._part.prefix}configure({name}={passed!r}) once, or pass {value!r}'
+                )
+        for stored in self._stored.values():
+            if isinstance(stored, Attributes):
+                yield from stored.find_ignored_settings()
 
     def complete(self, state: Any, rules: Rules) -> Any:
         """Return a state of JSON types with all defaults filled in; see `Copier.complete`."""

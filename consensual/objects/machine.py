@@ -154,6 +154,9 @@ class MethodMachine:
         self._decimal, self._run_command = context, isolate(context)
         active = None if program is None else find_active_schema(self.shape, program.shape)
         self.quota.use(active, self._rules)
+        if active is not None:
+            for prefix, attributes in self._attributes.items():
+                attributes.use(active.active, active.active.state.get(prefix))
         if is_restoring or before is None or active is None or not self.has_initial_state:
             self._active = active
             return None
@@ -365,6 +368,12 @@ class MethodMachine:
                 'in it, a restart loses that: make it an annotated attribute',
                 name,
             )
+
+    def warn_of_ignored_settings(self) -> None:
+        """Log the settings of this version that differ from the state, which must be current."""
+        for attributes in self._attributes.values():
+            for text in attributes.find_ignored_settings():
+                logger.warning('%s', text)
 
     def check_initial_state(self) -> None:
         """Raise `ValueError` for an initial state about which `__init__` only warns."""

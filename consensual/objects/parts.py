@@ -6,6 +6,7 @@ from weakref import WeakValueDictionary
 
 from consensual._parts import MARK, class_of, find_method
 from consensual.objects.codec.inspection import set_field
+from consensual.objects.ready_parts import protocol_of_command
 
 if TYPE_CHECKING:
     from consensual._handles.methods import Caller
@@ -108,6 +109,12 @@ The part is not stored in the object, which may have slots, and whose attributes
 """
 
 
+def _must_stay(value: object) -> bool:
+    """Return whether that is a decorated method, unless a subclass may have had its name first."""
+    method = getattr(value, MARK, None)
+    return method is not None and not protocol_of_command(method.function)
+
+
 def _methods_of(type_: Any) -> dict[str, 'Method']:
     """Return the commands and queries of a class and its base classes by name."""
     found, cls = {}, class_of(type_)
@@ -117,7 +124,7 @@ def _methods_of(type_: Any) -> dict[str, 'Method']:
             raise TypeError(f'{cls.__name__}.{name} is decorated, so it must be an ordinary method')
         if (method := find_method(type_, name)) is not None:
             found[name] = method
-        elif any(hasattr(vars(base).get(name), MARK) for base in cls.__mro__):
+        elif any(_must_stay(vars(base).get(name)) for base in cls.__mro__):
             raise TypeError(
                 f'{cls.__name__}.{name} replaces a command or query: decorate it as well, or give '
                 'it another name'

@@ -162,6 +162,8 @@ class Preparation:
                 ):
                     await sleep(RETRY_DELAY)
                     await self._node.ensure_linearizable(timeout=self._timeout)
+        if not self._is_current:
+            self._machine.warn_of_ignored_settings()
         self._is_current = True
 
     @property

@@ -105,6 +105,15 @@ A name that is missing counts for the release in development. A test fails until
 because it would otherwise move on with the next release.
 """
 
+SETTINGS = {f'{PACKAGE}queue.Queue': ('max_size', 'max_attempts', 'retry_delay')}
+"""The attributes that a later version of an application may pass differently; see `Schema`."""
+
+
+def settings_of(cls: type) -> list[str]:
+    """Return the `SETTINGS` of a class and its base classes."""
+    owners = (f'{each.__module__}.{each.__qualname__}' for each in cls.__mro__)
+    return [name for owner in owners for name in SETTINGS.get(owner, ())]
+
 
 def protocol_of_field(cls: type, name: str) -> int:
     """Return the protocol version that has added a field; 0 if no release has added it.

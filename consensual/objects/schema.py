@@ -33,6 +33,7 @@ from consensual.objects.ready_parts import (
     protocol_of_command,
     protocol_of_field,
     protocol_of_parameter,
+    settings_of,
 )
 from consensual.raft.built_in import AT_LEASE_END
 from consensual.raft.calls.waiting import CONDITIONAL
@@ -111,7 +112,14 @@ def describe(
         if (position := components[prefix]) is not None:
             description.classes[position] = cls
     additions = (it for it in _find_additions(commands, described, description) if it.protocol)
-    return Schema(described, components, tuple(description.types), tuple(additions)).encode()
+    settings = tuple(
+        (position, name)
+        for position, cls in description.classes.items()
+        if STANDS_FOR in vars(cls) or position in components.values()
+        for name in settings_of(vars(cls).get(STANDS_FOR, cls))
+    )
+    types = tuple(description.types)
+    return Schema(described, components, types, tuple(additions), settings).encode()
 
 
 def _find_additions(

@@ -72,7 +72,20 @@ def limit_to_protocol(schema: str, protocol: int) -> str:
     if not later:
         return schema
     commands = {name: each for name, each in whole.commands.items() if (None, name) not in later}
-    return Schema(commands, whole.state, whole.types_without(later)).encode()
+    limited = Schema(commands, whole.state, whole.types_without(later), settings=whole.settings)
+    downgrader = Downgrader(whole, limited, is_strict=False)
+
+    def limit(field: Field) -> Field:  # the default of a nested part has the later fields, too
+        if not field.has_constant_default or downgrader.is_same(field.type, field.type):
+            return field
+        default = downgrader.narrow(msgspec.json.decode(field.default), field.type, field.type)
+        return replace(field, default=encode_sorted(default).decode())
+
+    types = (
+        replace(each, fields=tuple(map(limit, each.fields))) if isinstance(each, Record) else each
+        for each in limited.types
+    )
+    return replace(limited, types=tuple(types)).encode()
 
 
 @lru_cache(maxsize=64)
@@ -123,7 +136,7 @@ def activate_schema(schema: str, active: str) -> str:
             return replace(field, default=encode_sorted(record.tag[1]).decode())
         if field.has_constant_default and (number, field.name) not in comparison.constant_fields:
             return replace(field, default=ANY)
-        return field
+        return comparison.adopted.get((number, field.name), field)
 
     types = tuple(
         replace(type_, fields=tuple(activate(number, type_, field) for field in type_.fields))
@@ -160,11 +173,13 @@ class Comparison:
     constant_fields: the fields that old values may lack, so that their defaults must never change.
         Each is a pair: the position of the record in `new.types`, and the name of the field.
     heirs: the positions of the records with a tag that old values may lack; see `tags`.
+    adopted: the constant fields whose default has other settings, each with the old settings.
     """
 
     def __init__(self, new: Schema, old: Schema) -> None:
         self._new, self._old = new, old
         self.constant_fields: set[tuple[int, str]] = set()
+        self.adopted: dict[tuple[int, str], Field] = {}
         self.heirs: set[int] = set()
         self._seen: set[tuple[int, int]] = set()
         self.missing = next(filter(None, self._compare_all()), '')
@@ -270,13 +285,36 @@ class Comparison:
             self.heirs.add(record)
         elif old.has_constant_default:
             self.constant_fields.add((record, new.name))
-            if not self._is_same_default(new, old):
+            if not self._is_same_default(self._adopt_settings(record, new, old), old):
                 return f'the earlier default of {where}, {old.default}'
         elif (new.default == OPTIONAL) is not (old.default == OPTIONAL):
             return f'the earlier type of {where} (only one can be left out)'
         elif old.default == ANY and new.default == REQUIRED:
             return f'the earlier default of {where}'
         return ''
+
+    def _adopt_settings(self, record: int, new: Field, old: Field) -> Field:
+        """Return the new field with the settings that the old default has, at any depth."""
+        if not (self._new.settings and new.has_constant_default):
+            return new
+
+        def adopt(position: int, field: Field, own: Any, stored: Any) -> Any:
+            if (position, field.name) in self._new.settings:
+                return stored
+            inner = self._new.types[field.type] if isinstance(field.type, int) else None
+            if not (isinstance(inner, Record) and type(own) is type(stored) is dict):
+                return own
+            return own | {
+                each.name: adopt(field.type, each, own[each.name], stored[each.name])
+                for each in inner.fields
+                if each.name in own and each.name in stored
+            }
+
+        own = msgspec.json.decode(new.default)
+        text = encode_sorted(adopt(record, new, own, msgspec.json.decode(old.default)))
+        if text != encode_sorted(own):
+            new = self.adopted[record, new.name] = replace(new, default=text.decode())
+        return new
 
     def _is_same_default(self, new: Field, old: Field) -> bool:
         if new.default == old.default or not new.has_constant_default:

@@ -116,12 +116,15 @@ class Schema(Struct, frozen=True, omit_defaults=True):
         such as 'bank.', or '' if the component is the whole state.
     types: the records and enums. Other types refer to them by position.
     additions: only in the schema of a node's own code, and never in an active one.
+    settings: likewise. The fields whose default may change, by record and name. Nodes then take
+        the default from the active schema.
     """
 
     commands: dict[str, Command]
     state: dict[str, Any] = {}
     types: tuple[Record | Enum, ...] = ()
     additions: tuple[Addition, ...] = ()
+    settings: tuple[tuple[int, str], ...] = ()
 
     def encode(self) -> str:
         """Return the JSON text. The caller has sorted the commands and the state's components."""
@@ -170,7 +173,7 @@ def decode(text: str) -> Schema:
         else type_
         for type_ in schema.types
     )
-    return Schema(commands, schema.state, types, schema.additions)
+    return Schema(commands, schema.state, types, schema.additions, schema.settings)
 
 
 def _freeze(type_: Any) -> Any:

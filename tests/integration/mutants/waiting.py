@@ -15,7 +15,7 @@ QUEUE, SEMAPHORE, WATCHES = (
 WAITING = (
     Mutant(
         'end_of_a_lease_drops_its_job',
-        Edit(QUEUE, 'self._offer(number, job, self.retry_delay)', 'del self.jobs[number]'),
+        Edit(QUEUE, 'self.__offer_again(number, delay)', 'del self.jobs[number]'),
         'a job comes back unless it was finished',
         100,
         breaks='no_job_is_lost',
