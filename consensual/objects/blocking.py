@@ -29,7 +29,7 @@ class BlockingCluster(BlockingHandle, Generic[S]):
     """A `Cluster` for applications without an event loop. Threads may share it.
 
     url, peers, state, data, token, tls, timeout, heartbeat, verify_every, changes, hold, may_fork,
-    client_token, operator_token, bind, peers_dns, expect, remove_after, restore:
+    client_token, operator_token, bind, peers_dns, expect, remove_after, restore, voter:
         see `Cluster`, also for the errors raised.
 
     Use it as `with BlockingCluster(…) as cluster:`. This waits until the cluster is ready. A
@@ -63,6 +63,7 @@ class BlockingCluster(BlockingHandle, Generic[S]):
         remove_after: float | None = None,
         restore: str | Path | None = None,
         quota: float | None = None,
+        voter: bool = True,
     ) -> None:
         self.state = state
         self._cluster = Cluster(
@@ -86,6 +87,7 @@ class BlockingCluster(BlockingHandle, Generic[S]):
             remove_after=remove_after,
             restore=restore,
             quota=quota,
+            voter=voter,
         )
         self._thread = LoopThread(
             owner='cluster',

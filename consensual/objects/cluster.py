@@ -125,6 +125,8 @@ class Cluster(NodeHandle[S]):
         same port, and have their IP addresses in their URLs. Needs `expect`.
     restore: a file from `consensual backup`. If all peers are empty and have this argument, their
         new cluster starts with the backup.
+    voter: False for a replica: a process that has the whole object, but counts for no majority.
+        Its `peers` need only name voters. With `data=None`, it leaves the cluster when it stops.
     verify_every: seconds between two comparisons of the replicas, made by the leader; see `verify`.
         Default: a day, and a few times after the start while the object is small. Without
         `may_fork`, the daily comparison skips a large object. With `math.inf`, they are never
@@ -162,6 +164,7 @@ class Cluster(NodeHandle[S]):
         remove_after: float | None = None,
         restore: str | Path | None = None,
         quota: float | None = None,
+        voter: bool = True,
     ) -> None:
         from consensual.objects.attributes import NoState  # noqa: PLC0415 - see above
         from consensual.objects.backend import NodeBackend  # noqa: PLC0415
@@ -199,7 +202,7 @@ class Cluster(NodeHandle[S]):
                 state_machine=self._machine,
                 storage=None
                 if data is None
-                else _storage(_directory(data), url, addresses, restore),
+                else _storage(_directory(data), url, addresses, restore, voter=voter),
                 peers=addresses if peers_dns is None else _peers_in_dns(peers_dns, url),
                 heartbeat=heartbeat,
                 changes=changes,
@@ -208,6 +211,7 @@ class Cluster(NodeHandle[S]):
                 expect=expect,
                 remove_after=remove_after,
                 load_backup=None if restore is None else partial(_load_backup, Path(restore)),
+                voter=voter,
             )
 
         self._receiver: raft.Receiver
@@ -321,7 +325,7 @@ class Cluster(NodeHandle[S]):
             await super().ready()
 
     async def stop(self) -> None:
-        """Stop the node, and release its address. It remains a member of the cluster.
+        """Stop the node, and release its address. It remains a member; see `Node.stop`.
 
         If this is cancelled, it still waits for at most 5 s; then it goes on in the background.
         """
@@ -453,11 +457,14 @@ async def _load_backup(path: Path) -> 'raft.Stored':
     return await get_running_loop().run_in_executor(own_threads, read_backup, path)
 
 
-def _storage(directory: Path, url: URL, peers: Collection[URL], backup: str | Path | None) -> Any:
+def _storage(
+    directory: Path, url: URL, peers: Collection[URL], backup: str | Path | None, *, voter: bool
+) -> Any:
     """Return the storage of a node. Its file is named after the node's address.
 
     Raises `StorageMismatch` if that file is missing, but there are files of nodes that are not
-    peers, and none of them was readdressed to this node, or is the `backup` to restore.
+    peers, and none of them was readdressed to this node, or is the `backup` to restore. Replicas
+    are not among the peers, and lose nothing with their file, so they get no such error.
     """
     from consensual.storage import SQLiteStorage  # noqa: PLC0415 - not needed without files
     from consensual.storage.directory import adopt_readdressed, file_name  # noqa: PLC0415
@@ -473,7 +480,7 @@ def _storage(directory: Path, url: URL, peers: Collection[URL], backup: str | Pa
     if backup is not None and Path(backup).resolve().parent == directory.resolve():
         strangers.discard(Path(backup).name)
     others = [directory / name for name in strangers]
-    if others and not file.exists() and not adopt_readdressed(others, url, file):
+    if others and not file.exists() and not adopt_readdressed(others, url, file) and voter:
         raise StorageMismatch(
             f'{directory} has data of other nodes ({", ".join(sorted(strangers))}), but not of '
             f'{url}. If the address of this node has changed, use the former one. If the node is '

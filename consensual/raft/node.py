@@ -68,6 +68,7 @@ from consensual.raft.validation import (
     address_of,
     check_storage,
     check_timeout,
+    check_voter,
     peers_of,
     settings_of,
     with_membership,
@@ -160,6 +161,7 @@ class Node:
         expect: int | None = None,
         remove_after: float | None = None,
         load_backup: LoadBackup | None = None,
+        voter: bool = True,
     ) -> 'Node':
         """Create a node. Does no I/O and needs no event loop.
 
@@ -200,6 +202,9 @@ class Node:
             `expect` voters remain. Default: never.
         load_backup: an async function that returns a backup. If all `peers` are empty and have
             such a function, one of them calls it, and the new cluster starts with the backup.
+        voter: False to join the cluster of `peers` as a replica, which has the whole state, but
+            counts for no majority. It need not be among `peers`, and never bootstraps a cluster.
+            Once the node is a member, only `promote` and `demote` of `operations` change its role.
 
         Raises `InvalidAddress` and `InvalidParameters`.
         """
@@ -207,7 +212,8 @@ class Node:
 
         address = address_of(url)
         handlers = collect_processors(processors, state_machine)
-        members = () if callable(peers) else peers_of(peers, address)
+        check_voter(voter)
+        members = () if callable(peers) else peers_of(peers, address, voter=voter)
         program = describe(processors, state_machine, changes)
         settings = with_membership(
             settings_of(heartbeat, election_timeout, snapshot_every, members, program, hold=hold),
@@ -215,7 +221,9 @@ class Node:
             expect=expect,
             remove_after=remove_after,
             has_backup=load_backup is not None,
+            voter=voter,
         )
+        settings = replace(settings, leaves_at_stop=storage is None)
         return cls(
             URL(url),
             sender=sender,
@@ -405,7 +413,7 @@ class Node:
         await self._lifecycle.start()
 
     async def stop(self) -> None:
-        """Stop the node. It remains a member of its cluster.
+        """Stop the node. It remains a member of its cluster, unless it is a replica without storage.
 
         A leader first transfers leadership to another voter, which takes at most two election
         timeouts. Calls that are waiting fail: with `OutcomeUnknown` if their command may still be
@@ -679,17 +687,18 @@ class Node:
         return await as_text(self._operations.solo())
 
     async def attach_nodes(
-        self, urls: Collection[AnyURL], *, timeout: float = CHANGE_TIMEOUT
+        self, urls: Collection[AnyURL], *, timeout: float = CHANGE_TIMEOUT, voter: bool = True
     ) -> str | None:
         """Add nodes to the cluster; return None or error text.
 
         urls: the nodes to add, together in one change. They must be new, or have been reset.
         timeout: seconds. Nodes that have not caught up by then are removed again: use a longer
             timeout if the state is large or the network is slow.
+        voter: False to add them as replicas. The call then does not wait until they have caught up.
 
         None means that all new nodes have caught up and are voters. Can be called on any member.
         """
-        return await as_text(self._operations.attach_nodes(urls, timeout=timeout))
+        return await as_text(self._operations.attach_nodes(urls, timeout=timeout, voter=voter))
 
     async def detach_nodes(
         self, urls: Collection[AnyURL], *, timeout: float = CHANGE_TIMEOUT

@@ -36,7 +36,9 @@ async def verify_regularly(node: 'Node', interval: float | None) -> None:
     """
     for pause in EARLY if interval is None else ():
         await sleep(pause)
-        if len(node.status.voters) + len(node.status.learners) > 1:
+        status = node.status
+        # Each comparison involves all members, and many replicas may start at once.
+        if len(status.voters) + len(status.learners) > 1 and status.url not in status.replicas:
             with suppress(ConsensualError):  # the next attempt follows soon
                 await node.operations.verify(only_small=True)
     only_small = interval is None and not node.operations.may_fork

@@ -67,6 +67,7 @@ def settings_of(
         peers=peers,
         program=program,
         is_held=hold,
+        replica_timeout=max(60.0, 10 * timeout),
     )
 
 
@@ -77,6 +78,7 @@ def with_membership(
     expect: int | None,
     remove_after: float | None,
     has_backup: bool,
+    voter: bool = True,
 ) -> Settings:
     """Return the settings with those of the membership. See `Node.from_url` for the parameters.
 
@@ -84,7 +86,9 @@ def with_membership(
     """
     if expect is not None and (type(expect) is not int or expect < 1):
         raise InvalidParameters(f'invalid expect {expect!r}: pass a number of voters, at least 1')
-    if finds_peers and expect is None:
+    if has_backup and not voter:
+        raise InvalidParameters('a replica starts no cluster, so give the backup only to voters')
+    if finds_peers and voter and expect is None:
         raise InvalidParameters(
             'a lookup of the peers needs expect, the number of voters: without it, nodes that find '
             'only some of the others would form several clusters'
@@ -110,19 +114,28 @@ def with_membership(
         expected_voters=expect or 0,
         remove_after=remove_after or 0.0,
         has_backup=has_backup,
+        is_replica=not voter,
     )
 
 
-def peers_of(urls: Collection[AnyURL], me: Address) -> tuple[Address, ...]:
+def check_voter(voter: bool) -> bool:
+    """Return the argument. Raises `InvalidParameters` unless it is a bool: 'false' is true."""
+    if type(voter) is not bool:
+        raise InvalidParameters(f'invalid voter {voter!r}: pass True or False')
+    return voter
+
+
+def peers_of(urls: Collection[AnyURL], me: Address, *, voter: bool = True) -> tuple[Address, ...]:
     """Return the addresses of the nodes that form a cluster, without duplicates.
 
     urls: the argument `peers` of `Node.from_url`; it may be empty.
     me: the address of this node.
+    voter: False for a replica, which need not be among its peers.
 
     Raises `InvalidAddress`, and `InvalidParameters` if `urls` is not empty and lacks this node.
     """
     peers = {address.id: address for address in map(address_of, urls)}
-    if peers and me.id not in peers:
+    if voter and peers and me.id not in peers:
         raise InvalidParameters(
             f'invalid peers {", ".join(peers)}: {me.id} is not among them. Pass the same list on '
             'every node, with the address of each node'

@@ -39,6 +39,8 @@ a silent, surplus voter is removed        membership.remove_silent_voter        
 new nodes are learners first              learners._add_learners                    thesis §4.2.1
 learners that caught up become voters     learners._promote_learners                thesis §4.2.1
 a member that lost its data joins again   learners._readmit_lost_members            design §4
+replicas join and leave without a vote    replicas.advance_replicas                 design §4
+a silent replica is removed               replicas.check_replicas                   design §4
 both majorities decide while joint        joint.begin_change                        §6
 C_new follows C_old,new automatically     joint.leave_joint                         §6
 an appended configuration is in force     state.State.append                        §6

@@ -23,6 +23,9 @@ nodes.
 The list may come from a lookup, and change. For these rules, that is the same as a restart with
 another list. But a lookup may miss nodes, so its list must have the expected number of voters.
 
+A replica takes no part in a bootstrap. The others leave it out of their lists once it has replied.
+It finds its cluster like any empty node, also when it returns with its data; see `replicas`.
+
 A node that lost its data replies with a new incarnation, the random id of its data. A node that
 does not reply may still have its data, so it does not count as lost.
 
@@ -54,10 +57,10 @@ from consensual.raft.core.messages import (
 )
 from consensual.raft.core.quorum import has_quorum
 from consensual.raft.core.roles import Leader, PendingAttachment
-from consensual.raft.core.routing import is_empty
+from consensual.raft.core.routing import is_empty, joins_as_replica
 from consensual.raft.core.state import Discovery, State
-from consensual.raft.core.versions import Program, smallest
-from consensual.raft.errors import NotMember
+from consensual.raft.core.versions import REPLICAS_INACTIVE, Program, smallest
+from consensual.raft.errors import InvalidParameters, NotInUse, NotMember, TooLarge
 
 PATIENCE = 4
 """Rounds of discovery for which an obstacle must stay before a further warning names it."""
@@ -80,7 +83,10 @@ def is_discovering(state: State) -> bool:
     """Return whether this node queries the other nodes for their clusters and incarnations.
 
     An empty node does so if it has a list of peers, and a member until its cluster is bootstrapped.
+    So does a replica that was removed, and may return.
     """
+    if state.awaits_readmission:
+        return joins_as_replica(state)
     if not state.is_attached:
         return (bool(state.settings.peers) or state.settings.finds_peers) and is_empty(state)
     mark = state.latest_configuration.change.founding
@@ -147,6 +153,8 @@ def start_discovery_round(state: State) -> None:
         reported=last.reported,
         stalled=last.stalled,
         leader=last.leader,
+        replicas=last.replicas.intersection(_others(state)),
+        delay=last.delay,
     )
     if state.is_attached:  # only `_obstacles_of_cluster` uses the replies
         state.discovery.replies = last.replies
@@ -170,13 +178,25 @@ def start_discovery_round(state: State) -> None:
         bootstrap_cluster(state)
 
 
+def contacts(state: State) -> list[Address]:
+    """Return the nodes that a detached node queries: its peers, and the voters that it knew."""
+    voters = (Address(member.id, member.url) for member in state.configuration.all_voters)
+    return [*voters, *state.settings.peers]
+
+
 def _others(state: State) -> list[NodeId]:
-    """Return the ids of the other nodes in this node's list of peers."""
-    return [node_id for node_id in _listed(state) if node_id != state.id]
+    """Return the ids of the other nodes that a detached node queries."""
+    return sorted({address.id for address in contacts(state)} - {state.id})
+
+
+def _founders(state: State) -> list[Address]:
+    """Return the peers that would be the voters of a new cluster, in the order of their ids."""
+    peers = (it for it in state.settings.peers if it.id not in state.discovery.replicas)
+    return sorted(peers, key=lambda address: address.id)
 
 
 def _listed(state: State) -> list[NodeId]:
-    return sorted(address.id for address in state.settings.peers)
+    return [] if joins_as_replica(state) else [address.id for address in _founders(state)]
 
 
 def handle_discover(state: State, call: RequestId, request: Discover) -> None:
@@ -185,7 +205,8 @@ def handle_discover(state: State, call: RequestId, request: Discover) -> None:
     reply_route = Route(
         route.cluster_id, state.id, state.incarnation, route.sender, route.sender_incarnation
     )
-    is_bootstrapped = state.latest_configuration.index > 0 and not is_discovering(state)
+    is_forming = state.is_attached and is_discovering(state)
+    is_bootstrapped = state.latest_configuration.index > 0 and not is_forming
     peers = _listed(state) if is_empty(state) else []
     leader = state.leader if state.is_open and state.leader != state.id else None
     reply = DiscoverReply(
@@ -197,6 +218,7 @@ def handle_discover(state: State, call: RequestId, request: Discover) -> None:
         state.settings.program,
         leader=None if leader is None else state.configuration.find(leader),
         has_backup=state.settings.has_backup and is_empty(state),
+        is_replica=state.settings.is_replica,
     )
     state.durability.reply_when_durable(call, reply)
 
@@ -209,10 +231,8 @@ def handle_reply(state: State, request: Discover | ChangeMembership, reply: Repl
     discovery, node_id = state.discovery, request.route.receiver
     if request.route.sender_incarnation != state.incarnation or not is_discovering(state):
         return
-    if isinstance(reply, Refused) and reply.reason == Reason.MISROUTED:
-        discovery.wrong_ids[node_id] = reply.detail
-    elif isinstance(reply, Refused) and reply.reason == NotMember.__name__:
-        discovery.refusal = reply.detail  # an operator has detached this node
+    if isinstance(reply, Refused):
+        return _handle_rejection(state, node_id, reply)
     if not isinstance(request, Discover) or not isinstance(reply, DiscoverReply):
         return
     if not state.is_attached and node_id not in _others(state):  # the list has changed meanwhile
@@ -220,8 +240,28 @@ def handle_reply(state: State, request: Discover | ChangeMembership, reply: Repl
     discovery.replies[node_id] = reply
     if state.is_attached:
         return _leave_lost_cluster(state, request, reply)
+    if reply.is_replica:
+        discovery.replicas.add(node_id)
+    else:
+        discovery.replicas.discard(node_id)
     if len(discovery.replies) == len(_others(state)):
         _bootstrap_or_join(state)
+
+
+def _handle_rejection(state: State, node_id: NodeId, reply: Refused) -> None:
+    discovery = state.discovery
+    if reply.reason == Reason.MISROUTED:
+        discovery.wrong_ids[node_id] = reply.detail
+    elif reply.reason == NotMember.__name__:
+        discovery.refusal = reply.detail  # an operator has detached this node
+        if state.awaits_readmission:
+            state.warn(reply.detail)
+            state.awaits_readmission = False
+            state.durability.hard_state_changed()
+    elif reply.reason in (NotInUse.__name__, TooLarge.__name__):
+        discovery.delay = reply.detail
+    elif reply.reason == InvalidParameters.__name__:  # the leader's release knows no replicas
+        discovery.delay = REPLICAS_INACTIVE
 
 
 def _leave_lost_cluster(state: State, request: Discover, reply: DiscoverReply) -> None:
@@ -283,7 +323,7 @@ def _bootstrap_or_join(state: State) -> None:
 def _unlisted_leader(state: State, replies: list[DiscoverReply]) -> Member | None:
     """Return a leader that a member names, if it is not in this node's list."""
     leaders = (reply.leader for reply in replies if reply.leader is not None)
-    return next((it for it in leaders if it.id not in (state.id, *_listed(state))), None)
+    return next((it for it in leaders if it.id not in (state.id, *_others(state))), None)
 
 
 def bootstrap_cluster(state: State) -> None:
@@ -306,7 +346,7 @@ def handle_backup(state: State, backup: RestoreRequested) -> None:
 
 def _create_forming_cluster(state: State, version: Program | None) -> None:
     state.log_message(INFO, f'{state.id} founds a cluster of {", ".join(_listed(state))}')
-    peers = tuple(sorted(state.settings.peers, key=lambda address: address.id))
+    peers = tuple(_founders(state))
     change = Reconfiguration(Configuration((state.me,)), founding=Founding(peers), program=version)
     solo.create_cluster(state, change)
 
@@ -324,16 +364,18 @@ def _first_version(state: State) -> Program | None:
 def _versions(state: State) -> list[Program]:
     """Return each listed node's version, this one first; [] if one runs protocol version 1."""
     versions = [state.settings.program]
-    versions += [reply.program for reply in state.discovery.replies.values()]
+    versions += [it.program for it in state.discovery.replies.values() if not it.is_replica]
     known = [version for version in versions if version is not None]
     return known if len(known) == len(versions) else []
 
 
 def _clusters(state: State) -> list[str]:
-    """Return the ids of the clusters that the other nodes are members of."""
-    return sorted(
-        {reply.cluster_id for reply in state.discovery.replies.values() if reply.is_member}
-    )
+    """Return the ids of the clusters that the other nodes are members of.
+
+    For a replica that returns with its data, only its own cluster counts.
+    """
+    found = {reply.cluster_id for reply in state.discovery.replies.values() if reply.is_member}
+    return sorted(found & {state.cluster_id} if state.cluster_id else found)
 
 
 def _request_attachment(state: State, cluster_id: str, member: NodeId, incarnation: str) -> None:
@@ -345,7 +387,10 @@ def _request_attachment(state: State, cluster_id: str, member: NodeId, incarnati
     route = Route(cluster_id, state.id, state.incarnation, member, incarnation)
     # The name differs in each round, because a leader rejects a name whose change has failed.
     name = f'{state.id} joins as {state.incarnation}, request {state.discovery.round}'
-    state.durability.send_when_durable(ChangeMembership(route, name, [state.address]))
+    if joins_as_replica(state):
+        state.durability.send_when_durable(ChangeMembership(route, name, replicas=[state.address]))
+    else:
+        state.durability.send_when_durable(ChangeMembership(route, name, [state.address]))
 
 
 # The leader of a cluster that is being bootstrapped.
@@ -421,8 +466,11 @@ def _obstacles_of_round(state: State) -> list[str]:
             'of one cluster'
         ]
     if clusters:
-        rejection = state.discovery.refusal
+        rejection = state.discovery.refusal or state.discovery.delay
         return [rejection or f'the cluster {clusters[0]} has not attached {state.id} yet']
+    if joins_as_replica(state):
+        silent = [node_id for node_id in _others(state) if node_id not in state.discovery.replies]
+        return [_obstacle_of_list(state), *(_obstacle(state, node_id) for node_id in silent)]
     if text := _obstacle_of_list(state):
         return [text]
     first_id = _listed(state)[0]
@@ -438,6 +486,8 @@ def _obstacles_of_round(state: State) -> list[str]:
 
 def _obstacle_of_list(state: State) -> str:
     """Return why no cluster may be bootstrapped with this node's list; '' if one may."""
+    if joins_as_replica(state):
+        return f'{state.id} is a replica, and none of its peers is in a cluster that it can join'
     listed, expected = _listed(state), state.settings.expected_voters
     names = ', '.join(listed) or 'none'
     if expected and len(listed) > expected:
@@ -456,7 +506,7 @@ def _obstacle(state: State, node_id: NodeId) -> str:
     """Return why an empty node cannot bootstrap a cluster with that node yet; '' if it can."""
     reply = state.discovery.replies.get(node_id)
     if other := state.discovery.wrong_ids.get(node_id):
-        url = next(address.url for address in state.settings.peers if address.id == node_id)
+        url = next(address.url for address in contacts(state) if address.id == node_id)
         return f'the node at {url} has the id {other}, not {node_id}'
     if reply is None:
         return f'{node_id} does not reply' + reason_for_silence(state, node_id)
@@ -469,6 +519,8 @@ def _obstacle(state: State, node_id: NodeId) -> str:
                 f'{url}", or solo() in its program. It keeps its data, and {state.id} joins it'
             )
         return text
+    if reply.is_replica:
+        return ''
     if reply.peers != _listed(state):
         return f'{node_id} has another list of peers: {", ".join(reply.peers) or "none"}'
     without_backup = node_id if state.settings.has_backup else state.id

@@ -9,8 +9,8 @@ leaves without the consent of the others.
 from consensual.raft.core import terms
 from consensual.raft.core.effects import INFO
 from consensual.raft.core.messages import Refused, RequestPreVote, RequestVote
-from consensual.raft.core.routing import configuration_position, was_voter
-from consensual.raft.core.state import State
+from consensual.raft.core.routing import configuration_position, joins_as_replica, was_voter
+from consensual.raft.core.state import Discovery, State
 
 
 def detach_if_removed(state: State) -> None:
@@ -65,7 +65,7 @@ def handle_removed_rejection(
 
 
 def detach(state: State, *, is_replaced: bool) -> None:
-    """Detach this node. A former voter keeps its data; a learner erases it.
+    """Detach this node. A former voter or replica keeps its data; a learner erases it.
 
     A learner's data is a replica that was never needed for a commit, and an empty node can be
     attached again. A voter also erases its data if its cluster was not bootstrapped yet (see
@@ -75,6 +75,8 @@ def detach(state: State, *, is_replaced: bool) -> None:
     is_replaced: the node is still a member, but with a later incarnation. So it was started with
         an old copy of its data.
     """
+    if joins_as_replica(state) and state.latest_configuration.change.founding is None:
+        return _detach_replica(state)
     # If a configuration was compacted away, this node may have been a voter in it: keep its data.
     if not was_voter(state) and state.has_all_configurations:
         state.log_message(INFO, f'{state.id} was removed from the cluster before it became a voter')
@@ -87,6 +89,16 @@ def detach(state: State, *, is_replaced: bool) -> None:
         return suspend_membership(state, 'started with an old copy of its data')
     state.log_message(INFO, f'{state.id} was removed from the cluster')
     return terms.become_detached(state)
+
+
+def _detach_replica(state: State) -> None:
+    """Detach a replica. Unless an operator has removed it, it requests to join again."""
+    if state.id in state.committed_configuration.change.detached:
+        state.log_message(INFO, f'the replica {state.id} was removed from the cluster')
+        terms.become_detached(state)
+    else:
+        state.log_message(INFO, f'the replica {state.id} is no member any more, and may join again')
+        _await_readmission(state)
 
 
 def suspend_membership(state: State, reason: str) -> None:
@@ -106,6 +118,11 @@ def suspend_membership(state: State, reason: str) -> None:
         'The leader does this automatically once a majority of the voters runs, not counting this '
         'node. Keep the files of this node until then'
     )
+    _await_readmission(state)
+
+
+def _await_readmission(state: State) -> None:
     terms.become_detached(state)
     state.renew_incarnation()
     state.awaits_readmission = True
+    state.discovery, state.obstacles = Discovery(), []

@@ -12,6 +12,8 @@ See `membership` for when a change can start, and `quorum` for majorities.
 
 from collections.abc import Collection
 
+from msgspec.structs import replace
+
 from consensual.raft.core import replication
 from consensual.raft.core.configuration import Configuration, Member, NodeId
 from consensual.raft.core.effects import INFO
@@ -55,6 +57,7 @@ def append_configuration(
     latest = state.latest_configuration.change
     # The log keeps a list of detached nodes. Drop those that are members again.
     member_ids = {member.id for member in configuration.voters + configuration.learners}
+    member_ids.update(member.id for member in configuration.replicas)
     detached_ids = dict.fromkeys(
         node_id for node_id in (*latest.detached, *detached) if node_id not in member_ids
     )
@@ -85,20 +88,20 @@ def begin_change(
     request: str,
     detached: Collection[NodeId] = (),
 ) -> None:
-    """Append C_old,new, or the new configuration itself if only its learners differ (§6).
+    """Append C_old,new, or the new configuration itself if it has the same voters (§6).
 
     detached: see `append_configuration`.
     """
     old = state.configuration.voters
     if configuration.voters != old:
-        configuration = Configuration(configuration.voters, old, configuration.learners)
+        configuration = replace(configuration, outgoing=old)
     append_configuration(state, leader, configuration, request, detached=detached)
 
 
 def leave_joint(state: State, leader: Leader) -> None:
     """Append C_new. The leader calls this as soon as C_old,new is committed (§6)."""
     joint = state.configuration
-    new = Configuration(joint.voters, (), joint.learners)
+    new = Configuration(joint.voters, (), joint.learners, joint.replicas)
     append_configuration(state, leader, new, state.latest_configuration.change.request)
 
 
@@ -111,4 +114,6 @@ def _describe(configuration: Configuration) -> str:
         text += f'; a majority of the old voters {names(configuration.outgoing)} is needed, too'
     if configuration.learners:
         text += f'; learners {names(configuration.learners)}'
+    if configuration.replicas:
+        text += f'; replicas {names(configuration.replicas)}'
     return text

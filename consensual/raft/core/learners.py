@@ -17,6 +17,7 @@ If b2 fails before it has caught up, or if b starts with its old disk again, the
 was before.
 """
 
+from collections.abc import Collection
 from math import ceil, inf
 
 from consensual.raft.core import joint, replication
@@ -90,10 +91,18 @@ def handle_inquire(state: State, call: RequestId, request: Inquire) -> None:
         # The node was a member before. If it kept that incarnation, it would find its former
         # removal in the log and leave again.
         state.forget_identity()
+    elif state.awaits_readmission and state.incarnation in request.previous_incarnations:
+        state.renew_incarnation()  # for the same reason
     reply_route = Route(
         route.cluster_id, state.id, state.incarnation, route.sender, route.sender_incarnation
     )
-    reply = InquireReply(reply_route, is_empty(state), state.cluster_id, state.settings.program)
+    reply = InquireReply(
+        reply_route,
+        is_empty(state),
+        state.cluster_id,
+        state.settings.program,
+        awaits_readmission=state.awaits_readmission,
+    )
     state.durability.reply_when_durable(call, reply)
 
 
@@ -187,6 +196,14 @@ def _reject_version(
     return None
 
 
+def describe_unreachable(node_ids: Collection[NodeId]) -> str:
+    """Return the error message for new nodes that have not replied to an Inquire."""
+    return (
+        f'{", ".join(sorted(node_ids))} cannot be reached, and nothing was changed. Check that '
+        'each node runs, its URL and its peer token, then retry'
+    )
+
+
 def fail_attachment(state: State, leader: Leader, error: type[Exception], text: str) -> None:
     """Cancel an attachment that has not changed the configuration yet.
 
@@ -226,18 +243,14 @@ def _add_learners(state: State, leader: Leader) -> bool:
         return False
     if missing := attachment.addresses.keys() - attachment.identified.keys():
         if attachment.heartbeats_left <= 0:
-            names = ', '.join(sorted(missing))
-            text = (
-                f'{names} cannot be reached, and nothing was changed. Check that each node runs, '
-                'its URL and its peer token, then retry'
-            )
+            text = describe_unreachable(missing)
             fail_attachment(state, leader, NodeUnreachable, text)
         return False
     leader.attachment = None
     old, added = state.configuration, attachment.identified
     # A learner that lost its data is replaced: the learner b2 by b3.
     others = tuple(member for member in old.learners if member.id not in added)
-    new = Configuration(old.voters, (), others + tuple(added.values()))
+    new = Configuration(old.voters, (), others + tuple(added.values()), old.replicas)
     joint.begin_change(state, leader, new, attachment.request)
     for progress in leader.peers.values():
         if progress.member.id in added:
@@ -287,7 +300,7 @@ def _promote_learners(state: State, leader: Leader) -> bool:
     old, ready_ids = state.configuration, [member.id for member in ready]
     voters = tuple(member for member in old.voters if member.id not in ready_ids)
     learners_left = tuple(member for member in old.learners if member not in ready)
-    new = Configuration(voters + tuple(ready), (), learners_left)
+    new = Configuration(voters + tuple(ready), (), learners_left, old.replicas)
     joint.begin_change(state, leader, new, f'promotion of {", ".join(ready_ids)}')
     return True
 
@@ -326,7 +339,7 @@ def _remove_learners(state: State, leader: Leader) -> bool:
     joint.append_configuration(
         state,
         leader,
-        Configuration(old.voters, (), learners_left),
+        Configuration(old.voters, (), learners_left, old.replicas),
         f'removal of {names}',
         '; '.join(f'{member.id} {reason}' for member, reason in reasons.items()),
     )
@@ -362,7 +375,7 @@ def _readmit_lost_members(state: State, leader: Leader) -> None:
     operator may need that copy.
     """
     # `replying_as` is the new incarnation with which the member's node replies now.
-    returned = [progress for progress in leader.peers.values() if progress.replying_as]
+    returned = [it for it in leader.peers.values() if it.replying_as and not it.is_replica]
     if not returned or leader.attachment is not None or leader.transfer is not None:
         return
     members = state.configuration.members
@@ -394,8 +407,9 @@ def _readmit_lost_members(state: State, leader: Leader) -> None:
 
 
 def join_cluster(state: State, request: AppendEntries) -> None:
-    """Make this empty node a member of the leader's cluster, at its first AppendEntries."""
+    """Make this empty node, or returning replica, a member, at its first AppendEntries."""
     state.cluster_id = request.route.cluster_id
     state.is_attached = True
+    state.awaits_readmission = False
     state.durability.hard_state_changed()
     state.role = Follower(state.sample_election_deadline(), state.now)

@@ -1,12 +1,12 @@
 """Membership changes: which change can start, and how the leader completes it (§6).
 
-See `joint` for joint consensus, `learners` for new nodes, and `departure` for what a removed node
-does.
+See `joint` for joint consensus, `learners` and `replicas` for new nodes, and `departure` for what a
+removed node does.
 """
 
 from math import inf
 
-from consensual.raft.core import bootstrap, joint, learners, replication, terms, transfer
+from consensual.raft.core import bootstrap, joint, learners, replicas, replication, terms, transfer
 from consensual.raft.core.commitment import has_committed_in_own_term
 from consensual.raft.core.configuration import Configuration, NodeId
 from consensual.raft.core.events import RequestId
@@ -14,16 +14,21 @@ from consensual.raft.core.messages import Accepted, ChangeMembership, Reason, Re
 from consensual.raft.core.quorum import has_quorum
 from consensual.raft.core.roles import Leader, PendingAttachment, PendingDetachment
 from consensual.raft.core.routing import is_member
-from consensual.raft.core.state import State
+from consensual.raft.core.state import REPLICA_CHANGE, State
 from consensual.raft.core.upgrades import REQUEST as UPGRADE_REQUEST
+from consensual.raft.core.versions import REPLICAS, REPLICAS_INACTIVE
 from consensual.raft.errors import (
     AlreadyMember,
     InvalidParameters,
     MembershipChangeInProgress,
     NodeUnreachable,
+    NotInUse,
     NotMember,
     UnknownMember,
 )
+
+PROMOTION_PATIENCE = 10
+"""Election timeouts within which a replica must catch up to be promoted. Other changes wait."""
 
 # Requests for a change.
 
@@ -38,6 +43,7 @@ def handle_change_membership(state: State, call: RequestId, request: ChangeMembe
     if not isinstance(leader, Leader):
         return terms.reply_not_leader(state, call)
     kinds = [bool(request.attach), bool(request.detach), request.program is not None]
+    kinds += map(bool, (request.replicas, request.promote, request.demote, request.is_leaving))
     if not request.request or sum(kinds) != 1:
         return state.durability.reply_now(
             call,
@@ -47,6 +53,11 @@ def handle_change_membership(state: State, call: RequestId, request: ChangeMembe
                 'detach or a program',
             ),
         )
+    if request.is_leaving:
+        progress = leader.peers.get(request.route.sender_incarnation)
+        if progress is not None and progress.is_replica:  # it may have been promoted meanwhile
+            leader.leaving.add(progress.member)
+        return _accept(state, leader, call, request)
     catch_up_deadline = state.now + request.timeout if request.timeout > 0 else inf
     # The caller retries until it sees the outcome, so a change that has started is accepted again.
     if is_started(state, leader, request.request):
@@ -60,8 +71,21 @@ def handle_change_membership(state: State, call: RequestId, request: ChangeMembe
     rejection = reject_change(state, leader, request)
     if rejection is not None:
         return state.durability.reply_now(call, rejection)
+    _start_change(state, leader, request, catch_up_deadline)
+    return _accept(state, leader, call, request)
+
+
+def _start_change(
+    state: State, leader: Leader, request: ChangeMembership, catch_up_deadline: float
+) -> None:
     if request.program is not None:
         leader.upgrade = request.request, request.program  # `upgrades.handle_reports` continues
+        leader.upgrade_ignores_replicas = request.ignores_replicas
+    elif request.replicas:
+        is_automatic = not is_member(state, request.route)
+        replicas.begin_attachment(
+            state, leader, request.request, request.replicas, is_automatic=is_automatic
+        )
     elif request.attach:
         # This may replace the readmission of a member that lost its data. The leader starts that
         # again later.
@@ -75,10 +99,17 @@ def handle_change_membership(state: State, call: RequestId, request: ChangeMembe
     else:
         # The replies to this no-op show which voters are alive; see `_advance_detachment`.
         replication.append_no_op(state)
-        leader.detachment = PendingDetachment(
-            request.request, request.detach, state.log.last_index, catch_up_deadline
-        )
-    return _accept(state, leader, call, request)
+        leader.detachment = _detachment_of(state, request, catch_up_deadline)
+
+
+def _detachment_of(state: State, request: ChangeMembership, deadline: float) -> PendingDetachment:
+    name, index = request.request, state.log.last_index
+    if request.promote:
+        deadline = min(deadline, state.now + PROMOTION_PATIENCE * state.settings.election_timeout)
+        return PendingDetachment(name, request.promote, index, deadline, kind='promote')
+    if request.demote:
+        return PendingDetachment(name, request.demote, index, deadline, kind='demote')
+    return PendingDetachment(name, request.detach, index, deadline)
 
 
 def _accept(state: State, leader: Leader, call: RequestId, request: ChangeMembership) -> None:
@@ -91,7 +122,7 @@ def _accept(state: State, leader: Leader, call: RequestId, request: ChangeMember
 
 def is_started(state: State, leader: Leader, request: str) -> bool:
     """Return whether this leader or an earlier one has started the change with that name."""
-    pending = leader.attachment, leader.detachment
+    pending = leader.attachment, leader.detachment, leader.joining.get(request)
     if any(change is not None and change.request == request for change in pending):
         return True
     if leader.upgrade is not None and leader.upgrade[0] == request:
@@ -108,6 +139,10 @@ def reject_change(state: State, leader: Leader, request: ChangeMembership) -> Re
     is_handing_over = leader.transfer is not None or leader.handover_deadline is not None
     if is_handing_over or not has_committed_in_own_term(state, leader):
         return Refused(Reason.BUSY)
+    if (request.replicas or request.demote) and (rejection := _reject_early_replicas(state)):
+        return rejection
+    if request.replicas:  # they wait in `leader.joining` until other changes are complete
+        return replicas.reject_attachment(state, leader, request)
     # The leader started this upgrade by itself, and is about to commit it. `BUSY` only makes the
     # sender retry, so the caller gets no error for a change that no operator requested.
     latest = state.latest_configuration
@@ -122,7 +157,32 @@ def reject_change(state: State, leader: Leader, request: ChangeMembership) -> Re
         return None  # `upgrades` decides once the members have reported their versions
     if request.attach:
         return _reject_attachment(state, request)
+    if request.promote or request.demote:
+        return _reject_new_role(state, leader, request)
     return _reject_detachment(state, leader, request)
+
+
+def _reject_early_replicas(state: State) -> Refused | None:
+    if not state.is_open:
+        return Refused(Reason.BUSY)
+    # The latest configuration counts: the next one is appended only after it is committed.
+    return _rejection(NotInUse, REPLICAS_INACTIVE) if state.release < REPLICAS else None
+
+
+def _reject_new_role(state: State, leader: Leader, request: ChangeMembership) -> Refused | None:
+    """Return why the nodes cannot be promoted or demoted. They may have that role already."""
+    configuration = state.configuration
+    known = {member.id for member in configuration.voters + configuration.replicas}
+    for node_id in request.promote + request.demote:
+        if node_id not in known:
+            return _rejection(
+                UnknownMember, f'{node_id} is neither a voter nor a replica: check its URL'
+            )
+    if not configuration.with_demoted(request.demote).voters:
+        return _rejection(
+            InvalidParameters, 'the cluster would have no voter left: promote another node first'
+        )
+    return replicas.reject_excess(state, leader, {*request.demote})
 
 
 def _reject_non_member(state: State, request: ChangeMembership) -> Refused | None:
@@ -131,7 +191,7 @@ def _reject_non_member(state: State, request: ChangeMembership) -> Refused | Non
     It can only request to be attached itself, and not if an operator has detached it.
     """
     node_id = request.route.sender
-    if [address.id for address in request.attach] != [node_id]:
+    if [address.id for address in request.attach + request.replicas] != [node_id]:
         return Refused(Reason.REMOVED)
     if node_id in state.latest_configuration.change.detached:
         return _rejection(
@@ -147,12 +207,13 @@ def is_changing(state: State, leader: Leader, request: ChangeMembership) -> bool
 
     Learners that are catching up do not block other changes, because that can take long. Neither
     does the readmission of a member that lost its data. Nodes that are being attached and are not
-    learners yet block only other attachments.
+    learners yet block only other attachments. Replicas that come and go block nothing: the change
+    is accepted, and `advance_change` starts it when their configuration is committed.
     """
-    attachment = leader.attachment
+    attachment, latest = leader.attachment, state.latest_configuration
     return (
         state.configuration.is_joint
-        or state.latest_configuration.index > state.commit_index
+        or (latest.index > state.commit_index and latest.change.request != REPLICA_CHANGE)
         or leader.detachment is not None
         or (
             bool(request.attach)
@@ -177,6 +238,10 @@ def _reject_attachment(state: State, request: ChangeMembership) -> Refused | Non
                 f'{address.id} is a member of the cluster already. If it lost its data, the leader '
                 'adds it again automatically',
             )
+        if member in state.configuration.replicas:
+            return _rejection(
+                AlreadyMember, f'{address.id} is a replica already: to give it a vote, promote it'
+            )
         if member is not None:
             return _rejection(
                 MembershipChangeInProgress,
@@ -198,7 +263,7 @@ def _reject_detachment(state: State, leader: Leader, request: ChangeMembership) 
         return _rejection(
             InvalidParameters,
             'the cluster would have no voter left. To detach the last voter, call detach() on that '
-            'node once no other node is being attached',
+            'node once no other node is being attached, and no replica is left',
         )
     if _would_stop(state, leader, remaining):
         return _rejection(NodeUnreachable, _WOULD_STOP)
@@ -285,25 +350,33 @@ def advance_change(state: State, leader: Leader) -> None:
         return None
     if not bootstrap.advance_bootstrap(state, leader):
         learners.advance_learners(state, leader)
+    if state.latest_configuration.index <= state.commit_index:  # changes of voters come first
+        replicas.advance_replicas(state, leader)
     return None
 
 
 def _advance_detachment(state: State, leader: Leader, detachment: PendingDetachment) -> bool:
-    """Start to remove the nodes if enough remaining voters are alive; return whether it did.
+    """Start the change if enough of the resulting voters are alive; return whether it did.
 
     A voter that crashed a moment ago still counts as alive. Example: the voters are a, b and c, and
     c has just crashed. If the leader a removed b now, a and c would have to agree, and the cluster
     would stop. So the leader waits until a majority of the remaining voters has the no-op that it
-    appended when the request arrived.
+    appended when the request arrived. Each replica that is promoted must have it, too.
     """
-    remaining = state.configuration.without(detachment.node_ids)
+    remaining = _configuration_after(state, detachment)
     ready = {peer.member for peer in leader.peers.values() if peer.match_index >= detachment.index}
+    if detachment.kind == 'promote':
+        caught_up = {it.id for it in remaining.voters if it in ready or it == state.me}
+        if behind := [node_id for node_id in detachment.node_ids if node_id not in caught_up]:
+            _fail_late_promotion(state, leader, detachment, behind)
+            return False
     if has_quorum(remaining.voter_groups, ready | {state.me}):
         leader.detachment = None
         # Cancel the attachment of these nodes, if any: either a member lost its data and is being
         # added again, or the cluster is being bootstrapped and waits for the node.
         if leader.attachment and leader.attachment.addresses.keys() & detachment.node_ids:
             leader.attachment = None
+        # `append_configuration` does not list those as detached that stay members.
         detached = () if detachment.is_automatic else detachment.node_ids
         joint.begin_change(state, leader, remaining, detachment.request, detached=detached)
         return True
@@ -311,6 +384,31 @@ def _advance_detachment(state: State, leader: Leader, detachment: PendingDetachm
         leader.detachment = None
         joint.fail_change(leader, detachment.request, NodeUnreachable, _WOULD_STOP)
     return False
+
+
+def _configuration_after(state: State, detachment: PendingDetachment) -> Configuration:
+    match detachment.kind:
+        case 'promote':
+            return state.configuration.with_promoted(detachment.node_ids)
+        case 'demote':
+            return state.configuration.with_demoted(detachment.node_ids)
+        case 'detach':
+            return state.configuration.without(detachment.node_ids)
+
+
+def _fail_late_promotion(
+    state: State, leader: Leader, promotion: PendingDetachment, behind: list[NodeId]
+) -> None:
+    """Give up at the deadline, or as soon as a replica that is behind has left or is silent."""
+    members = map(state.configuration.find, behind)
+    is_hopeless = any(it is None or replication.is_silent_replica(state, it) for it in members)
+    if is_hopeless or state.now >= promotion.deadline:
+        leader.detachment = None
+        text = (
+            f'nothing was changed, because {", ".join(behind)} does not reply, or is far behind '
+            'the leader: retry when it has caught up'
+        )
+        joint.fail_change(leader, promotion.request, NodeUnreachable, text)
 
 
 def remove_notified_peers(state: State, leader: Leader) -> None:
@@ -334,6 +432,7 @@ def peer_urls_key(state: State) -> object:
             state.latest_configuration,
             state.committed_configuration,
             leader.attachment,
+            *leader.joining,
             *leader.peers,
         )
     return (
@@ -355,7 +454,7 @@ def peer_urls(state: State) -> dict[NodeId, str]:
     if not state.is_attached:
         if not bootstrap.is_discovering(state):
             return {}
-        peers = {address.id: address.url for address in state.settings.peers}
+        peers = {address.id: address.url for address in bootstrap.contacts(state)}
         if (leader := state.discovery.leader) is not None:
             peers[leader.id] = leader.url
         return {node_id: url for node_id, url in peers.items() if node_id != state.id}
@@ -368,6 +467,8 @@ def peer_urls(state: State) -> dict[NodeId, str]:
     urls |= {address.id: address.url for address in missing}
     if isinstance(state.role, Leader):
         urls |= {peer.member.id: peer.member.url for peer in state.role.peers.values()}
+        for attachment in state.role.joining.values():
+            urls |= {address.id: address.url for address in attachment.addresses.values()}
         if state.role.attachment is not None:
             addresses = state.role.attachment.addresses.values()
             urls |= {address.id: address.url for address in addresses}

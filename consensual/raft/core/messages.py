@@ -185,12 +185,16 @@ class ReadIndex(Struct, frozen=True):
 class ChangeMembership(Struct, frozen=True):
     """A member requests another configuration, or a new node requests to be added.
 
-    One change attaches nodes, detaches nodes, or activates a version; see `upgrades`.
+    One change attaches, detaches, promotes or demotes nodes, or activates a version; see
+    `upgrades`. Each kind has its own field, so a leader that does not know it rejects the request.
 
     request: a unique name for the change. A retry with the same name does not start it twice.
     timeout: seconds for which the caller still waits; 0 for no limit. The leader drops new nodes
         that have not caught up by then.
     program: the version to activate. Protocol version 1 does not know this field.
+    replicas: the nodes to attach as replicas.
+    is_leaving: the sender is a replica that stops. It may join again by itself.
+    ignores_replicas: activate `program` even if replicas lack it.
     """
 
     kind: ClassVar[MessageKind] = MessageKind.CHANGE_MEMBERSHIP
@@ -202,6 +206,11 @@ class ChangeMembership(Struct, frozen=True):
     timeout: float = 0.0
     program: Program | None = None
     version: int = PROTOCOL_VERSION
+    replicas: list[Address] = []
+    promote: list[NodeId] = []
+    demote: list[NodeId] = []
+    is_leaving: bool = False
+    ignores_replicas: bool = False
 
 
 class TransferLeadership(Struct, frozen=True):
@@ -360,6 +369,7 @@ class InquireReply(Struct, frozen=True, tag='inquire'):
     is_empty: the node has no log and no cluster, so it can join.
     cluster_id: the cluster that its data comes from; '' for an empty node.
     program: the node's version; None for protocol version 1, which does not know this field.
+    awaits_readmission: the node has data and a new incarnation, so it can return as a replica.
     """
 
     route: Route
@@ -367,6 +377,7 @@ class InquireReply(Struct, frozen=True, tag='inquire'):
     cluster_id: str = ''
     program: Program | None = None
     version: int = PROTOCOL_VERSION
+    awaits_readmission: bool = False
 
 
 class DiscoverReply(Struct, frozen=True, tag='discover'):
@@ -380,6 +391,7 @@ class DiscoverReply(Struct, frozen=True, tag='discover'):
     program: for an empty node, its version; None for protocol version 1, as in `InquireReply`.
     leader: the leader, if it is another node of an open cluster. A new node may not know its URL.
     has_backup: the node is empty, and is to start a cluster from a backup, not an empty one.
+    is_replica: the node is to join as a replica, so it takes no part in a bootstrap.
     """
 
     route: Route
@@ -391,6 +403,7 @@ class DiscoverReply(Struct, frozen=True, tag='discover'):
     version: int = PROTOCOL_VERSION
     leader: Member | None = None
     has_backup: bool = False
+    is_replica: bool = False
 
 
 class ReadIndexReply(Struct, frozen=True, tag='read_index'):

@@ -9,18 +9,28 @@ from consensual.raft.core.events import RequestId
 from consensual.raft.core.messages import Reason, Refused, RequestPreVote, VoteReply
 from consensual.raft.core.quorum import has_quorum
 from consensual.raft.core.roles import Follower, PreCandidate
-from consensual.raft.core.routing import check_membership, configuration_position, was_voter
+from consensual.raft.core.routing import (
+    check_membership,
+    configuration_position,
+    joins_as_replica,
+    was_voter,
+)
 from consensual.raft.core.state import State
+
+REPLICA_PATIENCE = 10
+"""Election timeouts for which a replica that has not caught up yet waits for a leader."""
 
 
 def handle_election_timeout(state: State) -> None:
     """Request pre-votes, as no leader was heard before the election deadline (§5.2, thesis §9.6).
 
-    A node that cannot become a candidate is a learner, or a former voter that was removed. It sends
+    A node that cannot become a candidate is a learner, a replica, or a removed voter. It sends
     the requests only to learn whether the cluster has committed its removal. If so, a voter replies
     with `Reason.REMOVED`, and the node leaves the cluster.
     """
     if not state.can_campaign and isinstance(state.role, Follower):
+        if joins_as_replica(state):
+            state.role.leader = None  # its callers must learn that its state may be out of date
         wait_ends_at = _end_of_learners_wait(state, state.role)
         if state.now < wait_ends_at:
             state.role.election_deadline = wait_ends_at
@@ -65,6 +75,10 @@ def _end_of_learners_wait(state: State, role: Follower) -> float:
     if was_voter(state):
         return state.now
     silent_since = role.since if role.last_heard_at is None else role.last_heard_at
+    if state.me in state.configuration.replicas:
+        return state.now
+    if joins_as_replica(state):
+        return silent_since + REPLICA_PATIENCE * state.settings.election_timeout
     return silent_since + state.settings.attach_timeout
 
 

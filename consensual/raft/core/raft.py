@@ -20,6 +20,7 @@ from consensual.raft.core import (
     membership,
     prevote,
     reads,
+    replicas,
     replication,
     routing,
     snapshots,
@@ -215,6 +216,7 @@ class Raft:
                 if leader.attachment is not None:
                     learners.repeat_inquiries(state, leader.attachment)
                 membership.remove_silent_voter(state, leader)
+                replicas.check_replicas(state, leader)
                 replication.send_heartbeats(state, leader)
             case Follower() | PreCandidate() | Candidate() as role:
                 is_due = state.now >= role.election_deadline
@@ -239,7 +241,7 @@ class Raft:
         rejection = rejection or bootstrap.reject_while_forming(state, request)
         if rejection:
             return state.durability.reply_now(call, rejection)
-        # A detached node (one without a cluster) gets AppendEntries here only if it is empty; see
+        # A detached node (one without a cluster) gets AppendEntries here only if it can join; see
         # `routing.check_route`.
         if isinstance(request, AppendEntries) and isinstance(state.role, Detached):
             learners.join_cluster(state, request)
@@ -286,6 +288,16 @@ def handle_vote_reply(
             departure.handle_removed_rejection(state, request, reply)
 
 
+def handle_inquire_reply(
+    state: State, request: Inquire, reply: InquireReply | Refused | None
+) -> None:
+    """Pass the reply of a new node to the attachment of replicas, or to that of voters."""
+    if isinstance(state.role, Leader) and request.request in state.role.joining:
+        replicas.handle_inquire_reply(state, state.role, request, reply)
+    else:
+        learners.handle_inquire_reply(state, request, reply)
+
+
 def handled_by_driver(*_: object) -> None:
     """Raise `InvariantViolated`, because the driver does not pass this message to the core."""
     raise InvariantViolated('the core received a message that the driver handles')
@@ -313,9 +325,7 @@ REQUEST_RULES: Mapping[type[Request], RequestRules[Any]] = {
         RequestRules(
             TimeoutNow, (Accepted,), transfer.handle_timeout_now, transfer.handle_timeout_now_reply
         ),
-        RequestRules(
-            Inquire, (InquireReply,), learners.handle_inquire, learners.handle_inquire_reply
-        ),
+        RequestRules(Inquire, (InquireReply,), learners.handle_inquire, handle_inquire_reply),
         RequestRules(Discover, (DiscoverReply,), bootstrap.handle_discover, bootstrap.handle_reply),
         RequestRules(
             ChangeMembership,

@@ -37,6 +37,7 @@ def handle_read_index(state: State, call: RequestId, request: ReadIndex) -> None
         # reader lacks entries, that message has a lower commit index. Then the leader sends it
         # another message, without waiting for the next heartbeat.
         reader.awaited_commit = max(reader.awaited_commit, state.commit_index)
+        reader.needs_message |= reader.is_replica  # `request_confirmation` skips replicas
     return None
 
 
@@ -67,6 +68,8 @@ def request_confirmation(leader: Leader) -> None:
     if leader.unconfirmed_reads:
         number = leader.unconfirmed_reads[-1][0]  # the first message that confirms the latest read
         for progress in leader.peers.values():
+            if progress.is_replica:  # its reply confirms nothing
+                continue
             progress.needs_message = progress.needs_message or progress.last_sent_number < number
 
 

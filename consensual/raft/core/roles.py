@@ -18,6 +18,8 @@ from consensual.raft.core.versions import Program
 
 RoleName = Literal['detached', 'follower', 'pre_candidate', 'candidate', 'leader']
 
+ChangeKind = Literal['detach', 'demote', 'promote']
+
 
 @dataclass(slots=True, eq=False)
 class Detached:
@@ -80,7 +82,7 @@ class Candidate:
 
 @dataclass(slots=True, eq=False)
 class PendingAttachment:
-    """New nodes whose incarnations the leader requests, before it adds them as learners.
+    """New nodes whose incarnations the leader requests, before it adds them.
 
     An incarnation is the random id of a node's data. A node that lost its data gets a new one.
 
@@ -94,6 +96,7 @@ class PendingAttachment:
         member that lost its data, and this is its new incarnation.
     awaiting_reply: the nodes that were queried and have not replied yet.
     identified: the nodes that have replied, with their incarnations.
+    is_automatic: the nodes are replicas, and no operator has requested them.
     """
 
     request: str
@@ -103,18 +106,20 @@ class PendingAttachment:
     incarnation_to_replace: Incarnation = ''
     awaiting_reply: set[NodeId] = field(default_factory=set)
     identified: dict[NodeId, Member] = field(default_factory=dict)
+    is_automatic: bool = False
 
 
 @dataclass(slots=True, eq=False)
 class PendingDetachment:
-    """Nodes that the leader removes once it knows that the cluster can go on without them.
+    """Nodes that leave their role once the leader knows that the cluster can go on after that.
 
     request: the unique name of the membership change.
-    node_ids: the ids of the nodes to remove.
+    node_ids: the ids of the nodes.
     index: the index of a no-op that was appended when the request arrived. The change starts when a
         majority of the remaining voters has it.
     deadline: when the leader gives up.
     is_automatic: no operator has requested it, so a new node with such an id may join by itself.
+    kind: whether the nodes leave the cluster, become replicas, or become voters.
     """
 
     request: str
@@ -122,6 +127,7 @@ class PendingDetachment:
     index: int
     deadline: float
     is_automatic: bool = False
+    kind: ChangeKind = 'detach'
 
 
 @dataclass(slots=True, eq=False)
@@ -153,14 +159,17 @@ class Leader:
     unconfirmed_reads: the reads that wait for a quorum, as tuples: the number of the first message
         whose replies confirm the read, its read index, the id of its request, and the request.
     attachment: the new nodes that are being queried for their incarnations, if any.
-    detachment: the nodes that will be removed, if any.
+    detachment: the nodes that will be removed, demoted or promoted, if any.
+    joining: the new replicas that are being queried, by the name of their change.
+    leaving: the replicas that the next change of replicas removes.
     failed_changes: the error type and message of membership changes that failed, by their names. A
         caller that repeats its request gets the error.
     transfer: the leadership transfer that is in progress, if any.
     outdated: the ids of new nodes whose version is too old to join. Each causes only one warning.
     upgrade: the name of an operator's request for an upgrade, and its version; see `upgrades`.
+    upgrade_ignores_replicas: that upgrade does not depend on the versions of the replicas.
     handover_deadline: when a removed leader hands over, even if some peers do not know the new
-        configuration yet. None unless the leader was removed.
+        configuration yet. None unless the leader was removed or demoted.
     """
 
     name: ClassVar[RoleName] = 'leader'
@@ -178,6 +187,9 @@ class Leader:
     outdated: set[NodeId] = field(default_factory=set)
     upgrade: tuple[str, Program] | None = None
     handover_deadline: float | None = None
+    upgrade_ignores_replicas: bool = False
+    joining: dict[str, PendingAttachment] = field(default_factory=dict)
+    leaving: set[Member] = field(default_factory=set)
 
 
 Role = Detached | Follower | PreCandidate | Candidate | Leader

@@ -41,6 +41,10 @@ def check_route(state: State, request: Request) -> Refused | None:
     # An empty node joins by its first AppendEntries, so it has to accept that while detached.
     if is_for_me and (state.is_attached or (is_empty(state) and type(request) is AppendEntries)):
         return None
+    # So does a replica that returns. A returning voter erases its data first, which changes its
+    # incarnation. So a leader sends entries to this incarnation only if it joined as a replica.
+    if is_for_me and state.awaits_readmission and type(request) is AppendEntries:
+        return None
     if isinstance(request, RequestVote | RequestPreVote) and (
         rejection := check_membership(state, request)
     ):
@@ -74,6 +78,16 @@ def is_from_this_incarnation(state: State, request: Request) -> bool:
 def was_voter(state: State) -> bool:
     """Return whether any known configuration has this node's current incarnation as a voter."""
     return any(entry.configuration.is_voter(state.me) for entry in state.configurations)
+
+
+def joins_as_replica(state: State) -> bool:
+    """Return whether this node was started as a replica, or was one when it last was a member."""
+    if state.settings.is_replica:
+        return True
+    for entry in reversed(state.configurations):
+        if (member := entry.configuration.find(state.id)) is not None:
+            return member in entry.configuration.replicas
+    return False
 
 
 def is_member(state: State, route: Route) -> bool:

@@ -35,6 +35,9 @@ from consensual.raft.core.snapshot_transfer import IncomingSnapshot
 from consensual.raft.core.versions import Program, find_incompatible
 from consensual.raft.errors import ProgramOutdated, StorageCorrupted
 
+REPLICA_CHANGE = 'replicas'
+"""The name of every change that only adds or removes replicas; see `replicas`."""
+
 
 class Settings(Struct, frozen=True):
     """Timeouts in seconds and limits in bytes, messages or entries.
@@ -67,6 +70,9 @@ class Settings(Struct, frozen=True):
     remove_after: time without a reply after which the leader removes a voter; 0 for never.
     has_backup: the peers start their cluster from a backup; see `bootstrap.bootstrap_cluster`.
     log_limit: on a node with little memory, it replaces `backpressure.LARGE_LOG`; otherwise 0.
+    is_replica: this node joins as a replica, and bootstraps no cluster. Then the log decides.
+    leaves_at_stop: as a replica, this node leaves its cluster when it stops.
+    replica_timeout: time without a reply after which the leader removes a replica.
     """
 
     heartbeat: float
@@ -93,6 +99,9 @@ class Settings(Struct, frozen=True):
     remove_after: float = 0.0
     has_backup: bool = False
     log_limit: int = 0
+    is_replica: bool = False
+    leaves_at_stop: bool = False
+    replica_timeout: float = 60.0
 
 
 class Discovery(Struct):
@@ -108,6 +117,8 @@ class Discovery(Struct):
     stalled: the number of rounds since the obstacles have changed.
     leader: the leader that a member has named, if this empty node does not have it in its list.
     may_restore: this node has to bootstrap the cluster, and the driver has to restore its backup.
+    replicas: the peers whose latest reply said that they are replicas. They bootstrap no cluster.
+    delay: why the leader does not add this node as a replica yet; '' if that is not known.
     """
 
     round: int = 0
@@ -120,6 +131,8 @@ class Discovery(Struct):
     stalled: int = 0
     leader: Member | None = None
     may_restore: bool = False
+    replicas: set[NodeId] = field(default_factory=set)
+    delay: str = ''
 
 
 class ConfigurationEntry(Struct, frozen=True):
@@ -410,7 +423,12 @@ class State:
 
         The latest configuration alone does not decide. A node that C_new removes may have the only
         complete log, so it must be able to lead until C_new is committed (thesis §4.2.2).
+
+        After a restart, the commit index is too low. But a configuration is appended only when the
+        one before is committed. So a replica of the last two knows that its demotion is final.
         """
+        if all(entry.configuration.is_replica(self.me) for entry in self.configurations[-2:]):
+            return False
         return any(
             entry.configuration.is_voter(self.me)
             for entry in self.configurations
@@ -499,6 +517,14 @@ class State:
         self.snapshot = snapshot
         self.log.compact(base_index)
         self.durability.snapshot_taken()
+        # Replicas come and go without end, so forget their changes, except for the one in force at
+        # the base. These changes say nothing new about the voters.
+        base = max(entry.index for entry in self.configurations if entry.index <= base_index)
+        self.configurations = [
+            entry
+            for entry in self.configurations
+            if entry.index >= base or entry.change.request != REPLICA_CHANGE
+        ]
 
     def install(self, snapshot: Snapshot) -> None:
         """Replace the whole log by a leader's snapshot (§7)."""

@@ -103,9 +103,17 @@ def send_timeout_now(state: State, leader: Leader) -> None:
 
 
 def abort_transfer(state: State, leader: Leader) -> None:
-    """End the transfer and keep leading. A removed leader leaves the cluster instead (§6)."""
+    """End the transfer and keep leading. A removed or demoted leader resigns instead (§6)."""
     leader.transfer = None
     if leader.handover_deadline is not None:  # set once this leader has been removed
+        _resign(state)
+
+
+def _resign(state: State) -> None:
+    """Stop leading, because this node is no voter any more. A demoted leader stays a member."""
+    if state.me in state.configuration.replicas:
+        terms.become_follower(state)
+    else:
         departure.detach_as_removed(state)
 
 
@@ -127,11 +135,11 @@ def handle_timeout_now_reply(state: State, request: TimeoutNow, reply: object) -
 
 
 def hand_over_after_removal(state: State, leader: Leader) -> None:
-    """Transfer leadership away from this leader, which the committed C_new has removed (§6).
+    """Transfer leadership away from this leader, which is no voter in the committed C_new (§6).
 
     First wait, for an election timeout at most, until the whole log is committed and all peers know
     that C_new is committed. The next leader sends nothing to removed nodes, so they have to learn
-    of their removal from this leader.
+    of their removal from this leader. It does not wait for replicas.
     """
     if leader.handover_deadline is None:
         leader.handover_deadline = state.now + state.settings.election_timeout
@@ -139,11 +147,12 @@ def hand_over_after_removal(state: State, leader: Leader) -> None:
     is_ready = state.commit_index == state.log.last_index and all(
         progress.acked_commit >= state.latest_configuration.index
         for progress in leader.peers.values()
+        if not progress.is_replica
     )
     if leader.transfer is None and (is_ready or state.now >= leader.handover_deadline):
         successor = best_successor(state, leader)
         if successor is None:
-            return departure.detach_as_removed(state)
+            return _resign(state)
         leader.transfer = Transfer(successor.member.id, state.now + state.settings.election_timeout)
     return None
 

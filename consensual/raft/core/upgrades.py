@@ -9,8 +9,9 @@ from collections.abc import Collection
 
 from msgspec.structs import replace
 
-from consensual.raft.core import joint
+from consensual.raft.core import joint, replication
 from consensual.raft.core.commitment import has_committed_in_own_term
+from consensual.raft.core.configuration import Member
 from consensual.raft.core.effects import INFO
 from consensual.raft.core.events import MemberProgram, ProgramsReported
 from consensual.raft.core.roles import Leader
@@ -42,10 +43,11 @@ def handle_reports(state: State, event: ProgramsReported) -> None:
         or latest.index > state.commit_index
         or latest.configuration.is_joint
         or not has_committed_in_own_term(state, leader)
-        or any(member.incarnation not in event.reports for member in latest.configuration.members)
+        or any(member.incarnation not in event.reports for member in _awaited(state, leader))
     ):
         return
-    reports = event.reports.values()
+    ignored = {member.incarnation for member in _ignored(state, leader)}
+    reports = [report for key, report in event.reports.items() if key not in ignored]
     (request, requested), leader.upgrade = leader.upgrade or (REQUEST, None), None
     proposal = requested or state.settings.program or Program()
     version = choose_version(latest.change.program, reports, requested, proposal.environment)
@@ -54,10 +56,28 @@ def handle_reports(state: State, event: ProgramsReported) -> None:
         text = 'the programs of the members have changed meanwhile: look at them, then try again'
         joint.fail_change(leader, request, NotInUse, text)
         request = REQUEST
+        if ignored:  # the operator has overruled the replicas only for the requested version
+            return
     if version is not None:
         state.log_message(INFO, f'{state.id} brings a program into use: {describe(version)}')
         change = replace(latest.change, request=request, failure='', program=version)
         joint.append_change(state, leader, change)
+
+
+def _ignored(state: State, leader: Leader) -> tuple[Member, ...]:
+    """Return the replicas if an operator has requested an upgrade without regard to them."""
+    is_overruled = leader.upgrade is not None and leader.upgrade_ignores_replicas
+    return state.configuration.replicas if is_overruled else ()
+
+
+def _awaited(state: State, leader: Leader) -> list[Member]:
+    """Return the members without whose reports nothing is activated."""
+    ignored = _ignored(state, leader)
+    return [
+        member
+        for member in state.configuration.members
+        if member not in ignored and not replication.is_silent_replica(state, member)
+    ]
 
 
 def choose_version(

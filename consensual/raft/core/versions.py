@@ -42,6 +42,14 @@ OPTIONAL_COMMANDS = ENVIRONMENTS = 3
 LEASES = 3
 """The first protocol version that has timers and leases, and records the downtime for them."""
 
+REPLICAS = 4
+"""The first protocol version that has replicas."""
+
+REPLICAS_INACTIVE = (
+    f'replicas need consensual {REPLICAS}, which is not active yet: start the newest release on '
+    'all members, then run `consensual upgrade`'
+)
+
 
 class Program(Struct, frozen=True, array_like=True, gc=False):
     """A version: what a node understands, or what is active in a cluster.

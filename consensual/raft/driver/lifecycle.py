@@ -3,6 +3,7 @@
 `stop` does the following, in this order:
 
 1. While the node still works as usual, it records the time, and a leader hands over.
+   A replica without a storage tells the leader that it leaves.
 2. From now on every new call raises `NodeStopped`, and all waiting calls fail.
 3. Messages to other nodes are cancelled. The write in progress completes, and the rest of the
    log is written.
@@ -252,6 +253,7 @@ class Lifecycle:
         try:
             await run.expiry_requests.record_time()
             await self._hand_over(run)
+            await self._leave(run)
         finally:
             # The node accepted calls during the transfer. Calls that arrive from now on must fail
             # immediately, instead of waiting in a run that ends.
@@ -275,6 +277,16 @@ class Lifecycle:
                 self._logger.info(
                     '%s could not transfer leadership before it stopped: %s', self._name, error
                 )
+
+    async def _leave(self, run: Run) -> None:
+        """Let a replica without a storage leave. If that fails, the leader removes it later."""
+        state, settings = run.runtime.state, run.runtime.settings
+        is_replica = state.is_attached and state.configuration.is_replica(state.me)
+        if settings.leaves_at_stop and is_replica and state.leader is not None:
+            try:
+                await run.membership_requests.announce_departure(2 * settings.election_timeout)
+            except ConsensualError as error:
+                self._logger.info('%s could not leave before it stopped: %s', self._name, error)
 
     async def _shut_down(self, run: Run) -> None:
         run.backlog_reporter.end()

@@ -10,6 +10,7 @@ from typing import Any
 
 from yarl import URL
 
+from consensual.raft.core.configuration import Address, NodeId
 from consensual.raft.core.effects import Stored
 from consensual.raft.core.events import (
     LeaveRequested,
@@ -22,6 +23,7 @@ from consensual.raft.driver.apply.applier import Applier
 from consensual.raft.driver.background.joining import restore
 from consensual.raft.driver.lifecycle import Lifecycle, Run
 from consensual.raft.driver.reports import MemberReport, Verification, for_users
+from consensual.raft.driver.requests.membership import ReplicaChange
 from consensual.raft.errors import (
     AlreadyMember,
     ConsensualError,
@@ -38,6 +40,7 @@ from consensual.raft.validation import (
     AnyURL,
     address_of,
     check_timeout,
+    check_voter,
 )
 
 
@@ -69,7 +72,7 @@ class Operations:
         await _await_completion(run.read_requests.until_applied(last_index), 'solo')
 
     async def attach_nodes(
-        self, urls: Collection[AnyURL], *, timeout: float = CHANGE_TIMEOUT
+        self, urls: Collection[AnyURL], *, timeout: float = CHANGE_TIMEOUT, voter: bool = True
     ) -> None:
         """Add nodes to the cluster. See `Node.attach_nodes`.
 
@@ -77,9 +80,33 @@ class Operations:
 
         Raises `InvalidParameters`, `InvalidAddress`, `AlreadyMember`, `NodeUnreachable`,
         `NodeNotEmpty`, `AttachFailed`, `MembershipChangeInProgress`, `NoLeader`, `NotMember`,
-        and `OutcomeUnknown` if the change may have started but was not seen completed.
+        and `OutcomeUnknown` if the change may have started but was not seen completed. For
+        replicas, also `NotInUse` until protocol version 4 is active, and `TooLarge` beyond 64.
         """
-        await self._change(urls, timeout, is_attaching=True)
+        if check_voter(voter):
+            await self._change(urls, timeout, is_attaching=True)
+        else:
+            await self._change_replicas('attach', urls, timeout)
+
+    async def promote(self, urls: Collection[AnyURL], *, timeout: float = CHANGE_TIMEOUT) -> None:
+        """Make replicas voters, together in one change. A voter among them stays one.
+
+        timeout: seconds.
+
+        Raises `NodeUnreachable` if one of them is silent or far behind, and the errors of
+        `detach_nodes`.
+        """
+        await self._change_replicas('promote', urls, timeout)
+
+    async def demote(self, urls: Collection[AnyURL], *, timeout: float = CHANGE_TIMEOUT) -> None:
+        """Make voters replicas, together in one change. A leader among them hands over.
+
+        timeout: seconds.
+
+        Raises `InvalidParameters` if no voter would be left, `NotInUse` until protocol version 4 is
+        active, `TooLarge` beyond 64 replicas, and the errors of `detach_nodes`.
+        """
+        await self._change_replicas('demote', urls, timeout)
 
     async def detach_nodes(
         self, urls: Collection[AnyURL], *, timeout: float = CHANGE_TIMEOUT
@@ -197,18 +224,22 @@ class Operations:
         reports = await run.member_reports.collect(replicas=replicas)
         return {url: for_users(report) for url, report in reports.items()}
 
-    async def upgrade(self, *, timeout: float = CHANGE_TIMEOUT) -> str:
+    async def upgrade(
+        self, *, timeout: float = CHANGE_TIMEOUT, ignore_replicas: bool = False
+    ) -> str:
         """Activate what the versions of all members have; return a description of that.
 
         First this compares the members' states. Afterwards no node can go back to an older version.
 
         timeout: seconds.
+        ignore_replicas: activate what the other members have. Replicas that lack it stop. Silent
+            replicas are always ignored.
 
         Raises `NotInUse` if the versions or the states of the members do not fit together,
         `NodeUnreachable` if a member does not reply, `NoLeader`, `NotMember` and `OutcomeUnknown`.
         """
         run = await self._running('upgrade')
-        return await run.upgrades.upgrade(check_timeout(timeout))
+        return await run.upgrades.upgrade(check_timeout(timeout), ignores_replicas=ignore_replicas)
 
     async def administer(self, action: str, parameters: Any, *, timeout: float = 5.0) -> Any:
         """Apply a command like `Node.execute`, but without the `check` of its handler.
@@ -311,13 +342,24 @@ class Operations:
         self, urls: Collection[AnyURL], timeout: float, *, is_attaching: bool
     ) -> None:
         run = await self._running('a membership change')
-        if not urls:
-            raise InvalidParameters('no nodes given: pass the URL of at least one node')
-        if isinstance(urls, str):  # it would be taken for a list of letters
-            raise InvalidParameters(f'invalid nodes {urls!r}: pass a list of URLs')
-        nodes = {address.id: address for address in map(address_of, urls)}
+        nodes = _nodes_of(urls)
         attach, detach = ([*nodes.values()], []) if is_attaching else ([], [*nodes])
         await run.membership_requests.change(attach, detach, check_timeout(timeout))
+
+    async def _change_replicas(
+        self, kind: ReplicaChange, urls: Collection[AnyURL], timeout: float
+    ) -> None:
+        run = await self._running('a membership change')
+        await run.membership_requests.change_replicas(kind, _nodes_of(urls), check_timeout(timeout))
+
+
+def _nodes_of(urls: Collection[AnyURL]) -> dict[NodeId, Address]:
+    """Return the addresses by id. Raises `InvalidParameters` and `InvalidAddress`."""
+    if not urls:
+        raise InvalidParameters('no nodes given: pass the URL of at least one node')
+    if isinstance(urls, str | URL):  # a text would be taken for a list of letters
+        raise InvalidParameters(f'invalid nodes {urls!r}: pass a list of URLs')
+    return {address.id: address for address in map(address_of, urls)}
 
 
 async def _await_completion(completion: Awaitable[None], name: str) -> None:

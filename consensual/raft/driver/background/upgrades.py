@@ -20,7 +20,7 @@ from consensual.raft.driver.requests.membership import MembershipRequests
 from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.errors import ConsensualError, NodeUnreachable, NotInUse
 from consensual.raft.schema.compatibility import commands_of
-from consensual.raft.validation import VERIFICATION_TIMEOUT
+from consensual.raft.validation import VERIFICATION_TIMEOUT, id_of
 
 INTERVAL = 1.0
 """Seconds between two requests to the members."""
@@ -111,13 +111,17 @@ class Upgrades(Component):
         if not polling.cancelled() and (error := polling.exception()) is not None:
             self._runtime.logger.warning('the versions of the members are not known: %s', error)
 
-    async def upgrade(self, timeout: float) -> str:
+    async def upgrade(self, timeout: float, *, ignores_replicas: bool) -> str:
         """Activate what all members understand now; return a description of it.
 
         Raises `NodeUnreachable` if a member does not reply, `NotInUse` if the versions or the
         states of the members do not fit together, and the errors of `MembershipRequests`.
         """
-        reports = await self._member_reports.collect_by_member()
+        collected = await self._member_reports.collect_by_member(replicas=not ignores_replicas)
+        is_replica = self._runtime.state.configuration.is_replica
+        reports = {
+            it: report for it, report in collected.items() if not (report.error and is_replica(it))
+        }
         for member, report in reports.items():
             if report.error:
                 raise NodeUnreachable(
@@ -140,9 +144,13 @@ class Upgrades(Component):
         if target != active:
             if self._runtime.applier.machine.can_snapshot:
                 verification = await self._verifier.verify(VERIFICATION_TIMEOUT)
-                if verification.differing:
+                replica_ids = {it.id for it in self._runtime.state.configuration.replicas}
+                ignored = replica_ids if ignores_replicas else set()
+                if {*map(id_of, verification.differing)} - ignored:
                     raise NotInUse(f'nothing was changed: {verification} {verification.advice}')
-            await self._membership_requests.activate(target, timeout)
+            await self._membership_requests.activate(
+                target, timeout, ignores_replicas=ignores_replicas
+            )
         return describe(target)
 
     def handle_stop(self, _error: ConsensualError) -> None:

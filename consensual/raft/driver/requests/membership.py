@@ -6,7 +6,7 @@ then the request is repeated every heartbeat. If the change has failed meanwhile
 it with the reason.
 """
 
-from typing import ClassVar
+from typing import ClassVar, Literal
 
 from consensual.raft import errors
 from consensual.raft.core import bootstrap
@@ -22,16 +22,18 @@ from consensual.raft.core.messages import (
     TransferLeadership,
 )
 from consensual.raft.core.state import State
-from consensual.raft.core.versions import Program, find_missing
+from consensual.raft.core.versions import REPLICAS, REPLICAS_INACTIVE, Program, find_missing
 from consensual.raft.driver.requests.base import LeaderCall, LeaderRequests
 from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.errors import (
     AlreadyMember,
     AttachFailed,
     ConsensualError,
+    InvalidParameters,
     MembershipChangeInProgress,
     NodeStopped,
     NoLeader,
+    NotInUse,
     NotMember,
     OutcomeUnknown,
     TransferFailed,
@@ -40,6 +42,8 @@ from consensual.raft.errors import (
 
 Applied = tuple[int, Reconfiguration]
 """The index and the content of the latest configuration entry that this node has applied."""
+
+ReplicaChange = Literal['attach', 'promote', 'demote']
 
 
 class MembershipCall(LeaderCall, kw_only=True):
@@ -71,6 +75,14 @@ class MembershipCall(LeaderCall, kw_only=True):
     def may_have_started(self) -> bool:
         """Whether a leader has started to carry out the request, or may have."""
         return self.accepted_index is not None or self.unreplied > 0
+
+    @property
+    def leaders_timeout(self) -> float:
+        """The seconds that the leader has left for the request."""
+        # The leader must time out before the caller does, so that the leader's error still arrives.
+        margin = min(4 * self.state.settings.election_timeout, self.timeout / 4)
+        # Never 0, because that means no limit in the message.
+        return max(self.deadline - margin - self.future.get_loop().time(), 0.001)
 
     def reject(self, rejection: Refused) -> None:
         """Fail the call if the rejection is final. Otherwise the request can be repeated.
@@ -136,10 +148,7 @@ class PendingChange(MembershipCall):
 
     def make_request(self, route: Route) -> Request:
         """See `MembershipCall`."""
-        # The leader must time out before the caller does, so that the leader's error still arrives.
-        margin = min(4 * self.state.settings.election_timeout, self.timeout / 4)
-        # Never 0, because that means no limit in the message.
-        remaining = max(self.deadline - margin - self.future.get_loop().time(), 0.001)
+        remaining = self.leaders_timeout
         return ChangeMembership(route, self.request_id, self.attach, self.detach, remaining)
 
     def update(self, applied: Applied) -> None:
@@ -172,6 +181,63 @@ class PendingChange(MembershipCall):
             self.future.set_exception(AttachFailed(text))
 
 
+class PendingReplicaChange(MembershipCall):
+    """An attachment of replicas, a promotion or a demotion. See `PendingChange`."""
+
+    name = 'the membership change'
+
+    kind: ReplicaChange
+    nodes: dict[NodeId, Address]
+    request_id: str
+
+    def make_request(self, route: Route) -> Request:
+        """See `MembershipCall`."""
+        return ChangeMembership(
+            route,
+            self.request_id,
+            timeout=self.leaders_timeout,
+            replicas=[*self.nodes.values()] if self.kind == 'attach' else [],
+            promote=[*self.nodes] if self.kind == 'promote' else [],
+            demote=[*self.nodes] if self.kind == 'demote' else [],
+        )
+
+    def reject(self, rejection: Refused) -> None:
+        """See `MembershipCall`. A leader of an earlier release takes the request for invalid."""
+        if rejection.reason == InvalidParameters.__name__ and self.state.release < REPLICAS:
+            rejection = Refused(NotInUse.__name__, REPLICAS_INACTIVE)
+        super().reject(rejection)
+
+    def update(self, applied: Applied) -> None:
+        """Complete the change if all nodes have their new role, and no demoted one still leads."""
+        index, configuration = applied[0], applied[1].configuration
+        is_current = self.accepted_index is not None and index >= self.accepted_index
+        if self.future.done() or not is_current or configuration.is_joint:
+            return
+        if self.kind == 'promote':
+            done = {member.id for member in configuration.voters}
+        else:
+            done = {member.id for member in configuration.replicas} - {self.state.leader}
+        if done.issuperset(self.nodes):
+            self.future.set_result(None)
+
+
+class PendingDeparture(MembershipCall):
+    """The notice of a replica that stops. It is complete when a leader has accepted it."""
+
+    name = 'the departure'
+    waits_for_entry = False
+
+    def make_request(self, route: Route) -> Request:
+        """See `MembershipCall`."""
+        return ChangeMembership(route, self.name, is_leaving=True)
+
+    def update(self, _applied: Applied) -> None:
+        """See `MembershipCall`."""
+        has_left = self.accepted_index is not None or not self.state.is_attached
+        if has_left and not self.future.done():
+            self.future.set_result(None)
+
+
 class PendingUpgrade(MembershipCall):
     """A request that the cluster activates a newer version; see `core.versions`."""
 
@@ -179,10 +245,13 @@ class PendingUpgrade(MembershipCall):
 
     program: Program
     request_id: str
+    ignores_replicas: bool
 
     def make_request(self, route: Route) -> Request:
         """See `MembershipCall`."""
-        return ChangeMembership(route, self.request_id, program=self.program)
+        return ChangeMembership(
+            route, self.request_id, program=self.program, ignores_replicas=self.ignores_replicas
+        )
 
     def update(self, applied: Applied) -> None:
         """Complete the upgrade if the latest applied configuration has the version."""
@@ -256,7 +325,22 @@ class MembershipRequests(LeaderRequests[MembershipCall]):
         call = PendingChange(*self._call_fields(timeout), attach, detach, request_id, state=state)
         await self._wait_for(call)
 
-    async def activate(self, program: Program, timeout: float) -> None:
+    async def change_replicas(
+        self, kind: ReplicaChange, nodes: dict[NodeId, Address], timeout: float
+    ) -> None:
+        """Attach replicas, or promote or demote members. Returns and raises like `change`."""
+        state, request_id = self._runtime.state, f'{self._runtime.random.getrandbits(64):016x}'
+        await self._wait_for(
+            PendingReplicaChange(*self._call_fields(timeout), kind, nodes, request_id, state=state)
+        )
+
+    async def announce_departure(self, timeout: float) -> None:
+        """Tell the leader that this replica stops. Raises `NoLeader` or `OutcomeUnknown`."""
+        await self._wait_for(
+            PendingDeparture(*self._call_fields(timeout), state=self._runtime.state)
+        )
+
+    async def activate(self, program: Program, timeout: float, *, ignores_replicas: bool) -> None:
         """Activate a version that all members understand; return when that is applied.
 
         timeout: seconds.
@@ -266,7 +350,9 @@ class MembershipRequests(LeaderRequests[MembershipCall]):
         """
         state, request_id = self._runtime.state, f'{self._runtime.random.getrandbits(64):016x}'
         await self._wait_for(
-            PendingUpgrade(*self._call_fields(timeout), program, request_id, state=state)
+            PendingUpgrade(
+                *self._call_fields(timeout), program, request_id, ignores_replicas, state=state
+            )
         )
 
     async def transfer(self, target: NodeId, timeout: float) -> None:
