@@ -48,7 +48,22 @@ def add_to(commands: Any) -> None:
     parser.add_argument(
         'urls', nargs='+', type=url_argument, metavar='URL', help='URL of a node to add'
     )
+    parser.add_argument(
+        '--replica',
+        action='store_true',
+        help='add them as replicas without a vote, and do not wait until they have caught up',
+    )
     add_options(parser, attach, timeout=CHANGE_TIMEOUT, limit=ATTACH_LIMIT)
+
+    for name, text in ('promote', 'make replicas voters'), ('demote', 'make voters replicas'):
+        parser = commands.add_parser(
+            name, help=text, description=f'{text.capitalize()}, together in one change.'
+        )
+        parser.add_argument(
+            'urls', nargs='+', type=url_argument, metavar='URL', help=f'URL of a member to {name}'
+        )
+        parser.set_defaults(change=name)
+        add_options(parser, change_role, timeout=CHANGE_TIMEOUT)
 
     parser = commands.add_parser(
         'detach',
@@ -116,6 +131,11 @@ def add_to(commands: Any) -> None:
         'member can go back to an earlier version. The states of the members are compared\n'
         'first. If they differ, nothing is changed.',
     )
+    parser.add_argument(
+        '--ignore-replicas',
+        action='store_true',
+        help='also if replicas run an earlier version; they stop then',
+    )
     add_options(parser, upgrade, timeout=CAPTURE_TIMEOUT, limit=ATTACH_LIMIT)
 
     parser = commands.add_parser(
@@ -179,11 +199,20 @@ async def attach(client: RestClient, options: argparse.Namespace) -> int:
     urls = [str(url) for url in options.urls]
     printing = asyncio.create_task(_print_transfers(client))
     try:
-        await client.ask('POST', '/', urls, timeout=options.timeout)
+        path = '/members/replicas' if options.replica else '/'
+        await client.ask('POST', path, urls, timeout=options.timeout)
     finally:
         printing.cancel()
         await asyncio.gather(printing, return_exceptions=True)
     print(f'attached {" ".join(urls)}')
+    return DONE
+
+
+async def change_role(client: RestClient, options: argparse.Namespace) -> int:
+    """Promote replicas, or demote voters."""
+    urls = [str(url) for url in options.urls]
+    await client.ask('POST', f'/members/{options.change}', urls, timeout=options.timeout)
+    print(f'{options.change}d {" ".join(urls)}')
     return DONE
 
 
@@ -269,7 +298,10 @@ async def upgrade(client: RestClient, options: argparse.Namespace) -> int:
 
     See docs/operations/upgrades.md.
     """
-    result = await client.ask('POST', '/upgrade', timeout=options.timeout, operation='true')
+    query: dict[str, Any] = {'ignore_replicas': 'true'} if options.ignore_replicas else {}
+    result = await client.ask(
+        'POST', '/upgrade', timeout=options.timeout, operation='true', **query
+    )
     print(printable(f'in use: {result["in_use"]}'))
     return DONE
 
@@ -280,9 +312,8 @@ async def solo(client: RestClient, options: argparse.Namespace) -> int:
         raise RequestError('solo needs exactly one node: pass exactly one --node', MISUSED)
     (node,) = client.urls
     status = await client.ask('GET', '/status')
-    other_members = [
-        url for url in [*status['voters'], *status['learners']] if not is_same(url, status['url'])
-    ]
+    members = [*status['voters'], *status['learners'], *status.get('replicas', ())]
+    other_members = [url for url in members if not is_same(url, status['url'])]
     warning = ''
     if other_members:
         warning = (

@@ -34,9 +34,10 @@ async def fetch_cluster(client: RestClient, timeout: float) -> Status:
     Raises `RequestError` if none of the client's nodes can be reached.
     """
     first = await client.ask('GET', '/status', timeout=timeout)
-    # The members are the voters, and the learners, which do not vote yet. A node that is not in a
-    # cluster has neither: show only that node.
-    urls = [*dict.fromkeys([*first['voters'], *first['learners']])] or [first['url']]
+    # The members are voters, learners and replicas. A node that is not in a cluster has none: show
+    # only that node.
+    replicas = first.get('replicas', [])  # older versions do not have them
+    urls = [*dict.fromkeys([*first['voters'], *first['learners'], *replicas])] or [first['url']]
     statuses = await asyncio.gather(*(_status_of(client, url, first, timeout) for url in urls))
     responses = [status for status in statuses if 'error' not in status]
     # The first node may have an old configuration, with members that were detached since then or
@@ -50,6 +51,7 @@ async def fetch_cluster(client: RestClient, timeout: float) -> Status:
         'leader': newest['leader'],
         'stable': newest['stable'],
         'voters': len(newest['voters']),
+        'replicas': replicas,
         'members': statuses,
         'problems': _problems_of(statuses),
     }
@@ -113,11 +115,11 @@ def why_not_healthy(cluster: Status, voters: int) -> str:
     """Return why the cluster is not healthy, or '' if it is.
 
     It is healthy if it has exactly `voters` voters, no membership change is in progress, and all
-    members respond, follow the leader and have caught up.
+    members respond, follow the leader and have caught up. Replicas do not count.
 
     cluster: as `fetch_cluster` returns it.
     """
-    members = cluster['members']
+    members = [status for status in cluster['members'] if not is_replica(status, cluster)]
     waiting = [f'{each["url"]} {text}' for each in members if (text := describe_obstacles(each))]
     if waiting:
         return waiting[0]
@@ -138,6 +140,11 @@ def why_not_healthy(cluster: Status, voters: int) -> str:
         if (lag := committed - count_of(status, 'applied')) > MAX_LAG:
             return f'{status["url"]} has {lag} committed entries left to apply'
     return ''
+
+
+def is_replica(status: Status, cluster: Status) -> bool:
+    """Return whether the member with that status is a replica of the cluster."""
+    return any(is_same(url, status['url']) for url in cluster.get('replicas', ()))
 
 
 def count_of(status: Status, position: str) -> int:

@@ -408,8 +408,18 @@ class Config:
         'your application before `consensual upgrade`, so that you can still go back',
         default=False,
     )
+    replica: bool = setting(
+        SWITCH,
+        'join the cluster of --peers or --peers-dns as a replica, which has the state but no vote. '
+        'It need not be among the peers. Once it is a member, only promote and demote change that',
+        default=False,
+    )
 
     def __post_init__(self) -> None:
+        if self.replica and (self.solo or self.join or self.restore):
+            raise ConfigError(
+                'a replica joins by peers or peers-dns: remove solo, join and restore'
+            )
         if self.peers and (self.solo or self.join):
             raise ConfigError('peers replaces solo and join: remove these')
         if self.peers_dns is not None and (self.peers or self.solo or self.join or self.restore):

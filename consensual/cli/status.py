@@ -19,6 +19,7 @@ from consensual.cli.cluster_status import (
     count_of,
     describe_obstacles,
     fetch_cluster,
+    is_replica,
     is_same,
     wait_for_cluster,
     why_not_healthy,
@@ -163,7 +164,8 @@ def _summary(cluster: Status) -> str:
 
 def _row(status: Status, cluster: Status) -> tuple[str, ...]:
     if 'error' in status:
-        return (_name(status['url']), '?', *[''] * 6, printable(status['error']))
+        kind = 'replica, ' if is_replica(status, cluster) else ''
+        return (_name(status['url']), '?', *[''] * 6, kind + printable(status['error']))
     indexes = (str(count_of(status, position)) for position in NUMBER_COLUMNS[1:])
     notes = [_note(status, cluster), describe_obstacles(status)]
     if failure := status.get('snapshot_failure'):  # older versions do not have it
@@ -196,7 +198,8 @@ def _note(status: Status, cluster: Status) -> str:
     # A new learner does not know the members until it has received the state.
     is_learner |= status['role'] != 'detached' and not status['voters']
     transfer = describe_transfer(status.get('snapshot_progress'))  # older versions do not have it
-    return ', '.join(filter(None, ['learner' if is_learner else '', transfer]))
+    kind = 'learner' if is_learner else ''
+    return ', '.join(filter(None, ['replica' if is_replica(status, cluster) else kind, transfer]))
 
 
 def describe_transfer(progress: float | None) -> str:

@@ -113,7 +113,7 @@ class Maintenance:
         member = _remove_message(value).get('ID', 0)
         await self._node.ensure_linearizable()
         status = self._node.status
-        if (url := _find((*status.voters, *status.learners), member)) is None:
+        if (url := _find((*status.voters, *status.learners, *status.replicas), member)) is None:
             raise EtcdError(NOT_FOUND, NO_MEMBER)
         if status.voters == (url,):
             text = 'etcdserver: re-configuration failed due to not enough started members'

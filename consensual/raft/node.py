@@ -413,7 +413,7 @@ class Node:
         await self._lifecycle.start()
 
     async def stop(self) -> None:
-        """Stop the node. It remains a member of its cluster, unless it is a replica without storage.
+        """Stop the node. It remains a member, unless it is a replica without a storage.
 
         A leader first transfers leadership to another voter, which takes at most two election
         timeouts. Calls that are waiting fail: with `OutcomeUnknown` if their command may still be

@@ -6,6 +6,7 @@ import logging
 import sys
 import time
 from collections.abc import Callable, Sequence
+from functools import partial
 from pathlib import Path
 
 from consensual.testing.deployment.soak import run_deployment
@@ -53,7 +54,13 @@ def main(arguments: Sequence[str] | None = None) -> int:
         metavar='DIRECTORY',
         help='directory for the trace of a violation (default: the current directory)',
     )
-    soak.add_argument(
+    scenario = soak.add_mutually_exclusive_group()
+    scenario.add_argument(
+        '--replicas',
+        action='store_true',
+        help='add replicas that join, fail, lose their disks, and are promoted and demoted',
+    )
+    scenario.add_argument(
         '--clients',
         action='store_true',
         help='simulate a deployment instead: real clients, collections, locks and jobs, whose '
@@ -68,6 +75,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         options.seconds,
         options.traces,
         has_clients=options.clients,
+        has_replicas=options.replicas,
     )
 
 
@@ -85,9 +93,11 @@ def _positive(kind: Callable[[str], float]) -> Callable[[str], float]:
     return parse
 
 
-def _run_cluster(seed: int, seconds: float, trace: Path | None = None) -> Report:
+def _run_cluster(
+    seed: int, seconds: float, trace: Path | None = None, *, has_replicas: bool
+) -> Report:
     """Simulate the plan of a seed. Save its trace if a path is given."""
-    plan = draw_plan(seed, seconds)
+    plan = draw_plan(seed, seconds, has_replicas=has_replicas)
     if trace is None:
         return run_plan(plan)
     simulation = plan.simulate(is_traced=True)
@@ -97,11 +107,18 @@ def _run_cluster(seed: int, seconds: float, trace: Path | None = None) -> Report
 
 
 def _run_soak(
-    first: int, count: int, seconds: float, trace_directory: Path, *, has_clients: bool
+    first: int,
+    count: int,
+    seconds: float,
+    trace_directory: Path,
+    *,
+    has_clients: bool,
+    has_replicas: bool,
 ) -> int:
     """Run `count` simulations from the seed `first` on, print the results, return the status."""
-    run = run_deployment if has_clients else _run_cluster
+    run = run_deployment if has_clients else partial(_run_cluster, has_replicas=has_replicas)
     options = f'--seconds {seconds:.10g}' + (' --clients' if has_clients else '')
+    options += ' --replicas' if has_replicas else ''
     total, start = Report(), time.perf_counter()
     last_progress, seed = start, first
     try:

@@ -12,7 +12,13 @@ from typing import Any
 
 from msgspec import Struct
 
-from consensual.testing.faults.schedules import Schedule, draw_schedule, schedule_faults
+from consensual.testing.faults.replica_faults import draw_replica_faults
+from consensual.testing.faults.schedules import (
+    Schedule,
+    ScheduledFault,
+    draw_schedule,
+    schedule_faults,
+)
 from consensual.testing.invariants.checker import InvariantViolation
 from consensual.testing.invariants.liveness import settle
 from consensual.testing.linearizability.check import Undecided, Violation, check
@@ -227,6 +233,7 @@ class Plan(Struct, frozen=True):
     max_value_size: see `schedule_large_values`.
     schedule: the faults.
     stress: tiny limits, late messages and more clients; None for a run without them.
+    replicas: nodes that join as replicas while the faults begin.
     """
 
     seed: int
@@ -240,6 +247,7 @@ class Plan(Struct, frozen=True):
     max_value_size: int
     schedule: Schedule
     stress: Stress | None = None
+    replicas: tuple[str, ...] = ()
 
     def simulate(self, *, is_traced: bool = False) -> Simulation:
         """Return a new simulation with these parameters, and without nodes."""
@@ -254,13 +262,19 @@ class Plan(Struct, frozen=True):
         simulation.may_lose_majority = True
         if self.stress is not None:
             simulation.world.limits = self.stress.limits
+        if self.replicas:  # so that replicas are removed, and come back, within a run
+            leaving = {'replica_timeout': 2, 'leaves_at_stop': True}
+            simulation.world.limits = {**simulation.world.limits, **leaving}
         return simulation
 
 
-def draw_plan(seed: int, seconds: float, *, has_stress: bool = True) -> Plan:
+def draw_plan(
+    seed: int, seconds: float, *, has_stress: bool = True, has_replicas: bool = False
+) -> Plan:
     """Generate the parameters of a run: a cluster of three or five nodes, its clients and faults.
 
     has_stress: False for the same plan with the limits of production, and without `Stress`.
+    has_replicas: True for another plan, with replicas, promotions and demotions.
     """
     random = Random(f'plan {seed}')  # noqa: S311 - reproducible
     size = random.choice((3, 3, 5))
@@ -268,7 +282,11 @@ def draw_plan(seed: int, seconds: float, *, has_stress: bool = True) -> Plan:
     spare_nodes = tuple(f'n{size + number + 1}' for number in range(2))
     write_time = random.choice((0.0, 0.002, 0.02, 0.2))
     clients, pause = random.choice((2, 4, 8)), random.choice((0.05, 0.2, 0.5))
-    schedule = draw_schedule(random, names, seconds, spare_nodes=spare_nodes)
+    replicas = ('r1', 'r2', 'r3')[: random.randint(1, 3)] if has_replicas else ()
+    schedule = draw_schedule(random, names, seconds, spare_nodes=spare_nodes + replicas)
+    if replicas:
+        further = draw_replica_faults(random, names, replicas, seconds)
+        schedule += [ScheduledFault(at, fault) for at, fault in further]
     snapshot_every = random.choice((1, 5, 20, 100))
     max_value_size = random.choice((0, 0, 0, 0, 100_000, 500_000))
     return Plan(
@@ -283,6 +301,7 @@ def draw_plan(seed: int, seconds: float, *, has_stress: bool = True) -> Plan:
         max_value_size,
         schedule,
         draw_stress(seed, seconds, has_large_values=max_value_size > 0) if has_stress else None,
+        replicas,
     )
 
 
@@ -295,6 +314,8 @@ def run_plan(plan: Plan, *, simulation: Simulation | None = None) -> Report:
         simulation = plan.simulate()
     try:
         simulation.start_cluster(plan.names)
+        for name in plan.replicas:
+            simulation.add(name, peers=plan.names, voter=False)
         started = simulation.now  # not 0, because forming the cluster takes time
         clients = Clients(simulation, draw_request, count=plan.clients, pause=plan.pause)
         # 'floods' and 'ballast' are parts of the generators' seeds: renaming them changes all runs.

@@ -82,7 +82,7 @@ def _url_with_other_scheme(status: NodeStatus) -> URL | None:
 
     Then the node does not recognise itself among the members, and neither side can connect.
     """
-    for url in (*status.voters, *status.learners):
+    for url in (*status.voters, *status.learners, *status.replicas):
         if id_of(url) == status.id and url.scheme != status.url.scheme:
             return url
     return None

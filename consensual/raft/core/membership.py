@@ -139,10 +139,8 @@ def reject_change(state: State, leader: Leader, request: ChangeMembership) -> Re
     is_handing_over = leader.transfer is not None or leader.handover_deadline is not None
     if is_handing_over or not has_committed_in_own_term(state, leader):
         return Refused(Reason.BUSY)
-    if (request.replicas or request.demote) and (rejection := _reject_early_replicas(state)):
-        return rejection
     if request.replicas:  # they wait in `leader.joining` until other changes are complete
-        return replicas.reject_attachment(state, leader, request)
+        return _reject_early_replicas(state) or replicas.reject_attachment(state, leader, request)
     # The leader started this upgrade by itself, and is about to commit it. `BUSY` only makes the
     # sender retry, so the caller gets no error for a change that no operator requested.
     latest = state.latest_configuration
@@ -158,7 +156,7 @@ def reject_change(state: State, leader: Leader, request: ChangeMembership) -> Re
     if request.attach:
         return _reject_attachment(state, request)
     if request.promote or request.demote:
-        return _reject_new_role(state, leader, request)
+        return _reject_early_replicas(state) or _reject_new_role(state, leader, request)
     return _reject_detachment(state, leader, request)
 
 

@@ -10,7 +10,7 @@ incarnation changes from s1 to s2, and r stops replying. Each line is a configur
     voters a, b, c  replicas s2
 
 If r replies again, it learns of its removal, and requests to join as r2. Unlike a voter, it keeps
-its log, so the state that its callers read never goes back. That is safe: the log comes from leaders
+its log, so the state that its callers read never goes back. That is safe: the log is from leaders
 of this cluster, like that of any slow follower, and r2 has not voted or acknowledged anything.
 
 See `bootstrap` for how a replica finds the leader, and `membership` for promotion and demotion.

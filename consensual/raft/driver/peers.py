@@ -15,7 +15,8 @@ from functools import partial
 from math import ceil
 from typing import Any
 
-from msgspec import Struct
+from msgspec import Raw, Struct, msgpack
+from msgspec.structs import replace
 from yarl import URL
 
 from consensual.raft.core.configuration import NodeId
@@ -153,6 +154,9 @@ class PeerClient:
         self._tasks: defaultdict[NodeId, set[Task[None]]] = defaultdict(set)
         self._post = sender.post if isinstance(sender, DirectSender) else None
         self._is_stopped = False
+        # The entries that were encoded in this iteration of the loop, by cluster, term and range.
+        # A leader never changes its entries during its term, so that identifies them.
+        self._batches: dict[tuple[str, int, int, int], Raw] = {}
         self.failures: dict[NodeId, str] = {}
         self._late_replies = LateReplies(self._timeout, loop, logger)
 
@@ -179,7 +183,7 @@ class PeerClient:
         if self._post is not None:
             cancel = self._post(
                 kind=request.kind,
-                data=to_msgpack(request),
+                data=self._encode(request),
                 url=url,
                 on_reply=partial(self._handle_reply, call, decode_reply_from_msgpack),
             )
@@ -189,6 +193,17 @@ class PeerClient:
             task.add_done_callback(tasks.discard)
             cancel = task.cancel
         call.timer = self._loop.call_later(self._timeout, self._expire, call, cancel)
+
+    def _encode(self, request: Request) -> bytes:
+        """Return the request as msgpack. Entries that go to several peers are encoded once."""
+        if type(request) is not AppendEntries or not request.entries:
+            return to_msgpack(request)
+        key = request.route.cluster_id, request.term, request.prev_log_index, len(request.entries)
+        if key not in self._batches:
+            if not self._batches:
+                self._loop.call_soon(self._batches.clear)
+            self._batches[key] = Raw(msgpack.encode(request.entries))
+        return to_msgpack(replace(request, entries=self._batches[key]))
 
     async def stop(self) -> None:
         """Cancel the calls in progress, without calling their callbacks."""

@@ -11,7 +11,7 @@ from msgspec import Struct
 
 from consensual._compat import with_old_names
 from consensual.testing import faults
-from consensual.testing.faults import LEADER, AnyFault
+from consensual.testing.faults import LEADER, AnyFault, Fault
 from consensual.testing.simulation.network import LinkConditions
 from consensual.testing.simulation.simulation import Simulation
 
@@ -23,7 +23,7 @@ class ScheduledFault(Struct, frozen=True):
     """
 
     at: float
-    fault: AnyFault
+    fault: Fault
 
 
 Schedule = Sequence[ScheduledFault]
@@ -39,7 +39,7 @@ def schedule_faults(simulation: Simulation, schedule: Schedule) -> None:
     """
     settled = simulation.settled
 
-    def inject(fault: AnyFault) -> None:
+    def inject(fault: Fault) -> None:
         if simulation.settled == settled:
             simulation.world.note(repr(fault))
             fault.inject(simulation)

@@ -241,6 +241,7 @@ class NodeChecker:
         self._disk = disk
         self._previous = PreviousTurn()
         self._requests: dict[int, Request] = {}  # see `Turn.requests`
+        self._arrivals: dict[int, float] = {}  # see `Turn.arrivals`
         self._last_replies: dict[Incarnation, float] = {}  # see `Turn.last_replies`
         self._last_applied_at: tuple[int, float] = (0, 0.0)  # of the last command: index, time
         # The command that is being applied, and the snapshot from which the state machine has to be
@@ -290,6 +291,7 @@ class NodeChecker:
         """See `Recorder`."""
         if type(event) is RequestReceived:
             self._requests[event.call] = event.request
+            self._arrivals[event.call] = now
         elif type(event) is ReplyReceived and not isinstance(event.reply, Refused):
             self._last_replies[event.request.route.receiver_incarnation] = now
             if isinstance(event.reply, InquireReply) and event.reply.is_empty:
@@ -308,6 +310,7 @@ class NodeChecker:
                 self._checker.report(invariant.__name__, f'{self.name} {text}')
         for number, _reply in effects.replies:
             self._requests.pop(number, None)
+            self._arrivals.pop(number, None)
         self._remember(turn)
 
     def _make_turn(self, state: State, effects: Effects) -> Turn:
@@ -359,6 +362,7 @@ class NodeChecker:
             configurations=configurations,
             requests=self._requests,
             last_replies=self._last_replies,
+            arrivals=self._arrivals,
         )
 
     def _remember(self, turn: Turn) -> None:

@@ -92,7 +92,7 @@ def _check_bootstrap(simulation: Simulation, checker: InvariantChecker) -> None:
     """
     if simulation.run_until(lambda: not _obstacles(simulation), REST_TIMEOUT):
         return
-    nodes = [node for node in simulation.running if node.peers]
+    nodes = [node for node in simulation.running if node.peers and not _seeks_as_replica(node)]
     names = {node.name for node in nodes}
     if all(is_discovering(state_of(node)) and {*node.peers} == names for node in nodes) and not any(
         state_of(node).cluster_id for node in nodes
@@ -105,7 +105,26 @@ def _check_bootstrap(simulation: Simulation, checker: InvariantChecker) -> None:
 
 def _obstacles(simulation: Simulation) -> list[str]:
     """Return what keeps the nodes' new cluster from accepting commands, without duplicates."""
-    return sorted({text for node in simulation.running for text in node.status.obstacles})
+    founders = [node for node in simulation.running if not _seeks_as_replica(node)]
+    return sorted({text for node in founders for text in node.status.obstacles})
+
+
+def _seeks_as_replica(node: SimulatedNode) -> bool:
+    """Return whether a node looks for a cluster that it can join as a replica."""
+    state = state_of(node)
+    is_replica = state.settings.is_replica or state.awaits_readmission
+    return is_replica and not state.is_attached and is_discovering(state)
+
+
+def _missing_replicas(simulation: Simulation, cluster_id: str) -> list[SimulatedNode]:
+    """Return the replicas that have not joined, although a member replies and has not refused."""
+    return [
+        node
+        for node in filter(_seeks_as_replica, simulation.running)
+        if state_of(node).cluster_id in ('', cluster_id)
+        and not (state_of(node).discovery.refusal or state_of(node).discovery.delay)
+        and any(member.name in node.peers for member in _running_members(simulation, cluster_id))
+    ]
 
 
 def _check_progress(simulation: Simulation, checker: InvariantChecker, cluster_id: str) -> None:
@@ -133,6 +152,12 @@ def _check_progress(simulation: Simulation, checker: InvariantChecker, cluster_i
             'removed_node_is_informed', f'were removed, but have not detached: {attached}'
         )
     _check_nothing_lost(checker, members, cluster_id, acknowledged)
+    if not simulation.run_until(
+        lambda: not _missing_replicas(simulation, cluster_id), REST_TIMEOUT
+    ):
+        checker.report(
+            'replicas_come_back', f'have not joined: {_missing_replicas(simulation, cluster_id)}'
+        )
 
 
 def _comes_to_rest(simulation: Simulation, cluster_id: str) -> bool:

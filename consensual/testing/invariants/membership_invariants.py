@@ -11,8 +11,10 @@ data. A node that loses its data, or erases it in a *reset*, gets a new one.
 
 from collections.abc import Callable
 from itertools import pairwise
+from math import inf
 
 from consensual.raft.records import Configuration, Reconfiguration
+from consensual.raft.sansio import ReadIndexReply
 from consensual.testing.invariants.records import Turn
 from consensual.testing.simulation.disk import Disk
 
@@ -97,13 +99,17 @@ def voters_change_by_joint_consensus(turn: Turn) -> str | None:
 
 
 def only_empty_nodes_join(turn: Turn) -> str | None:
-    """Only empty nodes join a cluster: new ones, or removed ones after a reset."""
+    """Only empty nodes join a cluster: new ones, or removed ones after a reset.
+
+    A replica may return with its data, but only as a new incarnation.
+    """
     state, stored = turn.state, turn.disk.hard_state
     if (
         state.is_attached
         and _has_left(turn.disk, state.incarnation)
         and stored is not None
         and stored.cluster_id == state.cluster_id
+        and not stored.awaits_readmission
     ):
         return 'is a member of its old cluster again, without a reset'
     if not turn.is_leader or turn.changed_from is None:
@@ -137,6 +143,47 @@ def learners_that_answer_stay(turn: Turn) -> str | None:
     return None
 
 
+def members_have_one_role(turn: Turn) -> str | None:
+    """No node is a replica twice, or a replica beside being a new voter or a learner."""
+    configuration = turn.state.configuration
+    if turn.changed_from is None or not configuration.replicas:
+        return None
+    replicas = {member.id for member in configuration.replicas}
+    others = {member.id for member in configuration.voters + configuration.learners}
+    if replicas & others or len(replicas) < len(configuration.replicas):
+        return f'has a node with two roles in {configuration}'
+    return None
+
+
+def replicas_do_not_campaign(turn: Turn) -> str | None:
+    """A node is no candidate if it knows that it is a replica, and that this is committed."""
+    state = turn.state
+    if state.role.name not in ('pre_candidate', 'candidate'):
+        return None
+    is_committed = state.latest_configuration.index <= state.commit_index
+    if is_committed and state.configuration.is_replica(state.me):
+        return f'is a {state.role.name}, although it is a replica'
+    return None
+
+
+def read_is_confirmed_by_voters(turn: Turn) -> str | None:
+    """A read gets its index only after a majority of the voters has replied (thesis §6.4)."""
+    state = turn.state
+    for call, reply in turn.effects.replies:
+        if type(reply) is not ReadIndexReply or call not in turn.arrivals:
+            continue
+        for group in state.configuration.voter_groups:
+            confirming = [
+                voter.id
+                for voter in group
+                if voter == state.me
+                or turn.last_replies.get(voter.incarnation, -inf) >= turn.arrivals[call]
+            ]
+            if 2 * len(confirming) <= len(group):
+                return f'served a read that only these voters have confirmed: {confirming}'
+    return None
+
+
 def _has_left(disk: Disk, incarnation: str) -> bool:
     """Return whether this incarnation has left its cluster, and its log is still on the disk."""
     stored = disk.hard_state
@@ -157,4 +204,7 @@ AFTER_EVERY_TURN: tuple[Callable[[Turn], str | None], ...] = (
     voters_change_by_joint_consensus,
     only_empty_nodes_join,
     learners_that_answer_stay,
+    members_have_one_role,
+    replicas_do_not_campaign,
+    read_is_confirmed_by_voters,
 )

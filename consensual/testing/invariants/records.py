@@ -344,6 +344,7 @@ class Turn(Struct):
     requests: the received requests that the node had not replied to before this turn. The key is
         the number by which `Effects.replies` refers to a request.
     last_replies: when each incarnation last replied to this node, by this node's clock.
+    arrivals: when each of the `requests` arrived, by the same clock.
     """
 
     state: State
@@ -359,6 +360,7 @@ class Turn(Struct):
     configurations: list[int]
     requests: dict[int, Request]
     last_replies: dict[Incarnation, float]
+    arrivals: dict[int, float] = {}
 
     @property
     def is_superseded(self) -> bool:

@@ -59,9 +59,12 @@ class SimulatedNode(Generic[Made]):
         name: str,
         make_machine: Callable[[], Made],
         peers: Collection[str] = (),
+        *,
+        voter: bool = True,
     ) -> None:
         self.name = name
         self.peers = peers
+        self._voter = voter
         self.lives = 0
         self.is_running = False
         self._world = world
@@ -216,17 +219,33 @@ class SimulatedNode(Generic[Made]):
         """Leave the cluster, if any, and form a new one of this node only; see `Node.solo`."""
         return self.life.call_node('solo', self.node.solo())
 
-    def attach_nodes(self, *names: str, timeout: float = 30.0) -> Call[str | None]:
+    def attach_nodes(
+        self, *names: str, timeout: float = 30.0, voter: bool = True
+    ) -> Call[str | None]:
         """Add nodes to this node's cluster; see `Node.attach_nodes`."""
-        coroutine = self.node.attach_nodes(list(map(url_of, names)), timeout=timeout)
+        coroutine = self.node.attach_nodes(list(map(url_of, names)), timeout=timeout, voter=voter)
         call = self.life.call_node(f'attach {names}', coroutine)
-        call.on_end(self._change_check(names, ()))
+        call.on_end(self._change_check(names, ()) if voter else self._change_check((), names))
         return call
 
     def detach_nodes(self, *names: str, timeout: float = 30.0) -> Call[str | None]:
         """Remove nodes from this node's cluster; see `Node.detach_nodes`."""
         coroutine = self.node.detach_nodes(list(map(url_of, names)), timeout=timeout)
         call = self.life.call_node(f'detach {names}', coroutine)
+        call.on_end(self._change_check((), names))
+        return call
+
+    def promote(self, *names: str, timeout: float = 30.0) -> Call[None]:
+        """Make replicas voters; see `Operations.promote`."""
+        coroutine = self.node.operations.promote(list(map(url_of, names)), timeout=timeout)
+        call = self.life.call_node(f'promote {names}', coroutine)
+        call.on_end(self._change_check(names, ()))
+        return call
+
+    def demote(self, *names: str, timeout: float = 30.0) -> Call[None]:
+        """Make voters replicas; see `Operations.demote`."""
+        coroutine = self.node.operations.demote(list(map(url_of, names)), timeout=timeout)
+        call = self.life.call_node(f'demote {names}', coroutine)
         call.on_end(self._change_check((), names))
         return call
 
@@ -446,6 +465,7 @@ class SimulatedNode(Generic[Made]):
             peers=list(map(url_of, self.peers)),
             changes=self._changes,
             hold=self._hold,
+            voter=self._voter,
         )
         if isinstance(node, ObservedNode):
             node.report_to(world.checker, checker, machine)

@@ -199,18 +199,23 @@ class Simulation(Generic[Made]):
 
     # starting nodes
 
-    def add(self, name: str, *, peers: Iterable[str] = ()) -> SimulatedNode[Made]:
+    def add(
+        self, name: str, *, peers: Iterable[str] = (), voter: bool = True
+    ) -> SimulatedNode[Made]:
         """Start a new node that is not in a cluster, and return it.
 
         name: a host name in lower case, such as n1.
         peers: the names of all nodes that are to form a cluster, this one too; see `start_peers`.
+        voter: False for a replica, which joins the cluster of `peers`.
 
         Raises `ValueError` when the name is invalid or in use.
         """
         self._check_unused(name)
         if url_of(name).authority != name:
             raise ValueError(f'invalid node name {name!r}: use a host name in lower case')
-        node = self._nodes[name] = SimulatedNode(self._world, name, self._make_machine, [*peers])
+        node = self._nodes[name] = SimulatedNode(
+            self._world, name, self._make_machine, [*peers], voter=voter
+        )
         return node
 
     def start_cluster(self, nodes: int | Iterable[str] = 3) -> list[SimulatedNode[Made]]:
