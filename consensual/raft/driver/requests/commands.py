@@ -78,14 +78,14 @@ class PendingCommand(LeaderCall):
     action: str
     text: str
     size: int
-    is_urgent: bool
-    cost: float = 0.0
-    admitted_at: float = 0.0
     is_complete: bool = False
     payload: Payload | None = None
     key: Key | None = None
     is_proposed: bool = False
     unfit_since: int | None = None
+    is_urgent: bool = False
+    cost: float = 0.0
+    admitted_at: float = 0.0
 
     def __repr__(self) -> str:  # without the parameters, which may be secret
         return f'PendingCommand({self.action!r}, {len(self.action) + len(self.text)} characters)'
@@ -237,7 +237,7 @@ class CommandRequests(CommandSender[PendingCommand]):
         is_urgent = is_urgent or action in self._urgent
         future, timeout, deadline, cluster_id = self._call_fields(timeout)
         call = PendingCommand(
-            future, timeout, deadline, cluster_id, self, action, text, size, is_urgent
+            future, timeout, deadline, cluster_id, self, action, text, size, is_urgent=is_urgent
         )
         limit = RESERVE * MAX_WAITING_SIZE if is_urgent else MAX_WAITING_SIZE
         if self._waiting_size + call.size + COMMAND_OVERHEAD > limit:
