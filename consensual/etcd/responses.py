@@ -120,8 +120,8 @@ def members_of(node: 'raft.Node') -> list[dict[str, Any]]:
             'peerURLs': [_with_port(url)],
             'clientURLs': [_with_port(url)],
         }
-        | ({'isLearner': True} if url in status.learners else {})
-        for url in (*status.voters, *status.learners)
+        | ({'isLearner': True} if url in status.learners + status.replicas else {})
+        for url in (*status.voters, *status.learners, *status.replicas)
     ]
 
 
@@ -172,7 +172,7 @@ def status_of(node: 'raft.Node') -> dict[str, Any]:
         'dbSize': size,
         'dbSizeInUse': size,
         'errors': problems,
-        'isLearner': status.id in map(node_id_of, status.learners),
+        'isLearner': status.id in map(node_id_of, status.learners + status.replicas),
     }
     return {
         'version': VERSION,

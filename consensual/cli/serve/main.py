@@ -314,6 +314,7 @@ async def serve(config: Config, secrets: Secrets, machine: Any) -> int:
             remove_after=config.remove_after,
             changes=config.changes,
             hold=config.hold,
+            voter=not config.replica,
             may_fork=True,
         )
 

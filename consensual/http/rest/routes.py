@@ -137,6 +137,9 @@ class Rest:
             web.get('/page/{file}', self._wrap_public(page.file)),
             web.post('/', self._wrap(self.solo_or_attach, check=operator)),
             web.delete('/', self._wrap(self.detach_or_reset, check=operator)),
+            web.post('/members/replicas', self._wrap(self._change_replicas, check=operator)),
+            web.post('/members/promote', self._wrap(self._change_replicas, check=operator)),
+            web.post('/members/demote', self._wrap(self._change_replicas, check=operator)),
             web.post('/leadership', self._wrap(self.transfer_leadership, check=operator)),
             web.post('/snapshot', self._wrap(self.take_snapshot, check=operator)),
             web.post('/verification', self._wrap(self.verify, check=operator)),
@@ -296,6 +299,22 @@ class Rest:
             await operations.detach_nodes(parse_urls(body), timeout=timeout)
         return json_response(None)
 
+    async def _change_replicas(self, request: web.Request) -> web.StreamResponse:
+        """Attach the nodes in a list of URLs as replicas, or promote or demote them.
+
+        This is no parameter of `POST /`: an earlier release would ignore it, and attach voters.
+        """
+        timeout = timeout_of(request, CHANGE_TIMEOUT, ATTACH_LIMIT)
+        operations, urls = self._node.operations, parse_urls(await read_json(request))
+        match request.rel_url.name:
+            case 'promote':
+                await operations.promote(urls, timeout=timeout)
+            case 'demote':
+                await operations.demote(urls, timeout=timeout)
+            case _:
+                await operations.attach_nodes(urls, timeout=timeout, voter=False)
+        return json_response(None)
+
     def _check_list_or_self(self, request: web.Request, body: Any) -> None:
         """Raise `InvalidParameters` unless the request has either a list of nodes or `?self=true`.
 
@@ -310,7 +329,7 @@ class Rest:
                 )
             return
         status = self._node.status
-        if not is_self and len(status.voters) + len(status.learners) > 1:
+        if not is_self and len(status.voters + status.learners + status.replicas) > 1:
             raise InvalidParameters(
                 f'the request has no list of nodes, and {status.id} is in a cluster with other '
                 'nodes: send a JSON list of URLs, or add ?self=true to make this node leave its '
@@ -355,7 +374,9 @@ class Rest:
                 'null, to call the state machine'
             )
         timeout = timeout_of(request, VERIFICATION_TIMEOUT, ATTACH_LIMIT)
-        return json_response({'in_use': await self._node.operations.upgrade(timeout=timeout)})
+        ignore = bool_parameter(request, 'ignore_replicas')
+        in_use = await self._node.operations.upgrade(timeout=timeout, ignore_replicas=ignore)
+        return json_response({'in_use': in_use})
 
     async def call(self, request: web.Request) -> web.StreamResponse:
         """Apply a command, or run a query, by the name in the path. Raises `UnknownAction`.
@@ -398,7 +419,7 @@ class Rest:
 def why_not_ready(node: 'raft.Node') -> str | None:
     """Return why the node is not ready to serve requests, or None if it is.
 
-    A ready node is a voter in a cluster that accepts commands. It leads, or has heard from its
+    A ready node is a voter or a replica in an open cluster. It leads, or has heard from its
     leader within the election timeout. It has at most `MAX_LAG` committed entries still to apply.
     Until the node knows the commit index, all entries in its log count, because each may be
     committed. An entry with several commands counts once for each command.
@@ -416,7 +437,7 @@ def why_not_ready(node: 'raft.Node') -> str | None:
         return 'no leader is known'
     if metrics.seconds_since_leader > metrics.election_timeout:
         return f'no message from the leader for {metrics.seconds_since_leader:.1f} s'
-    if node.url not in status.voters:
+    if node.url not in status.voters + status.replicas:
         return 'the node is not a voter yet: it is catching up'
     if status.applied_index < status.snapshot_index:
         return 'the node is restoring its state from a snapshot'

@@ -138,7 +138,7 @@ def _check_majority(
 
 
 def _check_peers(status: NodeStatus, settings: Settings) -> Iterator[Problem]:
-    if not settings.peers:
+    if not settings.peers or status.url in status.replicas:
         return
     listed = {address.id for address in settings.peers}
     if listed == {status.id} and len(status.voters) > 1 and not settings.finds_peers:
@@ -156,7 +156,7 @@ def _check_peers(status: NodeStatus, settings: Settings) -> Iterator[Problem]:
                 'If it is in use, add it to the peers. If it was replaced, it still counts for the '
                 f'majority until you run: consensual detach {str(url).removesuffix("/")}',
             )
-    for node_id in sorted(listed - {*map(id_of, status.voters)}):
+    for node_id in sorted(listed - {*map(id_of, status.voters + status.replicas)}):
         yield Problem(
             'peers',
             f'{node_id} is among the peers of {status.id}, but not a voter.',

@@ -23,6 +23,7 @@ from tests.integration.mutants.outcomes import OUTCOMES
 from tests.integration.mutants.overload import OVERLOAD
 from tests.integration.mutants.programs import IN_USE
 from tests.integration.mutants.replays import REPLAYS
+from tests.integration.mutants.replicas import REPLICAS
 from tests.integration.mutants.retention import RETAINED
 from tests.integration.mutants.services import SERVICES
 from tests.integration.mutants.slow_links import SLOW_LINKS
@@ -39,6 +40,7 @@ MUTANTS = (
     *NOTICED,
     *WAITING,
     *CALLERS,
+    *REPLICAS,
 )
 TESTED = (
     *TAKING,

@@ -108,7 +108,7 @@ LOST = (
         'lost_voter_loses_its_place_at_once',
         Edit(
             LEARNERS,
-            '    new = Configuration(old.voters, (), others + tuple(added.values()))',
+            '    new = Configuration(old.voters, (), others + tuple(added.values()), old.replicas)',
             '    new = Configuration(old.without([*added]).voters, (), '
             'others + tuple(added.values()))',
         ),

@@ -95,7 +95,7 @@ MEMBERS = (
         'newcomers_vote_at_once',
         Edit(
             LEARNERS,
-            '    new = Configuration(old.voters, (), others + tuple(added.values()))',
+            '    new = Configuration(old.voters, (), others + tuple(added.values()), old.replicas)',
             '    new = Configuration(old.voters + others + tuple(added.values()))',
         ),
         'newcomers are learners first (thesis §4.2.1)',
@@ -105,7 +105,7 @@ MEMBERS = (
         'learners_are_forgotten',
         Edit(
             LEARNERS,
-            '    new = Configuration(voters + tuple(ready), (), learners_left)',
+            '    new = Configuration(voters + tuple(ready), (), learners_left, old.replicas)',
             '    new = Configuration(voters, (), learners_left)',
         ),
         'learners that have caught up become voters (thesis §4.2.1)',

@@ -53,6 +53,7 @@ class Mutant(Struct, frozen=True):
     breaks: an invariant of `tests.unit.simulation.workshop`. That scenario then runs in place of
         the soak test, and only a violation of this invariant kills the mutant.
     has_clients: the scenario for `breaks` is the soak test with `--clients`.
+    has_replicas: it is the soak test with `--replicas`.
     """
 
     name: str
@@ -64,10 +65,13 @@ class Mutant(Struct, frozen=True):
     has_stress: bool = False
     breaks: str = ''
     has_clients: bool = False
+    has_replicas: bool = False
 
     @property
     def scenario(self) -> str:
-        """What the simulator runs: 'plain', 'stress', 'workshop' or 'clients'."""
+        """What the simulator runs: 'plain', 'stress', 'workshop', 'clients' or 'replicas'."""
+        if self.has_replicas:
+            return 'replicas'
         if self.has_clients:
             return 'clients'
         return 'workshop' if self.breaks else 'stress' if self.has_stress else 'plain'

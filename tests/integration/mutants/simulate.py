@@ -59,6 +59,16 @@ if __name__ == '__main__':
     scenario, invariant, seconds, *seeds = sys.argv[1:]
     if scenario == 'workshop':
         found = find_invariant(lambda seed: workshop.play(seed)[1], [*map(int, seeds)], invariant)
+    elif scenario == 'replicas':
+        found = find_invariant(
+            lambda seed: (
+                run_plan(
+                    draw_plan(seed, float(seconds), has_stress=False, has_replicas=True)
+                ).broken
+            ),
+            [*map(int, seeds)],
+            invariant,
+        )
     elif scenario == 'clients':
         found = find_invariant(
             lambda seed: run_deployment(seed, float(seconds)).broken, [*map(int, seeds)], invariant
