@@ -55,18 +55,19 @@ def cluster_pressure(state: State, leader: Leader) -> Pressure:
 def takes_entries(state: State, leader: Leader, progress: Progress) -> bool:
     """Return whether a peer is sent further entries.
 
-    A full one is, if the leader's first entry or a configuration cannot be committed without it.
+    A full voter is, if the leader's first entry or a configuration cannot be committed without it.
     Otherwise its cluster could neither serve reads nor replace it.
     """
     if progress.pressure is not Pressure.FULL:
         return True
+    if not state.configuration.is_voter(progress.member):
+        return False
     if leader.detachment is not None:  # it begins once the remaining voters have the log
         return progress.member.id not in leader.detachment.node_ids
     is_settled = state.latest_configuration.index <= state.commit_index
     if is_settled and has_committed_in_own_term(state, leader):
         return False
-    is_voter = state.configuration.is_voter(progress.member)
-    return is_voter and _needs_peers_under(state, leader, Pressure.FULL)
+    return _needs_peers_under(state, leader, Pressure.FULL)
 
 
 def _needs_peers_under(state: State, leader: Leader, pressure: Pressure) -> bool:
