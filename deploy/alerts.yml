@@ -74,7 +74,7 @@ groups:
         annotations:
           summary: 'The key-value store or the queues refuse writes: the quota is used up, or an alarm is active. "consensual status" shows what to do.'
       - alert: ConsensualProblem
-        expr: consensual_problems{job="consensual", kind=~"majority|voters|peers|storage|disk|memory|quota|overload|log|watches|refusals|settings|check"} > 0
+        expr: consensual_problems{job="consensual", kind=~"majority|voters|peers|storage|disk|memory|quota|overload|log|watches|refusals|check"} > 0
         for: 5m
         labels: {severity: warning}
         annotations:

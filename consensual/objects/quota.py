@@ -120,7 +120,7 @@ class ObjectQuota:
             part.quota = self if part in counted else None
 
     def _find_downgrade(self, part: ReplicatedPart, name: str) -> Downgrade | None:
-        return self._schema and self._schema.find_downgrade(part.prefix + name)
+        return None if self._schema is None else self._schema.find_downgrade(part.prefix + name)
 
     def set_limit(self, limit: int | None) -> None:
         """Replace the limit, by a command, a snapshot or a reset."""

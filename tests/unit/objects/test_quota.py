@@ -6,6 +6,7 @@ from math import inf
 from typing import Any, Generic, TypeVar
 
 import pytest
+from msgspec.structs import replace
 
 from consensual import Cluster, command, context, direct, prepare, with_timeout
 from consensual._host.resources import MemoryUse
@@ -149,6 +150,22 @@ async def test_quota_follows_the_memory_unless_it_is_off(monkeypatch: pytest.Mon
             await until(lambda: a.node.status.stable)
             await a.node.transfer_leadership(PEERS[2])
             await until(lambda: limit_of(b) is None)
+
+
+async def test_memory_of_a_replica_sets_no_quota(monkeypatch: pytest.MonkeyPatch) -> None:
+    make = reports.MemberReports.make
+
+    def make_with_own_memory(self: Any) -> reports.MemberReport:
+        report = make(self)
+        return replace(report, memory_limit=1 << (30 if report.status['id'] == 'a' else 27))
+
+    monkeypatch.setattr(reports.MemberReports, 'make', make_with_own_memory)
+    replica = Cluster(PEERS[1], peers=PEERS[:1], state=Desk(), data=None, voter=False)
+    async with desk(None) as voter, replica:
+        await asyncio.sleep(1)
+        assert limit_of(replica) == (960 << 20) // 5
+        await voter.node.operations.promote([PEERS[1]])
+        await until(lambda: limit_of(replica) == (64 << 20) // 5)
 
 
 async def test_snapshot_has_the_quota() -> None:
