@@ -29,14 +29,12 @@ import signal
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from io import BytesIO
 from pathlib import Path
 from socket import socket, socketpair
 from struct import Struct
 from threading import Lock
 from time import monotonic
 from typing import NamedTuple, NoReturn
-from zlib import crc32
 
 from consensual._host.logs import describe_error
 from consensual._host.threads import own_threads
@@ -79,15 +77,6 @@ class Capture(NamedTuple):
     checksum: int
 
 
-def collect(chunks: Iterable[bytes]) -> Capture:
-    """Join the output of a job."""
-    result = BytesIO()
-    for chunk in chunks:
-        result.write(chunk)  # not `b''.join`, which would hold the GIL for long
-    data = result.getvalue()
-    return Capture(data, crc32(data))
-
-
 class ProcessEnded(SnapshotFailed):
     """The child ended before its job was complete."""
 
@@ -102,13 +91,16 @@ class ForkedJob:
     """A job in a forked process. Create it in the thread that can change the state.
 
     job, lines: the child calls `job(lines)`, and sends what that yields.
+    collect: takes that output, in a thread of this process.
     result: the future of the job's output. It raises `SnapshotFailed` if the job raised an error,
         `ProcessEnded`, and the error of `Threads.submit`. Then the child is killed and reaped.
 
     Raises whatever prevents the fork: the system, an audit hook, or a Python without `ctypes`.
     """
 
-    def __init__(self, job: Job, lines: Iterator[bytes]) -> None:
+    def __init__(
+        self, job: Job, lines: Iterator[bytes], collect: Callable[[Iterator[bytes]], Capture]
+    ) -> None:
         # A slow import, so it comes late. It must precede the fork: the child's storage needs it.
         from ctypes import CDLL  # noqa: PLC0415
 

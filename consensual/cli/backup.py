@@ -62,7 +62,7 @@ async def back_up(client: RestClient, options: argparse.Namespace) -> int:
             'GET',
             '/backup',
             timeout=options.timeout,
-            receive=lambda response: receive_backup(response, add),
+            receive=lambda response: receive_backup(response, add, path.parent),
         )
     try:
         with progress(lambda: f'{received / MEGABYTE:.1f} MB received, writing {path}'):

@@ -430,6 +430,8 @@ def describe_configuration(configuration: Configuration) -> str:
         text = f'{_names(configuration.outgoing)} > {text}'
     if configuration.learners:
         text += f' + {_names(configuration.learners)}'
+    if configuration.replicas:
+        text += f', replicas {_names(configuration.replicas)}'
     return text or '-'
 
 

@@ -160,7 +160,7 @@ def inspect(options: argparse.Namespace) -> None:
             ('created by', meta.get('created_by', '-')),
             *_describe_node(hard_state),
             *_describe_log(reader, first_index),
-            ('snapshot', _describe_snapshot(reader.snapshot(first_index))),
+            ('snapshot', _describe_snapshot(reader.snapshot(first_index, streamed=True))),
             (
                 'size',
                 ', '.join(f'{number} bytes {what}' for what, number in reader.sizes().items()),
@@ -181,7 +181,7 @@ def verify(options: argparse.Namespace) -> None:
         reader.require_wal()
         _, first_index = reader.node() or NOTHING_WRITTEN
         # Reading a record checks it.
-        reader.snapshot(first_index)
+        reader.snapshot(first_index, streamed=True)
         entries = sum(1 for _ in reader.entries(first_index))
     print(f'verified {reader.records_read} records with {entries} log entries')
 
@@ -232,7 +232,7 @@ def readdress(options: argparse.Namespace) -> None:
 
     new = assign_to_node(old, options.address.id, token_hex(8))
     with closing(Database(options.path)) as database:
-        database.load(accept_missing_wal=options.accept_missing_log)
+        database.load(accept_missing_wal=options.accept_missing_log, streamed=True)
         database.write(Write(number=1, hard_state=new))
     for line in _describe_readdress(options.path, old, new):
         print(printable(line))

@@ -4,10 +4,10 @@ The backup is an SQLite file, so etcd itself cannot restore it. Clients of etcd 
 of a database, followed by their SHA-256. SQLite ignores these 32 extra bytes at the end of a file.
 """
 
-from asyncio import Task, create_task, get_running_loop, shield, sleep
+from asyncio import Task, create_task, get_running_loop, shield
 from base64 import b64encode
 from collections.abc import AsyncIterator
-from hashlib import sha256
+from hashlib import file_digest
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -19,6 +19,8 @@ from consensual.etcd.errors import UNKNOWN, EtcdError
 from consensual.etcd.responses import without_defaults
 from consensual.etcd.streams import Send
 from consensual.raft import Stored
+from consensual.raft.records import chunks_of
+from consensual.raft.spool import Spool
 
 CHUNK_SIZE = 1 << 15
 """Bytes of the file in each message. `Backpressure` never rejects a message this small."""
@@ -46,10 +48,11 @@ class BackupFiles:
         making.add_done_callback(self._handle_end)
         try:
             data, checksum = await shield(making)
-            for start in range(0, len(data), CHUNK_SIZE):
-                remaining = max(len(data) - start - CHUNK_SIZE, 0)
-                await send(_fields(data[start : start + CHUNK_SIZE], remaining))
-                await sleep(0)  # let other tasks run: `send` may never have to wait
+            loop, chunks, remaining = get_running_loop(), chunks_of(data), len(data)
+            while chunk := await loop.run_in_executor(own_threads, next, chunks, b''):
+                for start in range(0, len(chunk), CHUNK_SIZE):
+                    remaining = max(remaining - CHUNK_SIZE, 0)
+                    await send(_fields(chunk[start : start + CHUNK_SIZE], remaining))
             await send(_fields(checksum, 0))
         finally:
             # The thread continues if the client disconnects. So the task is shielded, and other
@@ -57,7 +60,7 @@ class BackupFiles:
             making.add_done_callback(lambda _: release())
 
     async def _make(self) -> tuple[bytes, bytes]:
-        backup = await self._node.operations.back_up()
+        backup = await self._node.operations.back_up(streamed=True)
         return await get_running_loop().run_in_executor(own_threads, _file_of, backup)
 
     def _handle_end(self, task: 'Task[tuple[bytes, bytes]]') -> None:
@@ -67,21 +70,26 @@ class BackupFiles:
 
 
 def _file_of(backup: Stored) -> tuple[bytes, bytes]:
-    """Return the content of a backup's file, and its checksum. This blocks."""
+    """Return a backup's file, like `Snapshot.data`, and its checksum. This blocks."""
     from consensual.storage.backup import write_backup  # noqa: PLC0415 - SQLite may be missing
 
     try:
         with TemporaryDirectory(prefix='consensual-') as directory:
             path = Path(directory) / 'backup.db'
             write_backup(path, backup)
-            data = path.read_bytes()
+            with path.open('rb') as file:
+                checksum = file_digest(file, 'sha256').digest()
+                file.seek(0)
+                # A spool has no name, so nothing is left if the node is killed during the transfer.
+                spool = Spool(Path(directory).parent)
+                data = spool.collect(iter(lambda: file.read(CHUNK_SIZE), b'')).data
     except OSError as error:
         raise EtcdError(
             UNKNOWN,
             f'etcdserver: cannot write a temporary file: {error}; set TMPDIR for the node, or run '
             '`consensual backup`',
         ) from error
-    return data, sha256(data).digest()
+    return data, checksum
 
 
 def _fields(data: bytes, remaining: int) -> dict[str, Any]:

@@ -454,7 +454,9 @@ def _peers_in_dns(name: str, url: URL) -> Callable[[], Awaitable[list[URL]]]:
 async def _load_backup(path: Path) -> 'raft.Stored':
     from consensual.storage.backup import read_backup  # noqa: PLC0415 - needs SQLite
 
-    return await get_running_loop().run_in_executor(own_threads, read_backup, path)
+    return await get_running_loop().run_in_executor(
+        own_threads, lambda: read_backup(path, streamed=True)
+    )
 
 
 def _storage(

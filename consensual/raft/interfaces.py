@@ -8,6 +8,7 @@ from abc import ABC, abstractmethod
 from asyncio import Future, current_task
 from collections.abc import Awaitable, Callable, Collection, Generator, Mapping, Sequence
 from contextvars import ContextVar
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, NewType, Protocol, TypeVar, runtime_checkable
 
 from msgspec import Struct
@@ -16,6 +17,7 @@ from yarl import URL
 from consensual.raft.core.effects import Stored, Write
 from consensual.raft.core.epochs import first_number
 from consensual.raft.core.messages import PROTOCOL_VERSION, MessageKind
+from consensual.raft.core.snapshot_data import SnapshotData
 from consensual.raft.errors import ConsensualError, StorageError
 from consensual.raft.overview import Metric, Overview, Table
 
@@ -211,7 +213,7 @@ class Storage(Protocol):
     `close` may block the event loop. `write` must not block it for more than 25 ms: meanwhile the
     node sends no heartbeats. A disk can need seconds, so use a thread for it.
 
-    The node makes one call at a time, except for those of `SnapshotStaging`.
+    The node makes one call at a time, except for those of `SnapshotStaging` and `SnapshotData`.
     """
 
     def load(self) -> Stored | Awaitable[Stored | None] | None:
@@ -244,6 +246,39 @@ class SnapshotStaging(Protocol):
         come. The node calls this method concurrently with `write`, for one snapshot at a time, and
         cancels it before `close`. After any exception, the node stops.
         """
+
+
+@runtime_checkable
+class SnapshotStreaming(Protocol):
+    """Optional part of a `Storage`: the node keeps no large snapshot in memory.
+
+    `write` and `stage` may then get a `SnapshotData` instead of `bytes`, and read it in slices.
+
+    A subclass that overrides `load`, `write` or `stage` gets `bytes`, unless it also overrides
+    `load_streamed`. So does a wrapper that only forwards unknown attributes.
+    """
+
+    def load_streamed(self) -> Stored | Awaitable[Stored | None] | None:
+        """Like `load`, which it replaces, but `snapshot.data` may be a `SnapshotData`.
+
+        Until `close`, a `SnapshotData` must stay readable for as long as the object exists, also
+        during writes and after a newer snapshot: a slow follower may still be receiving it.
+        """
+
+    def spool_directory(self) -> Path:
+        """Return a directory on a disk, for temporary files of the size of a snapshot."""
+
+
+def streaming_of(storage: Storage) -> SnapshotStreaming | None:
+    """Return the storage if all its methods were written for `SnapshotStreaming`."""
+    if not isinstance(storage, SnapshotStreaming):
+        return None
+    for names in getattr(storage, '__dict__', {}), *map(vars, type(storage).__mro__):
+        if 'load_streamed' in names:
+            return storage
+        if names.keys() & {'load', 'write', 'stage'}:
+            break
+    return None
 
 
 @runtime_checkable
@@ -498,7 +533,9 @@ __all__ = [
     'Sender',
     'RestoresInSteps',
     'SupportsSnapshot',
+    'SnapshotData',
     'SnapshotStaging',
+    'SnapshotStreaming',
     'StateMachine',
     'Storage',
     'Stored',

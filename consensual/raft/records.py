@@ -27,6 +27,7 @@ from consensual.raft.core.log import (
     text_size,
 )
 from consensual.raft.core.routing import assign_to_node
+from consensual.raft.core.snapshot_data import STREAMED_SIZE, SnapshotData, chunks_of, streamed_data
 from consensual.raft.core.versions import PROTOCOL_2, PROTOCOL_3, PROTOCOL_4, RELEASE, Program
 
 __all__ = [
@@ -49,15 +50,19 @@ __all__ = [
     'Program',
     'Reconfiguration',
     'Snapshot',
+    'SnapshotData',
     'Stored',
+    'STREAMED_SIZE',
     'TERMS',
     'VoterGroups',
     'Write',
     'assign_to_node',
+    'chunks_of',
     'first_number',
     'payload_count',
     'payload_size',
     'split',
     'text_size',
+    'streamed_data',
     'unpack',
 ]

@@ -3,13 +3,19 @@
 `Operations.back_up` returns the data of such a file, and `Operations.restore` takes it.
 """
 
-from contextlib import closing, suppress
+import sqlite3
+from contextlib import ExitStack, closing, suppress
+from copy import copy
 from pathlib import Path
 from secrets import token_hex
+from threading import Lock
+from weakref import finalize
 from zlib import crc32
 
+from msgspec import structs
+
 from consensual.raft.errors import StorageCorrupted, StorageError, StorageFailed, StorageFull
-from consensual.raft.records import Stored, Write
+from consensual.raft.records import Stored, Write, chunks_of, streamed_data
 from consensual.storage.sqlite.errors import to_storage_error
 from consensual.storage.sqlite.files import shared_memory_of, sync_directory, wal_of
 from consensual.storage.sqlite.reader import Reader, check_wal, open_read_only
@@ -41,7 +47,8 @@ def write_backup(path: Path, backup: Stored, *, replace: bool = False) -> None:
                 f'writing {path} failed: for a short time, a backup needs about twice the size of '
                 'its data. Free some space, or choose another directory'
             )
-        read_backup(temporary)
+        with closing(_open(temporary)) as connection:
+            _read(connection, temporary, streamed=True)
         check_writable(path, replace=replace)  # again, because writing may have taken long
         temporary.replace(path)
         sync_directory(path.parent)
@@ -100,8 +107,13 @@ def _write(path: Path, backup: Stored) -> None:
     if snapshot is None or backup.entries:
         raise StorageFailed('this is not a backup: it must have a snapshot and no log entries')
     # Check now: the file gets new checksums, which would make damaged data look valid.
-    if crc32(snapshot.data) != snapshot.checksum:
+    checksum = 0
+    for chunk in chunks_of(snapshot.data):
+        checksum = crc32(chunk, checksum)
+    if checksum != snapshot.checksum:
         raise StorageCorrupted('the backup was damaged before it was written: request it again')
+    # A copy, because a `SnapshotData` would be read from this database afterwards.
+    snapshot = structs.replace(snapshot, data=copy(snapshot.data))
     end, version = snapshot.index + 1, snapshot.configuration.program
     protocol = 1 if version is None else version.release
     with closing(Database(path)) as database:
@@ -109,19 +121,41 @@ def _write(path: Path, backup: Stored) -> None:
         database.write(Write(1, backup.hard_state, end, (), snapshot, end, protocol))
 
 
-def read_backup(path: Path) -> Stored:
+def read_backup(path: Path, *, streamed: bool = False) -> Stored:
     """Return the data of a backup, for `Operations.restore`. This blocks: call it in a thread.
 
     The file is not changed. Every record is checked.
 
+    streamed: return large data as a `SnapshotData`, which keeps the file open while it exists.
+
     Raises `StorageCorrupted` if the file is damaged, and `StorageFailed` if it is missing or not a
     backup.
     """
+    with ExitStack() as stack:
+        connection = stack.enter_context(closing(_open(path)))
+        backup = _read(connection, path, streamed=streamed)
+        if backup.snapshot is None or (data := streamed_data(backup.snapshot.data)) is None:
+            return backup
+        read, lock = data.read_chunk, Lock()
+
+        def read_in_turn(number: int) -> bytes:
+            with lock:
+                return read(number)
+
+        data.read_chunk = read_in_turn
+        finalize(read_in_turn, stack.pop_all().close).atexit = False
+        return backup
+
+
+def _open(path: Path) -> sqlite3.Connection:
     check_wal(path)
-    with closing(open_read_only(path)) as connection:
-        reader = Reader(connection, path)
-        reader.require_wal()
-        stored = reader.stored()
+    return open_read_only(path)
+
+
+def _read(connection: sqlite3.Connection, path: Path, *, streamed: bool) -> Stored:
+    reader = Reader(connection, path)
+    reader.require_wal()
+    stored = reader.stored(streamed=streamed)
     if stored is None or stored.snapshot is None or stored.entries:
         raise StorageFailed(
             f'{path} is the database of a node, not a backup from `consensual backup`. To use such '

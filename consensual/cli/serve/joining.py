@@ -109,7 +109,9 @@ async def load_backup(path: Path) -> Stored:
     """Read a backup in a thread. Raises `StorageError`."""
     from consensual.storage.backup import read_backup  # noqa: PLC0415 - SQLite may be missing
 
-    return await asyncio.get_running_loop().run_in_executor(own_threads, read_backup, path)
+    return await asyncio.get_running_loop().run_in_executor(
+        own_threads, lambda: read_backup(path, streamed=True)
+    )
 
 
 async def read_backup_to_restore(node: Node, config: Config) -> Stored | None:

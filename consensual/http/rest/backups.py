@@ -3,27 +3,29 @@
 The body is one line of JSON (a `raft.Stored` with empty snapshot data), then the raw snapshot data.
 """
 
+from asyncio import get_running_loop
 from collections.abc import Callable
 from contextlib import suppress
+from pathlib import Path
 
 import msgspec
 from aiohttp import ClientResponse, web
 from msgspec.structs import replace
 
 from consensual import raft
+from consensual._host.threads import own_threads
 from consensual._net.backpressure import reserve_backup
 from consensual._net.limits import ATTACH_LIMIT, SEND_TIMEOUT
 from consensual._net.messages import access_denied, timeout_of, write_chunk
 from consensual.raft import Stored
+from consensual.raft.records import chunks_of
+from consensual.raft.spool import Spool
 
 READ_TIMEOUT = 30.0
 """Seconds to wait until the node has applied all earlier commands. The client may choose less.
 
 A longer timeout in a request is valid, because it includes the transfer, but does not extend this.
 """
-
-CHUNK_SIZE = 1 << 18
-"""Bytes that are sent at a time, so that the event loop is not blocked."""
 
 
 class Backups:
@@ -46,16 +48,16 @@ class Backups:
         timeout = min(timeout_of(request, READ_TIMEOUT, ATTACH_LIMIT), READ_TIMEOUT)
         release = reserve_backup(self._node)
         try:
-            backup = await self._node.operations.back_up(timeout=timeout)
+            backup = await self._node.operations.back_up(timeout=timeout, streamed=True)
             assert backup.snapshot is not None  # noqa: S101 - every backup has a snapshot
             without_data = replace(backup, snapshot=replace(backup.snapshot, data=b''))
-            head, data = msgspec.json.encode(without_data) + b'\n', memoryview(backup.snapshot.data)
+            head, data = msgspec.json.encode(without_data) + b'\n', backup.snapshot.data
             response = web.StreamResponse(headers={'Content-Type': 'application/octet-stream'})
             response.content_length = len(head) + len(data)
             with suppress(OSError):  # the client sees that the body is shorter than its length
                 await write_chunk(request, response, head, self._send_timeout)
-                for start in range(0, len(data), CHUNK_SIZE):
-                    chunk = data[start : start + CHUNK_SIZE]
+                loop, chunks = get_running_loop(), chunks_of(data)
+                while chunk := await loop.run_in_executor(own_threads, next, chunks, b''):
                     await write_chunk(request, response, chunk, self._send_timeout)
             return response
         finally:
@@ -87,10 +89,13 @@ def reject_other_sites(request: web.Request) -> None:
     )
 
 
-async def receive_backup(response: ClientResponse, report: Callable[[int], None]) -> Stored:
+async def receive_backup(
+    response: ClientResponse, report: Callable[[int], None], directory: Path | None = None
+) -> Stored:
     """Return the backup in a response to `GET /backup`. This is the client's side.
 
     report: called with the number of bytes of each chunk that has arrived.
+    directory: keep large data in a temporary file there, as a `SnapshotData`.
 
     Raises `ValueError` if the body is not a backup. The checksum of the data is not checked here;
     `storage.backup.write_backup` does that.
@@ -101,9 +106,11 @@ async def receive_backup(response: ClientResponse, report: Callable[[int], None]
         raise ValueError(f'not a backup: {error}') from error
     if backup.snapshot is None:
         raise ValueError('not a backup: it has no snapshot')
-    chunks = []
+    spool = Spool(directory)
     async for chunk in response.content.iter_any():
-        chunks.append(chunk)
+        spool.append(chunk)
+        if spool.backlog:
+            await get_running_loop().run_in_executor(own_threads, spool.flush)
         report(len(chunk))
-    snapshot = replace(backup.snapshot, data=b''.join(chunks))
+    snapshot = replace(backup.snapshot, data=spool.finish())
     return replace(backup, snapshot=snapshot)

@@ -42,7 +42,8 @@ class Snapshot(Struct, frozen=True):
     index, term, time: the index, term and time of the last entry that the snapshot covers.
     configuration_index, configuration_term, configuration: the latest configuration up to there,
         with the index and the term of its entry.
-    data: the state machine and the client sessions, encoded by the driver.
+    data: the state machine and the client sessions, encoded by the driver. Only code that asks
+        for it gets a `SnapshotData` instead of `bytes`; see `SnapshotStreaming`.
     checksum: the CRC-32 of `data`, which is checked after a transfer.
     """
 
@@ -122,6 +123,7 @@ class Effects(Struct):
     write: the write to start. Report `WriteCompleted` when it is durable. None if nothing changed
         or the write before is not complete yet.
     requests: requests to send now. Report one `ReplyReceived` or `RequestFailed` for each.
+        Complete an `UnreadChunk` first.
     replies: replies to return now, with the calls that wait for them.
     reset: erase the state machine, before anything else is applied.
     restore_snapshot: then replace its state by this snapshot.

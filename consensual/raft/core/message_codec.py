@@ -187,7 +187,8 @@ def _check_chunk(request: InstallSnapshot) -> None:
         )
     if not request.configuration_term <= request.last_term <= request.term:
         raise InvalidMessage('invalid InstallSnapshot: the terms are out of order')
-    if not request.size <= SNAPSHOT_LIMIT or request.offset + len(request.data) > request.size:
+    is_too_large = request.size > SNAPSHOT_LIMIT and request.version < 4
+    if is_too_large or request.offset + len(request.data) > request.size:
         raise InvalidMessage(
             'invalid InstallSnapshot: the chunk ends after the snapshot, or the snapshot is larger '
             f'than {SNAPSHOT_LIMIT} bytes'

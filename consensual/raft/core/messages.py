@@ -31,7 +31,7 @@ So a node of an earlier release rejects a log that it does not understand. See `
 """
 
 SNAPSHOT_LIMIT = 999_000_000
-"""Maximum size of a snapshot, in bytes."""
+"""Maximum size of a snapshot before protocol version 4, in bytes."""
 
 
 class MessageKind(IntEnum):

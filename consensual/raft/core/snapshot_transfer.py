@@ -8,6 +8,19 @@ from zlib import crc32
 
 from consensual.raft.core.effects import Snapshot
 from consensual.raft.core.messages import InstallSnapshot
+from consensual.raft.core.snapshot_data import SnapshotBuffer, SnapshotData
+
+
+class UnreadChunk(InstallSnapshot, frozen=True, kw_only=True):
+    """An InstallSnapshot without its data, which the driver reads: `source[offset:end]`."""
+
+    source: SnapshotData
+    end: int
+
+    def complete(self, data: bytes) -> InstallSnapshot:
+        """Return the message to send."""
+        fields = {name: getattr(self, name) for name in InstallSnapshot.__struct_fields__}
+        return InstallSnapshot(**fields | {'data': data, 'data_checksum': crc32(data)})
 
 
 @dataclass(slots=True, eq=False)
@@ -42,18 +55,19 @@ class IncomingSnapshot:
 
     first: the first chunk that arrived. Its fields about the whole snapshot, such as `last_index`
         and `size`, are the same in all chunks.
+    buffer: gets the data, in order.
     term: the term of the leader that sent the latest chunk.
     received: bytes from the start of the snapshot up to the first gap.
     """
 
-    __slots__ = ('_checksum', '_chunks', '_early_chunks', 'first', 'received', 'term')
+    __slots__ = ('_checksum', '_early_chunks', 'buffer', 'first', 'received', 'term')
 
-    def __init__(self, first: InstallSnapshot) -> None:
+    def __init__(self, first: InstallSnapshot, buffer: SnapshotBuffer) -> None:
+        self.buffer = buffer
         self.first = first
         self.term = first.term
         self.received = 0
         self._checksum = 0
-        self._chunks: list[bytes] = []
         self._early_chunks: dict[int, bytes] = {}  # the chunks after a gap, by offset
 
     def __repr__(self) -> str:
@@ -73,7 +87,7 @@ class IncomingSnapshot:
         if request.offset >= self.received:
             self._early_chunks[request.offset] = request.data
         while data := self._early_chunks.pop(self.received, b''):
-            self._chunks.append(data)
+            self.buffer.append(data)
             self._checksum = crc32(data, self._checksum)
             self.received += len(data)
 
@@ -97,7 +111,7 @@ class IncomingSnapshot:
             first.configuration_index,
             first.configuration_term,
             first.configuration,
-            b''.join(self._chunks),
+            self.buffer.finish(),
             first.checksum,
         )
 

@@ -6,6 +6,8 @@ The driver encodes the data of a snapshot. See `replication` for how entries are
 from bisect import bisect_left
 from zlib import crc32
 
+from msgspec.structs import astuple
+
 from consensual.raft.core import departure, replication, terms
 from consensual.raft.core.backpressure import log_limit
 from consensual.raft.core.effects import INFO, Snapshot
@@ -13,11 +15,15 @@ from consensual.raft.core.events import RequestId, SnapshotTaken
 from consensual.raft.core.messages import InstallSnapshot, InstallSnapshotReply, Reason, Refused
 from consensual.raft.core.progress import Progress
 from consensual.raft.core.roles import Leader
-from consensual.raft.core.snapshot_transfer import IncomingSnapshot, OutgoingSnapshot
+from consensual.raft.core.snapshot_data import streamed_data
+from consensual.raft.core.snapshot_transfer import IncomingSnapshot, OutgoingSnapshot, UnreadChunk
 from consensual.raft.core.state import ConfigurationEntry, State
 
 LARGE_SNAPSHOT = 1 << 20
 """If a snapshot has at least this many bytes, the members take snapshots at different times."""
+
+LATEST_TURN = 1.25
+"""The factor by which the log may outgrow a due snapshot while a member waits for its turn."""
 
 MAX_TAIL = 1 << 24
 """Maximum bytes of entries that the log keeps before a snapshot's index when no peer is slow."""
@@ -39,30 +45,36 @@ def is_due(state: State, applied_index: int, batched: int = 0) -> bool:
         return False  # the node was reset, and the driver has yet to reset the state machine
     if _is_before_versions(state, applied_index):
         return False
-    if not _has_enough_entries(state, applied_index, batched):
-        size = log.size(covered + 1, applied_index)
-        return size >= log_limit(state) and size >= _size(last_snapshot) // 2
-    return (
-        last_snapshot is None or log.size(covered + 1, applied_index) >= _size(last_snapshot) // 2
-    )
-
-
-def _has_enough_entries(state: State, applied_index: int, batched: int) -> bool:
-    """Return whether enough commands were applied for a snapshot. Those in a batch each count.
-
-    Members with a large state take their snapshots at different moments. Example: `snapshot_every`
-    is 9000. Of three members, the first one takes them at 9000, 18000, …, the second one at 3000,
-    12000, …, and the third one at 6000, 15000, … A member skips its turn if it comes within half of
-    `snapshot_every` after its last snapshot.
-    """
-    every = state.settings.snapshot_every
     new = state.log.count(state.snapshot_index + 1, applied_index)
-    if _size(state.snapshot) < LARGE_SNAPSHOT:
-        return new >= every
-    ids = sorted(member.id for member in state.configuration.members)
-    offset = every * bisect_left(ids, state.id) // max(1, len(ids))
-    position = applied_index + batched - offset  # this member's turns are the multiples of `every`
-    return position // every > (position - new + every // 2) // every
+    size = log.size(covered + 1, applied_index)
+    growth = max(new / state.settings.snapshot_every, size / log_limit(state))  # 1: enough
+    if half := _size(last_snapshot) // 2:
+        growth = min(growth, size / half)
+    if _size(last_snapshot) < LARGE_SNAPSHOT or not 0 < growth < LATEST_TURN:
+        return growth >= 1
+    return _has_turn(state, applied_index + batched, new, round(new / growth))
+
+
+def _has_turn(state: State, position: int, new: int, interval: int) -> bool:
+    """Return whether this member has reached its last turn before a large snapshot is overdue.
+
+    Turns are the multiples of a stride, which is a power of two. With three voters, a turn belongs
+    to the one whose rank is its position modulo 3. So two voters never share a turn, even if they
+    estimate different strides. Example: for an interval of 30, the stride is 8. The first voter has
+    the turns 24, 48, …, the second one 16, 40, …, and the third one 8, 32, …
+
+    position, new: the commands that were applied in all, and since the last snapshot.
+    interval: the estimated commands from the last snapshot until the log has grown enough.
+    """
+    ids = sorted(member.id for member in state.configuration.all_voters)
+    ranks = len(ids) | 1  # odd, or some ranks would have no multiple of the stride
+    if ranks == 1 or interval < ranks:
+        return new >= interval
+    stride = 1 << (interval // ranks).bit_length() - 1
+    period = ranks * stride
+    own_turn = stride * pow(stride, -1, ranks) * bisect_left(ids, state.id)
+    until_next_turn = period - (position - own_turn) % period
+    return new + until_next_turn > LATEST_TURN * interval
 
 
 def _is_before_versions(state: State, index: int) -> bool:
@@ -160,6 +172,7 @@ def _needed_by_peers(state: State) -> list[int]:
         progress.outgoing.snapshot.index if progress.outgoing else progress.match_index
         for progress in state.role.peers.values()
         if not replication.is_unresponsive(state, progress)
+        and (progress.outgoing or not progress.is_replica)
     ]
 
 
@@ -183,30 +196,33 @@ def _send_chunk(
     state: State, leader: Leader, progress: Progress, outgoing: OutgoingSnapshot
 ) -> None:
     snapshot, offset = outgoing.snapshot, outgoing.offset
-    data = snapshot.data[offset : offset + state.settings.chunk_limit]
+    end = min(offset + state.settings.chunk_limit, len(snapshot.data))
+    source = streamed_data(snapshot.data)
+    data = snapshot.data[offset:end] if source is None else b''
     leader.last_message_number += 1
-    state.durability.send_during_write(
-        InstallSnapshot(
-            progress.route,
-            state.current_term,
-            leader.last_message_number,
-            snapshot.index,
-            snapshot.term,
-            snapshot.time,
-            snapshot.configuration_index,
-            snapshot.configuration_term,
-            snapshot.configuration,
-            len(snapshot.data),
-            snapshot.checksum,
-            offset,
-            data,
-            crc32(data),
-            progress.match_index,
-            state.release,
-        )
+    request = InstallSnapshot(
+        progress.route,
+        state.current_term,
+        leader.last_message_number,
+        snapshot.index,
+        snapshot.term,
+        snapshot.time,
+        snapshot.configuration_index,
+        snapshot.configuration_term,
+        snapshot.configuration,
+        len(snapshot.data),
+        snapshot.checksum,
+        offset,
+        data,
+        crc32(data),
+        progress.match_index,
+        state.release,
     )
+    if source is not None:
+        request = UnreadChunk(*astuple(request), source=source, end=end)
+    state.durability.send_during_write(request)
     outgoing.in_flight.add(leader.last_message_number)
-    outgoing.offset = offset + len(data)
+    outgoing.offset = end
 
 
 def handle_install_snapshot_reply(
@@ -282,7 +298,7 @@ def _add_chunk(state: State, request: InstallSnapshot) -> int:
     if incoming is None or not incoming.is_same_snapshot(request):
         if incoming is not None and incoming.is_newer_than(request):
             return 0  # a delayed chunk of the snapshot before
-        incoming = state.incoming_snapshot = IncomingSnapshot(request)
+        incoming = state.incoming_snapshot = IncomingSnapshot(request, state.new_buffer())
     incoming.add_chunk(request)
     if incoming.is_complete:
         state.incoming_snapshot = None

@@ -3,6 +3,7 @@
 The methods of `State` only keep its fields consistent with each other.
 """
 
+from collections.abc import Callable
 from hashlib import sha256
 from random import Random  # the type; instances are injected
 
@@ -31,6 +32,7 @@ from consensual.raft.core.log import Entry, Log, Reconfiguration
 from consensual.raft.core.messages import DiscoverReply, Route
 from consensual.raft.core.roles import Detached, Follower, Leader, Role
 from consensual.raft.core.sessions import CAPACITY
+from consensual.raft.core.snapshot_data import MemoryBuffer, SnapshotBuffer
 from consensual.raft.core.snapshot_transfer import IncomingSnapshot
 from consensual.raft.core.versions import Program, find_incompatible
 from consensual.raft.errors import ProgramOutdated, StorageCorrupted
@@ -213,6 +215,7 @@ class State:
         last looked for this node.
     snapshot: the latest snapshot. The log may still have some of the entries that it covers.
     incoming_snapshot: the snapshot that a leader is sending to this node.
+    new_buffer: returns the buffer for its data. A driver may assign its own function.
     awaits_readmission: this node's data is out of date; see `departure.suspend_membership`.
     has_all_configurations: False if a configuration with this node may have been compacted away in
         an earlier run.
@@ -251,6 +254,7 @@ class State:
         'led_until',
         'log',
         'me',
+        'new_buffer',
         'next_to_apply',
         'now',
         'obstacles',
@@ -292,6 +296,7 @@ class State:
         self.obstacles: list[str] = []
         self.is_watched = self.can_compact = False
         self.snapshot = stored.snapshot if stored is not None else None
+        self.new_buffer: Callable[[], SnapshotBuffer] = MemoryBuffer
         self.incoming_snapshot: IncomingSnapshot | None = None
         self.log = _recovered_log(stored) if stored is not None else Log()
         self.durability = Durability(self.log.last_index)

@@ -258,7 +258,7 @@ class Operations:
             call.abandon()
             raise
 
-    async def back_up(self, *, timeout: float = CHANGE_TIMEOUT) -> Stored:
+    async def back_up(self, *, timeout: float = CHANGE_TIMEOUT, streamed: bool = False) -> Stored:
         """Return a backup of the cluster's state, while commands go on.
 
         It is the state at one position of the log, and contains every command that was completed
@@ -266,13 +266,14 @@ class Operations:
 
         timeout: seconds to wait until this node has applied these commands. Encoding a large state
             takes longer.
+        streamed: large data may be a `SnapshotData` in a temporary file, instead of `bytes`.
 
         Raises `SnapshotUnsupported` if the state machine has no `snapshot()`, `SnapshotFailed`, and
         the errors of `Node.ensure_linearizable`.
         """
         run = await self._running('back_up')
         await run.read_requests.ensure_linearizable(check_timeout(timeout))
-        return await run.snapshotter.back_up()
+        return await run.snapshotter.back_up(streamed=streamed)
 
     async def restore(self, backup: Stored) -> None:
         """Lead a new cluster of one, which starts with a backup. This node must be empty.
@@ -285,7 +286,7 @@ class Operations:
         `OutcomeUnknown` if the restore has started but was not seen completed.
         """
         run = await self._running('restore')
-        restore(run.runtime, backup)
+        restore(run.runtime, await run.runtime.streams.adopt(backup))
         last_index = run.runtime.state.log.last_index  # of the new leader's no-op
         await _await_completion(run.read_requests.until_applied(last_index), 'the restore')
 
@@ -312,7 +313,7 @@ class Operations:
     ) -> Verification:
         """Compare the states of all members. See `Node.verify`.
 
-        only_small: a member whose state takes over 10 ms to capture is reported as unverified.
+        only_small: a member whose state has over 512 KiB as JSON is reported as unverified.
         """
         run = await self._running('verify')
         return await run.verifier.verify(check_timeout(timeout), only_small=only_small)

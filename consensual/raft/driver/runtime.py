@@ -35,14 +35,25 @@ from consensual.raft.core.events import (
     WriteCompleted,
 )
 from consensual.raft.core.membership import peer_urls, peer_urls_key
-from consensual.raft.core.messages import GetReport, Refused, Reply, ReportReply, Request, Route
+from consensual.raft.core.messages import (
+    GetReport,
+    InstallSnapshot,
+    Reason,
+    Refused,
+    Reply,
+    ReportReply,
+    Request,
+    Route,
+)
 from consensual.raft.core.raft import Raft
+from consensual.raft.core.snapshot_transfer import UnreadChunk
 from consensual.raft.core.state import Settings, State
 from consensual.raft.driver.apply.applier import Applier
 from consensual.raft.driver.apply.component import Component
 from consensual.raft.driver.metrics import MetricsReporter
 from consensual.raft.driver.peers import OnReply, PeerClient
 from consensual.raft.driver.recording import InitialState, RecordedRaft, Recorder
+from consensual.raft.driver.snapshot_streams import SnapshotStreams
 from consensual.raft.driver.workload import Workload
 from consensual.raft.errors import (
     ConsensualError,
@@ -107,6 +118,12 @@ class RaftRuntime:
         # The context variables of all turns. Otherwise each turn would have those of some caller.
         self._context = copy_context()
         self._storage = storage
+        self.streams = SnapshotStreams(
+            storage,
+            is_recorded=recorder is not None,
+            send=lambda request: self._send_request(request, self._handle_reply),
+            on_failure=self.fail,
+        )
         self.applier = applier
         self.workload = Workload(loop, applier)
         self._recorder = recorder
@@ -133,7 +150,7 @@ class RaftRuntime:
         """Load the data from the storage, create the core, and schedule the first turn."""
         try:  # retry while another process, which may be shutting down, has locked the storage
             stored = await take_over(
-                lambda: result_of(self._storage.load()), lambda it: isinstance(it, StorageLocked)
+                lambda: result_of(self.streams.load()), lambda it: isinstance(it, StorageLocked)
             )
         except OSError as error:
             raise StorageFailed(f'the storage cannot be read: {error!r}; check its path') from error
@@ -145,6 +162,7 @@ class RaftRuntime:
                 initial.make() if self._recorder is None else RecordedRaft(initial, self._recorder)
             )
             self.state = self._raft.state
+            self.state.new_buffer = self.streams.new_spool
             self._check_applied()  # the files may have been replaced since the last run
             self.applier.start(self.loop)
         except BaseException:
@@ -269,6 +287,7 @@ class RaftRuntime:
             return
         self._stopped_by = error
         self._timer.set(None)
+        self.streams.stop()
         callbacks, self._reply_callbacks = self._reply_callbacks, {}
         for on_reply in callbacks.values():
             on_reply(Refused(NodeStopped.__name__, str(error)))
@@ -351,6 +370,8 @@ class RaftRuntime:
             return on_reply(
                 rejection or ReportReply(request.route.reply_route(), self.make_report())
             )
+        if type(request) is InstallSnapshot and not self.streams.make_room(self.state):
+            return on_reply(Refused(Reason.BUSY))  # the leader goes on after its next heartbeat
         self._last_request_id += 1
         self._reply_callbacks[self._last_request_id] = on_reply
         return self.add_event(RequestReceived(self._last_request_id, request))
@@ -437,7 +458,10 @@ class RaftRuntime:
         for message in effects.log_messages:
             self.logger.log(message.level, '%s', message.text)
         for request in effects.requests:
-            self._send_request(request, self._handle_reply)
+            if type(request) is UnreadChunk:
+                self.streams.read_and_send(request)
+            else:
+                self._send_request(request, self._handle_reply)
         for request_id, reply in effects.replies:
             if (on_reply := self._reply_callbacks.pop(request_id, None)) is not None:
                 on_reply(reply)

@@ -12,10 +12,11 @@ from contextlib import closing, suppress
 from pathlib import Path
 from secrets import token_hex
 from typing import Any
+from zlib import crc32
 
 from consensual import __version__
 from consensual.raft.errors import StorageError, StorageFailed
-from consensual.raft.records import Entry, HardState, Snapshot, Stored
+from consensual.raft.records import STREAMED_SIZE, Entry, HardState, Snapshot, SnapshotData, Stored
 from consensual.storage.sqlite import format_1
 from consensual.storage.sqlite import schema as records
 from consensual.storage.sqlite.errors import corrupted, is_damage, missing_wal, to_storage_error
@@ -122,7 +123,11 @@ def open_read_only(path: Path) -> sqlite3.Connection:
     option = 'mode=ro' if wal_of(path).exists() else 'immutable=1'
     try:
         connection = sqlite3.connect(
-            f'{path.absolute().as_uri()}?{option}', uri=True, timeout=0, isolation_level=None
+            f'{path.absolute().as_uri()}?{option}',
+            uri=True,
+            timeout=0,
+            isolation_level=None,
+            check_same_thread=False,
         )
         try:
             is_empty = _check_format(connection, path)
@@ -310,6 +315,7 @@ class Reader:
     """Reads the records of a file, and verifies the checksum of each.
 
     records_read: the number of valid records that were read so far.
+    pieces: the ids of the rows with the data of the snapshot that was read last.
 
     All methods raise `StorageCorrupted` if a record is damaged or missing; the message names the
     file and the record. They raise `StorageFailed` if the file cannot be read.
@@ -317,6 +323,7 @@ class Reader:
 
     def __init__(self, connection: sqlite3.Connection, path: Path) -> None:
         self.records_read = 0
+        self.pieces = range(0)
         self._connection = connection
         self._path = path
 
@@ -325,13 +332,13 @@ class Reader:
         """The format in the header of the file."""
         return int(next(self._rows('PRAGMA user_version', lambda: 'the header'))[0])
 
-    def stored(self) -> Stored | None:
-        """Return all stored data; None if nothing was written yet."""
+    def stored(self, *, streamed: bool = False) -> Stored | None:
+        """Return all stored data; None if nothing was written yet. See `snapshot`."""
         self.meta()  # only checks the table
         node, stored = self.node(), None
         if node is not None:
             hard_state, first_index = node
-            snapshot = self.snapshot(first_index)
+            snapshot = self.snapshot(first_index, streamed=streamed)
             stored = Stored(hard_state, [*self.entries(first_index)], snapshot, first_index)
         # A damaged page can hide the last rows of a table, while the rest looks complete. This
         # check comes last, because the errors of the checks above name the damaged record.
@@ -372,11 +379,12 @@ class Reader:
                 raise corrupted(self._path, 'the hard state (table node)', 'is missing')
         return None
 
-    def snapshot(self, first_index: int) -> Snapshot | None:
+    def snapshot(self, first_index: int, *, streamed: bool = False) -> Snapshot | None:
         """Return the snapshot, or None if there is none.
 
         first_index: the first index of the log. The snapshot must cover all entries before it,
             because they were compacted away.
+        streamed: check large data, but return a `SnapshotData`, which uses this connection.
         """
         row = self._row(records.SELECT_SNAPSHOT, 'the snapshot')
         if row is None:
@@ -384,23 +392,44 @@ class Reader:
                 problem = f'is missing, but the log begins with entry {first_index}'
                 raise corrupted(self._path, 'the snapshot', problem)
             return None
-        size, pieces = records.pieces_of(row)
-        rows = self._rows(
-            records.SELECT_PIECES, lambda: 'the snapshot', pieces.start, pieces.stop - 1
-        )
-        verified = self._verified(rows, lambda row: f'piece {row[0]} of the snapshot')
-        data = b''.join(row[1] for row in verified)
-        if len(data) != size:
-            problem = f'is incomplete: it has {len(data)} of {size} bytes'
-            raise corrupted(self._path, 'the snapshot', problem)
+        size, self.pieces = records.pieces_of(row)
+        data, checksum = self._data(size, self.pieces, streamed=streamed and size >= STREAMED_SIZE)
         try:
-            snapshot = records.snapshot_of(row, data)
+            snapshot = records.snapshot_of(row, data, checksum)
         except ValueError as error:
             raise corrupted(self._path, 'the snapshot', f'cannot be decoded ({error})') from error
         if snapshot.index < first_index - 1:
             problem = f'ends with entry {snapshot.index}, but the log begins with {first_index}'
             raise corrupted(self._path, 'the snapshot', problem)
         return snapshot
+
+    def _data(self, size: int, pieces: range, *, streamed: bool) -> tuple[bytes, int]:
+        """Return the value for `Snapshot.data`, and its CRC-32."""
+        chunks, found, checksum = [], 0, 0
+        for chunk in self._chunks(pieces):
+            found, checksum = found + len(chunk), crc32(chunk, checksum)
+            if not streamed:
+                chunks.append(chunk)
+        if found != size:
+            problem = f'is incomplete: it has {found} of {size} bytes'
+            raise corrupted(self._path, 'the snapshot', problem)
+        if not streamed:
+            return b''.join(chunks), checksum
+        return SnapshotData(size, lambda number: self.piece(pieces[number])).as_field(), checksum
+
+    def _chunks(self, pieces: range) -> Iterator[bytes]:
+        rows = self._rows(
+            records.SELECT_PIECES, lambda: 'the snapshot', pieces.start, pieces.stop - 1
+        )
+        for row in self._verified(rows, lambda row: f'piece {row[0]} of the snapshot'):
+            yield row[1]
+
+    def piece(self, piece_id: int) -> bytes:
+        """Return one chunk of a snapshot's data."""
+        chunks = [*self._chunks(range(piece_id, piece_id + 1))]
+        if not chunks:
+            raise corrupted(self._path, f'piece {piece_id} of the snapshot', 'is missing')
+        return chunks[0]
 
     def entries(self, first_index: int) -> Iterator[Entry]:
         """Yield the entries of the log from `first_index` on, and check that none is missing."""

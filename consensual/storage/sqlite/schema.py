@@ -3,7 +3,7 @@
 Each row ends with a checksum. Does not open a file. See `docs/reference/sqlite.md` for the format.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any
 from zlib import crc32
 
@@ -24,6 +24,7 @@ from consensual.raft.records import (
     Program,
     Reconfiguration,
     Snapshot,
+    SnapshotData,
     payload_size,
 )
 
@@ -111,7 +112,7 @@ SCHEMA = (
     """,
 )
 
-PIECE_BYTES = 1 << 18
+PIECE_BYTES = SnapshotData.CHUNK_SIZE
 """Bytes of one chunk of a snapshot's data: a row of the table `piece`."""
 
 LOG_ROW_BYTES = 1 << 18
@@ -131,16 +132,6 @@ REPLACE_NODE = 'INSERT OR REPLACE INTO node VALUES (1, ?, ?, ?, ?, ?, ?, ?, ?, ?
 INSERT_LOG = 'INSERT INTO log VALUES (?, ?, ?)'
 REPLACE_SNAPSHOT = 'INSERT OR REPLACE INTO snapshot VALUES (1, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)'
 INSERT_PIECE = 'INSERT INTO piece VALUES (?, ?, ?)'
-# The chunks that do not belong to the present snapshot: those of older or unfinished ones.
-_OTHER_PIECES = (
-    'FROM piece WHERE NOT EXISTS (SELECT 1 FROM snapshot '
-    'WHERE piece.id BETWEEN first_piece AND first_piece + pieces - 1)'
-)
-DELETE_OTHER_PIECES = f'DELETE {_OTHER_PIECES}'
-# `id < ?` keeps the chunks of the next snapshot, which are stored in advance with the highest ids.
-DELETE_TWO_OTHER_PIECES = (
-    f'DELETE FROM piece WHERE id IN (SELECT id {_OTHER_PIECES} AND id < ? LIMIT 2)'  # noqa: S608
-)
 
 SELECT_META = 'SELECT name, value, checksum FROM meta ORDER BY name'
 SELECT_WAL = "SELECT name, value, checksum FROM meta WHERE name = 'wal'"
@@ -195,6 +186,7 @@ class _ConfigurationJson(Struct, frozen=True, omit_defaults=True):
     founding: _BootstrapJson | None = None
     detached: tuple[str, ...] = ()
     program: Program | None = None
+    replicas: tuple[_MemberJson, ...] = ()
 
 
 def checksum(columns: Row) -> int:
@@ -273,6 +265,22 @@ def piece_rows(first_id: int, data: bytes) -> list[Row]:
     ]
 
 
+def delete_other_pieces(kept: Iterable[range], limit: int = -1) -> tuple[str, Row]:
+    """Return a statement that deletes chunks of older or unfinished snapshots, and its parameters.
+
+    kept: the ids of chunks that are needed, besides those of the present snapshot.
+    limit: the most chunks to delete; -1 for all.
+    """
+    bounds = [bound for pieces in kept for bound in (pieces.start, pieces.stop - 1)]
+    exceptions = ' AND id NOT BETWEEN ? AND ?' * (len(bounds) // 2)
+    statement = (
+        'DELETE FROM piece WHERE id IN (SELECT id FROM piece WHERE NOT EXISTS (SELECT 1 FROM '  # noqa: S608
+        f'snapshot WHERE piece.id BETWEEN first_piece AND first_piece + pieces - 1){exceptions} '
+        'LIMIT ?)'
+    )
+    return statement, (*bounds, limit)
+
+
 def snapshot_row(snapshot: Snapshot, pieces: range) -> Row:
     """Return the row of a snapshot.
 
@@ -310,6 +318,7 @@ def _reconfiguration_to_json(change: Reconfiguration) -> str:
             bootstrap,
             change.detached,
             change.program,
+            _to_json_members(configuration.replicas),
         )
     ).decode()
 
@@ -352,7 +361,7 @@ def pieces_of(row: Row) -> tuple[int, range]:
     return size, range(first_id, first_id + number)
 
 
-def snapshot_of(row: Row, data: bytes) -> Snapshot:
+def snapshot_of(row: Row, data: bytes, data_checksum: int) -> Snapshot:
     """Return the snapshot of a row and its data. Raises `ValueError` if the row is invalid."""
     index, term, time, configuration_index, configuration_term, text, *_ = row
     return Snapshot(
@@ -363,7 +372,7 @@ def snapshot_of(row: Row, data: bytes) -> Snapshot:
         configuration_term,
         reconfiguration_of(text),
         data,
-        crc32(data),
+        data_checksum,
     )
 
 
@@ -374,6 +383,7 @@ def reconfiguration_of(text: str) -> Reconfiguration:
         _from_json_members(decoded.voters),
         _from_json_members(decoded.outgoing),
         _from_json_members(decoded.learners),
+        _from_json_members(decoded.replicas),
     )
     bootstrap = None
     if decoded.founding is not None:

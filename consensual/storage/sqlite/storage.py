@@ -154,12 +154,25 @@ class SQLiteStorage:
         is missing; `StorageFailed` if the file is not a storage, has a newer format, or cannot be
         opened; `StorageFull` if there is not enough space to recover after a kill.
         """
+        return await self.__load(streamed=False)
+
+    async def load_streamed(self) -> Stored | None:
+        """Like `load`, but leave a large snapshot in the file; see `SnapshotStreaming`."""
+        return await self.__load(streamed=True)
+
+    def spool_directory(self) -> Path:
+        """Return the directory of the file; see `SnapshotStreaming`."""
+        return target_of(self.path).parent
+
+    async def __load(self, *, streamed: bool) -> Stored | None:
         if self._writer is not None:
             self._writer.database.check_process()  # a forked process gets a more exact error
             raise StorageLocked(f'{self!r} is in use by a node: give each node its own storage')
         writer = self._writer = _Writer(self, previous=self._previous_writer)
         try:
-            stored: Stored | None = await writer.submit(writer.database.load)
+            stored: Stored | None = await writer.submit(
+                partial(writer.database.load, streamed=streamed)
+            )
         except BaseException:
             # The thread closes and unlocks the file later. The next `load` waits for its end.
             self._writer, self._previous_writer = None, writer
@@ -262,7 +275,7 @@ class _Writer:
         self.jobs: Jobs = SimpleQueue()
         self._is_quick = False
         self._slow_at = -inf  # when the last slow write ended
-        self._in_use = Lock()  # held by the thread that uses the database
+        self._in_use = self.database.in_use
         # Numbers of jobs. The event loop changes the first one, the thread the second one.
         self._submitted = self._started = 0
         self._writers_of_loop = _open_writers.setdefault(get_running_loop(), WeakSet())
@@ -351,7 +364,8 @@ class _Writer:
                     del job  # or a large write would stay in memory until the next job
                     self.database.checkpoint_if_due()
         finally:
-            self.database.close()  # does nothing if `SQLiteStorage.close` has queued this as a job
+            with self._in_use:
+                self.database.close()  # does nothing if `SQLiteStorage.close` has queued this
 
     def _next_job(self) -> Job | None:
         while True:

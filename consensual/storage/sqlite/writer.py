@@ -8,16 +8,27 @@ import os
 import sqlite3
 from collections.abc import Callable
 from contextlib import suppress
+from functools import lru_cache, partial
+from math import inf
 from pathlib import Path
+from threading import Lock
 from traceback import clear_frames
 from typing import TypeVar
-from weakref import WeakSet
+from weakref import WeakKeyDictionary, WeakSet
 
 from msgspec import Struct
 
 from consensual._host.fork import at_fork, never_free
 from consensual.raft.errors import InvariantViolated, StorageError, StorageFailed, StorageFull
-from consensual.raft.records import Entry, HardState, Snapshot, Stored, Write
+from consensual.raft.records import (
+    Entry,
+    HardState,
+    Snapshot,
+    SnapshotData,
+    Stored,
+    Write,
+    streamed_data,
+)
 from consensual.storage.log_range import LogRange, erases_snapshot
 from consensual.storage.sqlite import format_1
 from consensual.storage.sqlite import schema as records
@@ -52,6 +63,12 @@ The log stays in memory until the snapshot is complete. With one chunk for each 
 would let it grow to many times the size of the state.
 """
 
+BULK_CHUNKS = 16
+"""The most chunks of a snapshot in one transaction. They fill the write-ahead log once."""
+
+CACHED_CHUNKS = 4
+"""Chunks of a snapshot that stay in memory after a read. Each is sent in several messages."""
+
 Result = TypeVar('Result')
 
 
@@ -59,10 +76,12 @@ class StagedSnapshot(Struct):
     """Data of the next snapshot, which is stored in advance in chunks; see `SQLiteStorage.stage`.
 
     pieces: the ids of the rows with these chunks, in the table `piece`.
+    has_leftovers: there may still be chunks of older snapshots to delete.
     """
 
     data: bytes
     pieces: range
+    has_leftovers: bool = True
 
     @property
     def is_complete(self) -> bool:
@@ -81,6 +100,7 @@ class Database:
     follows a write that was lost.
 
     failure: why writes fail; None while they do not. Other threads may read it.
+    in_use: hold it for each call. A `SnapshotData` of this file takes it to read, in any thread.
     """
 
     def __init__(self, path: Path) -> None:
@@ -93,13 +113,16 @@ class Database:
         self._snapshot_index: int | None = None
         self._format = FORMAT  # the format number that the file has now
         self._staged: StagedSnapshot | None = None
+        # The data that is read from this file, with its rows. They stay while the object exists.
+        self._lent: WeakKeyDictionary[SnapshotData, range] = WeakKeyDictionary()
+        self.in_use = Lock()
         self._logged_bytes = 0  # since the last staged chunk
         self._frames = 0  # estimated number of frames in the write-ahead log since a checkpoint
         self._is_preallocated = False
         self._files: OpenFiles | None = None  # None until the file is loaded
         self.failure: StorageError | None = None
 
-    def load(self, *, accept_missing_wal: bool = False) -> Stored | None:
+    def load(self, *, accept_missing_wal: bool = False, streamed: bool = False) -> Stored | None:
         """Open and lock the file, check every record, make all of them durable, and return them.
 
         accept_missing_wal: also load a file whose write-ahead log is missing. Its data is out of
@@ -107,6 +130,7 @@ class Database:
             incarnation, a random id that has not voted or acknowledged anything. Until then, the
             file stays marked as incomplete. Such a file is not converted from format 1, so the
             caller must write only the hard state.
+        streamed: see `SQLiteStorage.load_streamed`.
 
         Raises the errors that `SQLiteStorage.load` describes.
         """
@@ -124,7 +148,7 @@ class Database:
             lacks_wal = reader.lacks_wal()
             if not accept_missing_wal:
                 reader.require_wal()
-            stored = reader.stored()
+            stored = reader.stored(streamed=streamed)
             if was_killed:
                 clear_torn_end(wal_of(self._path))
             if not lacks_wal:  # a checkpoint would mark the file as complete
@@ -142,13 +166,32 @@ class Database:
             self._hard_state = stored.hard_state
             self._log_range = LogRange(stored.first_index, stored.first_index + len(stored.entries))
             self._snapshot_index = stored.snapshot.index if stored.snapshot is not None else None
+            if stored.snapshot is not None:
+                self._lend(stored.snapshot, reader.pieces)
         return stored
+
+    def _lend(self, snapshot: Snapshot, pieces: range) -> None:
+        """If a snapshot is not in memory, let it read its data from these rows from now on."""
+        if (data := streamed_data(snapshot.data)) is not None:
+            self._lent[data] = pieces
+            data.read_chunk = lru_cache(CACHED_CHUNKS)(partial(self._read_chunk, pieces))
+
+    def _read_chunk(self, pieces: range, number: int) -> bytes:
+        self.check_process()
+        with self.in_use:
+            try:
+                return Reader(self._open_cursor().connection, self._path).piece(pieces[number])
+            except StorageError as error:
+                clear_frames(error.__traceback__)  # as in `load`
+                raise
 
     def write(self, write: Write) -> None:
         """Make the write durable. After a failed write, every later one fails, too.
 
         Raises `StorageFull`, `StorageFailed`.
         """
+        if write.snapshot is not None and streamed_data(write.snapshot.data) is not None:
+            self._stage_chunks(write.snapshot.data, inf)  # one transaction would need it in memory
         self._run(lambda: self._write(write))
 
     def stage_chunk(self, data: bytes) -> bool:
@@ -162,7 +205,16 @@ class Database:
         is_begun = self._staged is not None and self._staged.data is data
         chunks = STAGING_RATIO * self._logged_bytes // records.PIECE_BYTES if is_begun else 0
         self._logged_bytes = 0
-        return any(self._run(lambda: self._stage(data)) for _ in range(max(1, chunks)))
+        return self._stage_chunks(data, max(1, chunks))
+
+    def _stage_chunks(self, data: bytes, count: float) -> bool:
+        """Stage up to that many further chunks; return whether the data is complete."""
+        while not self._run(partial(self._stage, data, int(min(count, BULK_CHUNKS)))):
+            count -= BULK_CHUNKS
+            if count <= 0:
+                return False
+            self.checkpoint_if_due()
+        return True
 
     def check_process(self) -> None:
         """Raise `StorageFailed` if this process was forked from the one that opened the file."""
@@ -246,7 +298,7 @@ class Database:
     def close(self) -> None:
         """Copy the write-ahead log into the main file, then close and unlock the file."""
         connection, cursor = self._connection, self._cursor
-        self._connection = self._cursor = None
+        self._connection = self._cursor = self._staged = None
         if connection is None:
             return
         if cursor is not None:
@@ -302,9 +354,11 @@ class Database:
         self._log_range, self._format = log_range, self._format_after(write)
         self._hard_state = write.hard_state or self._hard_state
         if write.snapshot is not None:
+            if self._staged is not None:
+                self._lend(write.snapshot, self._staged.pieces)
             self._snapshot_index, self._staged = write.snapshot.index, None
         elif self._erases_snapshot(write):
-            self._snapshot_index = None
+            self._snapshot_index = self._staged = None  # staged chunks were deleted, too
 
     def _open_cursor(self) -> sqlite3.Cursor:
         if self._cursor is None:
@@ -352,7 +406,7 @@ class Database:
             statements += self._snapshot_statements(write.snapshot)
         elif self._erases_snapshot(write):
             statements.append(('DELETE FROM snapshot', ()))
-            statements.append((records.DELETE_OTHER_PIECES, ()))
+            statements.append(records.delete_other_pieces(self._lent.values()))
         return statements
 
     def _format_after(self, write: Write) -> int:
@@ -389,26 +443,34 @@ class Database:
         return [
             *((records.INSERT_PIECE, piece) for piece in pieces),
             (records.REPLACE_SNAPSHOT, row),
-            (records.DELETE_OTHER_PIECES, ()),
+            records.delete_other_pieces(self._lent.values()),
         ]
 
     def _next_piece_id(self) -> int:
         piece_id: int = self._open_cursor().execute(records.SELECT_NEXT_PIECE).fetchone()[0]
         return piece_id
 
-    def _stage(self, data: bytes) -> bool:
+    def _stage(self, data: bytes, count: int) -> bool:
         cursor, staged = self._open_cursor(), self._staged
         if staged is None or staged.data is not data:  # start with the first chunk
             first_id = self._next_piece_id()
             staged = self._staged = StagedSnapshot(data, range(first_id, first_id))
-        start = len(staged.pieces) * records.PIECE_BYTES
-        rows = records.piece_rows(staged.pieces.stop, data[start : start + records.PIECE_BYTES])
+            if (source := streamed_data(data)) is not None and source in self._lent:
+                staged.pieces = self._lent[source]  # reading it here would wait for `in_use`
+        if staged.is_complete:
+            return True
         cursor.execute('BEGIN IMMEDIATE')
-        cursor.execute(records.DELETE_TWO_OTHER_PIECES, (staged.pieces.start,))
-        cursor.executemany(records.INSERT_PIECE, rows)
+        if staged.has_leftovers:
+            kept = [*self._lent.values(), staged.pieces]
+            deleted = cursor.execute(*records.delete_other_pieces(kept, 2 * count)).rowcount
+            staged.has_leftovers = deleted > 0
+        starts = range(len(staged.pieces) * records.PIECE_BYTES, len(data), records.PIECE_BYTES)
+        for start in starts[:count]:
+            rows = records.piece_rows(staged.pieces.stop, data[start : start + records.PIECE_BYTES])
+            cursor.executemany(records.INSERT_PIECE, rows)
+            staged.pieces = range(staged.pieces.start, staged.pieces.stop + 1)
+            self._frames += 1 + records.PIECE_BYTES // PAGE_SIZE
         cursor.execute('COMMIT')
-        staged.pieces = range(staged.pieces.start, staged.pieces.stop + len(rows))
-        self._frames += 1 + records.PIECE_BYTES // PAGE_SIZE
         return staged.is_complete
 
     def _erases_snapshot(self, write: Write) -> bool:

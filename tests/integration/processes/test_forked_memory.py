@@ -8,10 +8,11 @@ from tests.unit.objects.clusters import output_of
 PROGRAM = """
 import gc, threading, warnings, weakref
 from consensual._host.forked_job import ForkedJob
+from consensual.raft.spool import Spool
 
 warnings.simplefilter('ignore')
 gc.disable()
-job = ForkedJob(iter, iter([b'state']))
+job = ForkedJob(iter, iter([b'state']), Spool().collect)
 print(job.result.result().data)
 result = weakref.ref(job.result)
 for thread in {*threading.enumerate()} - {threading.current_thread()}:

@@ -52,6 +52,7 @@ from consensual.raft.handlers import (
 from consensual.raft.interfaces import Processor, Result, StateMachine
 from consensual.raft.schedule.scheduler import Scheduler
 from consensual.raft.schedule.state import Schedule
+from consensual.raft.spool import Spool
 
 
 class CallsBetweenCommands:
@@ -272,13 +273,15 @@ class Applier:
             self._fail(f'reset() of the state machine raised {describe_error(error)}')
 
     def capture(
-        self, job: Job, *, has_sessions: bool, only_small: bool = False
+        self, job: Job, spool: Spool, *, has_sessions: bool, only_small: bool = False
     ) -> 'Future[Capture]':
         """Capture the state. Call this between two commands. See `StateCaptures.start`."""
         if has_sessions:
             opening = session_lines(self._sessions, self.schedule)
-            return self.captures.start(job, opening, only_small=only_small)
-        return self.captures.start(job, *lines_to_compare(self.schedule), only_small=only_small)
+            return self.captures.start(job, spool, opening, only_small=only_small)
+        return self.captures.start(
+            job, spool, *lines_to_compare(self.schedule), only_small=only_small
+        )
 
     def restore(self, snapshot: Snapshot) -> None:
         """Replace the state with a snapshot, after the running handler has returned.

@@ -2,32 +2,35 @@
 
 A state is read as lines of JSON (`snapshot_codec`). Reading starts on the event loop, between two
 commands. After `SLICE_TIME`, the event loop continues in slices: heartbeats and replication go on
-in between, but no command is applied. This *pause* is only for reading the live state. Joining the
-lines, checksums and digests are left to a thread, and so is encoding a frozen copy of what
+in between, but no command is applied. This *pause* is only for reading the live state. Writing the
+lines to a file and digests are left to a thread, and so is encoding a frozen copy of what
 `snapshot` returned. With `may_fork`, a forked process continues instead, and there is no pause.
 """
 
 import logging
-from asyncio import FIRST_COMPLETED, AbstractEventLoop, Future, get_running_loop, wait, wrap_future
-from collections.abc import Callable, Generator, Iterable, Iterator
+from asyncio import (
+    FIRST_COMPLETED,
+    AbstractEventLoop,
+    Future,
+    get_running_loop,
+    sleep,
+    wait,
+    wrap_future,
+)
+from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
 
-from consensual._host.forked_job import (
-    IS_SUPPORTED,
-    Capture,
-    ForkedJob,
-    Job,
-    ProcessEnded,
-    collect,
-)
+from consensual._host.forked_job import IS_SUPPORTED, Capture, ForkedJob, Job, ProcessEnded
 from consensual._host.logs import describe_error
-from consensual._host.scheduling import SLICE_TIME, run_in_slices
+from consensual._host.scheduling import SLICE_TIME
 from consensual._host.threads import own_threads
+from consensual.raft.chunks import STEP
 from consensual.raft.driver.apply.machine import GuardedMachine
-from consensual.raft.driver.apply.snapshot_codec import without_steps
+from consensual.raft.driver.apply.snapshot_codec import join_lines, without_steps
 from consensual.raft.errors import SnapshotFailed
+from consensual.raft.spool import DataReader, Spool
 
-__all__ = ['Capture', 'StateCaptures']
+__all__ = ['Capture', 'StateCaptures', 'StateTooLarge']
 
 MAX_FORKED = 2
 """Maximum number of forked processes at a time: each needs a CPU core and memory."""
@@ -35,13 +38,26 @@ MAX_FORKED = 2
 LONG_PAUSE = 1.0
 """Seconds of a pause from which the node warns, once."""
 
+DISK_PATIENCE = 1.0
+"""Seconds for which a pause waits for one write to the spool. Then it goes on in memory."""
+
+SMALL_SIZE, STEP_SIZE = 1 << 19, 1 << 11
+"""Bytes of JSON up to which a state is small, and what a `STEP` counts as."""
+
+
+class StateTooLarge(SnapshotFailed):
+    """Only a small state was to be captured."""
+
+    def __init__(self, text: str = 'its state is large, so this comparison skips it') -> None:
+        super().__init__(text)
+
 
 class StateCaptures:
     """The captures in progress of one state machine.
 
     on_resume: called when commands can be applied again.
     may_fork: whether the system and the application allow forked processes.
-    is_state_large: the latest capture took longer than `SLICE_TIME`.
+    was_slow: the latest capture took longer than `SLICE_TIME`.
     is_pausing: no command can be applied, because the state is being read in slices.
     snapshot_failure: see `NodeStatus`. Set by the `Snapshotter`.
     """
@@ -51,11 +67,11 @@ class StateCaptures:
         self._on_resume = on_resume
         self._logger = logging.getLogger('consensual')
         self.may_fork = False
-        self.is_state_large = False
+        self.was_slow = False
         self.snapshot_failure: str | None = None
         self._has_fork_failed = False  # so the next capture is made in slices
         self._forked: dict[Future[Capture], ForkedJob] = {}
-        self._in_slices: set[Future[list[bytes]]] = set()
+        self._in_slices: set[Future[None]] = set()
         self.is_pausing = False
         self._paused_at = 0.0  # when the current pause started, in the time of the event loop
         self._paused_before = 0.0  # seconds, without the current pause
@@ -89,6 +105,7 @@ class StateCaptures:
     def start(
         self,
         job: Job,
+        spool: Spool,
         before: Iterable[bytes] = (),
         after: Iterable[bytes] = (),
         *,
@@ -96,9 +113,10 @@ class StateCaptures:
     ) -> 'Future[Capture]':
         """Start a capture, and return a future of `job`'s output. Call it between commands.
 
+        spool: a new one. It takes the output, or the lines that wait for the job.
         before, after: lines around those of the state. No command is applied until all lines of
             `before` are read.
-        only_small: raise `SnapshotFailed` if reading the state takes longer than `SLICE_TIME`.
+        only_small: raise `StateTooLarge` if the state exceeds `SMALL_SIZE`.
 
         Raises `SnapshotUnsupported` and `SnapshotFailed`. The future can raise the latter, too.
         """
@@ -106,69 +124,82 @@ class StateCaptures:
         if not self.is_pausing:
             self._paused_at = loop.time()
         try:
-            return self._start(loop, job, before, after, only_small=only_small)
+            return self._start(job, spool, before, after, only_small=only_small)
         finally:
             if not self.is_pausing:  # `snapshot` alone may have taken long
                 self._paused_before += loop.time() - self._paused_at
 
     def _start(
         self,
-        loop: AbstractEventLoop,
         job: Job,
+        spool: Spool,
         before: Iterable[bytes],
         after: Iterable[bytes],
         *,
         only_small: bool,
     ) -> 'Future[Capture]':
-        current, copied, has_long_lines = self._machine.read_state(can_fork=self._can_fork)
+        loop = get_running_loop()
+        current, copied, is_slow = self._machine.read_state(can_fork=self._can_fork)
         current, copied = chain(before, current), chain(copied, after)
+        if only_small:
+            if is_slow:
+                raise StateTooLarge
+            current, copied = _only_small(chain(current, copied)), iter(())
         end = loop.time() + SLICE_TIME
         lines: list[bytes] = []
-        for line in () if has_long_lines else chain(current, copied):
+        for line in () if is_slow else chain(current, copied):
             lines.append(line)
-            if has_long_lines := loop.time() > end:
+            if is_slow := loop.time() > end:
                 break
-        if has_long_lines:
-            if only_small:
-                raise SnapshotFailed('its state is large, so this comparison skips it')
-            return self._continue(loop, job, lines, current, copied)
-        self.is_state_large = False
-        return loop.run_in_executor(own_threads, _run, job, iter(lines))
+        self.was_slow = is_slow and not only_small
+        if not is_slow:
+            return loop.run_in_executor(own_threads, _run, job, spool, lines)
+        if not only_small and (forked := self._fork(job, spool, chain(lines, current, copied))):
+            return forked
+        for line in without_steps(lines):
+            spool.append(line + b'\n')
+        return self._continue_in_slices(job, spool, current, copied)
 
-    def _continue(
-        self,
-        loop: AbstractEventLoop,
-        job: Job,
-        lines: list[bytes],
-        current: Iterator[bytes],
-        copied: Iterator[bytes],
+    def _fork(self, job: Job, spool: Spool, lines: Iterator[bytes]) -> 'Future[Capture] | None':
+        """Run a job in a forked process; return None if there can be none."""
+        if not self._can_fork:
+            self._has_fork_failed = False
+            return None
+        try:
+            forked = ForkedJob(job, without_steps(lines), spool.collect)
+        except Exception as error:  # noqa: BLE001 - an audit hook can raise anything
+            self._warn_once(
+                'the process cannot fork, so commands wait while a large state is captured: '
+                f'{describe_error(error)}'
+            )
+            return None
+        reading = wrap_future(forked.result)
+        self._forked[reading] = forked
+        reading.add_done_callback(self._end_fork)
+        return reading
+
+    def _continue_in_slices(
+        self, job: Job, spool: Spool, current: Iterator[bytes], copied: Iterator[bytes]
     ) -> 'Future[Capture]':
-        """Read the rest of a large state. See `GuardedMachine.read_state` for the two iterators."""
-        self.is_state_large = True
-        if self._can_fork:
-            try:
-                forked = ForkedJob(job, without_steps(chain(lines, current, copied)))
-            except Exception as error:  # noqa: BLE001 - an audit hook can raise anything
-                self._warn_once(
-                    'the process cannot fork, so commands wait while a large state is captured: '
-                    f'{describe_error(error)}'
-                )
-            else:
-                reading = wrap_future(forked.result, loop=loop)
-                self._forked[reading] = forked
-                reading.add_done_callback(self._end_fork)
-                return reading
-        self._has_fork_failed = False
-        rest = run_in_slices(loop, _read_all(current))
-        self._in_slices.add(rest)
-        self.is_pausing = self.is_pausing or not rest.done()
-        rest.add_done_callback(self._end_slices)
+        """Read the rest of a state. See `GuardedMachine.read_state` for the two iterators."""
+        loop = get_running_loop()
+        reading: Future[None] = loop.create_future()  # done when the pause can end
+        _read_slice(current, spool, reading)
+        self._in_slices.add(reading)
+        self.is_pausing = self.is_pausing or not reading.done()
+        reading.add_done_callback(self._end_slices)
 
         async def finish() -> Capture:
-            lines.extend(await rest)
-            return await loop.run_in_executor(own_threads, _run, job, chain(lines, copied))
+            await _read_slices(current, spool, reading)
+            return await loop.run_in_executor(own_threads, _run_after_slices, job, spool, copied)
 
-        return loop.create_task(finish())
+        def end_reading(_: object) -> None:
+            if not reading.cancel() and not reading.cancelled():
+                reading.exception()  # or asyncio would log it, if the task was cancelled
+
+        task = loop.create_task(finish())
+        task.add_done_callback(end_reading)
+        return task
 
     def _end_fork(self, reading: 'Future[Capture]') -> None:
         forked = self._forked.pop(reading, None)  # None if the node has stopped
@@ -178,7 +209,7 @@ class StateCaptures:
         elif isinstance(reading.exception(), ProcessEnded) and forked is not None:
             self._has_fork_failed = True
 
-    def _end_slices(self, reading: 'Future[list[bytes]]') -> None:
+    def _end_slices(self, reading: 'Future[None]') -> None:
         self._in_slices.discard(reading)
         if not self._in_slices and self.is_pausing:
             seconds = self._end_pause(reading.get_loop())
@@ -225,13 +256,52 @@ class StateCaptures:
         self._forked.clear()
 
 
-def _run(job: Job, lines: Iterator[bytes]) -> Capture:
-    return collect(job(without_steps(lines)))
-
-
-def _read_all(lines: Iterable[bytes]) -> Generator[None, None, list[bytes]]:
-    result = []
+def _only_small(lines: Iterable[bytes]) -> Iterator[bytes]:
+    size = 0
     for line in lines:
-        result.append(line)
-        yield
-    return result
+        size += STEP_SIZE if line is STEP else len(line)
+        if size > SMALL_SIZE:
+            raise StateTooLarge
+        yield line
+
+
+def _read_slice(lines: Iterator[bytes], spool: Spool, reading: 'Future[None]') -> None:
+    """Add lines to the spool for `SLICE_TIME`. Complete `reading` after the last one."""
+    loop = reading.get_loop()
+    end = loop.time() + SLICE_TIME
+    try:
+        for line in lines:
+            if line is not STEP:
+                spool.append(line + b'\n')
+            if loop.time() > end:
+                return
+    except BaseException as error:  # noqa: BLE001 - raised to the caller
+        reading.set_exception(error)
+    else:
+        reading.set_result(None)
+
+
+async def _read_slices(lines: Iterator[bytes], spool: Spool, reading: 'Future[None]') -> None:
+    """Read slices until `reading` is done. Between them, a thread writes the lines to the disk."""
+    flushing: Future[None] | None = None
+    while not reading.done():
+        if spool.backlog and (flushing is None or flushing.done()):
+            flushing = reading.get_loop().run_in_executor(own_threads, spool.flush)
+            await wait([flushing], timeout=DISK_PATIENCE)
+        else:
+            await sleep(0)
+        if not reading.done():  # the state may have been replaced meanwhile
+            _read_slice(lines, spool, reading)
+    reading.result()
+
+
+def _run(job: Job, spool: Spool, lines: Iterable[bytes]) -> Capture:
+    return spool.collect(job(without_steps(lines)))
+
+
+def _run_after_slices(job: Job, spool: Spool, rest: Iterator[bytes]) -> Capture:
+    """Run a job on the lines in the spool, and on the rest."""
+    if job is join_lines:  # the spool has the start of its output already
+        return _run(job, spool, rest)
+    first = (line[:-1] for line in DataReader(spool.finish()).buffered())
+    return _run(job, Spool(), chain(first, rest))

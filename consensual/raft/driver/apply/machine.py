@@ -6,7 +6,6 @@ A snapshot is restored without blocking the event loop for long; see `PendingRes
 from asyncio import AbstractEventLoop, Future
 from collections.abc import Awaitable, Callable, Generator, Iterator
 from functools import partial
-from io import BytesIO
 from typing import Any
 
 from consensual._host.logs import describe_error
@@ -32,6 +31,7 @@ from consensual.raft.interfaces import (
     hooks_of,
     is_unshared,
 )
+from consensual.raft.spool import DataReader
 
 
 class GuardedMachine:
@@ -151,21 +151,18 @@ def _failure(error: Exception) -> SnapshotFailed:
 
 
 class PendingRestore:
-    """A snapshot that will replace the state once no command is being applied.
-
-    lines: the snapshot's data. Its read position shows how much is restored.
-    """
+    """A snapshot that will replace the state once no command is being applied."""
 
     def __init__(self, snapshot: Snapshot) -> None:
         self.snapshot = snapshot
-        self.lines = BytesIO(snapshot.data)
+        self._reader = DataReader(snapshot.data)
         self._decoding: Future[DecodedSnapshot] | None = None
         self._steps: Generator[None, None, DecodedSnapshot] | None = None
 
     @property
     def progress(self) -> tuple[int, int]:
         """How many bytes are restored, and the size of the data."""
-        return self.lines.tell(), len(self.snapshot.data)
+        return self._reader.position, len(self.snapshot.data)
 
     def start(
         self,
@@ -197,7 +194,7 @@ class PendingRestore:
             else:
                 replacing.add_done_callback(partial(on_end, self))
 
-        decode_all = partial(decode, self.lines, is_divided=machine.has_views)
+        decode_all = partial(decode, self._reader.buffered(), is_divided=machine.has_views)
         self._decoding = loop.run_in_executor(own_threads, decode_all)
         self._decoding.add_done_callback(end_decoding)
 

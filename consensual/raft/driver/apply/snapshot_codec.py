@@ -24,10 +24,9 @@ import marshal
 import re
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from io import BytesIO
 from itertools import chain, islice
 from operator import length_hint
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, BinaryIO, NamedTuple, TypeVar
 
 import msgspec
 from msgspec import Struct
@@ -35,8 +34,8 @@ from msgspec import Struct
 from consensual.raft import parameters
 from consensual.raft.chunks import SIZE as BATCH_SIZE
 from consensual.raft.chunks import STEP, Batches, Deferred, Divided
-from consensual.raft.core.messages import SNAPSHOT_LIMIT
 from consensual.raft.core.sessions import Sessions
+from consensual.raft.core.snapshot_data import streamed_data
 from consensual.raft.errors import LeaseLost, OutcomeUnknown, ProcessorFailed, SnapshotFailed
 from consensual.raft.handlers import Outcome, processor_failed
 from consensual.raft.schedule.state import Schedule
@@ -124,28 +123,19 @@ def lines_to_compare(schedule: Schedule) -> tuple[Iterable[bytes], Iterable[byte
 
 
 def join_lines(lines: Iterable[bytes]) -> Iterator[bytes]:
-    """Yield the data of a snapshot in chunks. Raises `SnapshotFailed` if it is too large.
+    """Yield the data of a snapshot in chunks.
 
     lines: the lines of `session_lines`, followed by the lines of the state.
     """
-    size = 0
     for line in lines:
-        chunk = b'\n' + line if size else line
-        size += len(chunk)
-        if size > SNAPSHOT_LIMIT:
-            break
-        yield chunk
-    size += len(END) + 1
-    if size > SNAPSHOT_LIMIT:
-        raise SnapshotFailed(
-            f'the snapshot is too large: more than {SNAPSHOT_LIMIT} bytes, which is the limit'
-        )
-    yield b'\n' + END
+        yield line + b'\n'
+    yield END
 
 
 def read_batched(data: bytes) -> int:
     """Return `Sessions.batched` from the data of a snapshot, without decoding it."""
-    found = _BATCHED.match(data)
+    source = streamed_data(data)
+    found = _BATCHED.match(data if source is None else source.head)
     return int(found[1]) if found else 0
 
 
@@ -157,7 +147,7 @@ class DecodedSnapshot(Struct, frozen=True):
     schedule: Schedule
 
 
-def decode(lines: BytesIO, *, is_divided: bool = False) -> DecodedSnapshot:
+def decode(lines: BinaryIO, *, is_divided: bool = False) -> DecodedSnapshot:
     """Decode the data of a snapshot. Raises `msgspec.MsgspecError` if it is not valid.
 
     lines: the data. The caller can read its position to see the progress. It is not `bytes`,
@@ -411,13 +401,13 @@ def _fits_one_line(value: Any) -> bool:
     return size <= LINE_SIZE
 
 
-def _next_line(lines: BytesIO) -> bytes:
+def _next_line(lines: BinaryIO) -> bytes:
     if line := lines.readline():
         return line.removesuffix(b'\n')
     raise msgspec.DecodeError('invalid snapshot data: unexpected end')
 
 
-def _read_value(lines: BytesIO, *, is_divided: bool) -> Any:
+def _read_value(lines: BinaryIO, *, is_divided: bool) -> Any:
     """Read the next value, which `encode_in_batches` wrote.
 
     is_divided: return large dicts and lists as `Batches`.
@@ -446,7 +436,7 @@ def _read_value(lines: BytesIO, *, is_divided: bool) -> Any:
             return _decode(line)
 
 
-def _find_batches(opening: bytes, lines: BytesIO) -> Batches | None:
+def _find_batches(opening: bytes, lines: BinaryIO) -> Batches | None:
     """Skip the dict or list after `opening`, and return it as `Batches` that read its lines later.
 
     Skip nothing and return None if it has only one line of items, or an item has lines of its own.
@@ -465,7 +455,7 @@ def _find_batches(opening: bytes, lines: BytesIO) -> Batches | None:
 
 
 def _read_texts(
-    opening: bytes, lines: BytesIO, positions: Iterable[tuple[int, int]], end: bytes
+    opening: bytes, lines: BinaryIO, positions: Iterable[tuple[int, int]], end: bytes
 ) -> Iterator[bytes]:
     for position, length in positions:
         lines.seek(position)

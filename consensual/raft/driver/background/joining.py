@@ -75,7 +75,7 @@ class Joining(Component):
     async def _restore(self, load: LoadBackup) -> None:
         runtime = self._runtime
         try:
-            backup = await load()
+            backup = await runtime.streams.adopt(await load())
             await sleep(0)  # an eager task would still be inside the turn that has started it
             with suppress(NodeNotEmpty):  # a cluster has added this node meanwhile
                 restore(runtime, backup, is_bootstrap=True)

@@ -18,6 +18,8 @@ from consensual.raft.core import routing, snapshots
 from consensual.raft.core.configuration import Incarnation
 from consensual.raft.core.effects import Stored
 from consensual.raft.core.events import CompactionChanged, SnapshotTaken
+from consensual.raft.core.messages import SNAPSHOT_LIMIT
+from consensual.raft.core.versions import PROTOCOL_4
 from consensual.raft.driver.apply.capture import Capture
 from consensual.raft.driver.apply.component import Component
 from consensual.raft.driver.apply.failures import ADVICE
@@ -25,6 +27,7 @@ from consensual.raft.driver.apply.snapshot_codec import join_lines
 from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.errors import ConsensualError, NotMember, SnapshotFailed
 from consensual.raft.interfaces import has_succeeded
+from consensual.raft.spool import Spool
 
 Started = tuple[int, Incarnation, Future[Capture]] | None
 """A snapshot's last index, the node's incarnation, and the future data; None if none is needed."""
@@ -115,7 +118,7 @@ class Snapshotter(Component):
         if (lost := self._applier.lost_command) is not None:
             raise SnapshotFailed(f'{lost.describe_loss(self._runtime.state.id)} {ADVICE}')
 
-    async def back_up(self) -> Stored:
+    async def back_up(self, *, streamed: bool) -> Stored:
         """Return the present state as the contents of a storage: a snapshot, and no log entries.
 
         Raises `SnapshotUnsupported`, `SnapshotFailed`, and `NotMember` if the data of the node is
@@ -123,14 +126,15 @@ class Snapshotter(Component):
         """
         self._runtime.raise_if_stopped()
         await self._applier.captures.until_free()
+        spool = self._runtime.streams.new_spool() if streamed else Spool()
         capturing, backup = await self._applier.call_between_commands(
-            self._start_backup, is_capture=True
+            partial(self._start_backup, spool), is_capture=True
         )
         data, checksum = await _result_of(capturing)
         snapshot = backup.snapshot and replace(backup.snapshot, data=data, checksum=checksum)
         return replace(backup, snapshot=snapshot)
 
-    def _start_backup(self) -> 'tuple[Future[Capture], Stored]':
+    def _start_backup(self, spool: Spool) -> 'tuple[Future[Capture], Stored]':
         """Start to capture the state. Also return the backup without the data.
 
         Term and time of the last entry are read now, because the log may drop it at any time.
@@ -143,7 +147,7 @@ class Snapshotter(Component):
         # backup must not vote as this node.
         hard_state = routing.assign_to_node(state.hard_state, state.id, token_hex(8))
         snapshot = snapshots.make_snapshot(state, index, b'', 0)
-        capturing = self._applier.capture(join_lines, has_sessions=True)
+        capturing = self._applier.capture(join_lines, spool, has_sessions=True)
         return capturing, Stored(hard_state, (), snapshot, index + 1)
 
     async def _wait_for(self, taking: 'Task[None]') -> None:
@@ -163,8 +167,9 @@ class Snapshotter(Component):
         state, index = self._runtime.state, self._applier.applied_index
         if not state.snapshot_index < index <= state.commit_index:
             return None  # nothing new to compact, or the core has just been reset
+        spool = self._runtime.streams.new_spool()
         # A reset changes the incarnation, so the core can tell that the snapshot is out of date.
-        return index, state.incarnation, self._applier.capture(join_lines, has_sessions=True)
+        return index, state.incarnation, self._applier.capture(join_lines, spool, has_sessions=True)
 
     async def _take(self, started_at: float, starting: Future[Started]) -> None:
         runtime = self._runtime
@@ -172,6 +177,11 @@ class Snapshotter(Component):
             return
         index, incarnation, capturing = started
         data, checksum = await _result_of(capturing)
+        if len(data) > SNAPSHOT_LIMIT and PROTOCOL_4 not in self._applier.machine.changes:
+            raise SnapshotFailed(
+                f'the snapshot is too large: earlier releases accept at most {SNAPSHOT_LIMIT} '
+                'bytes. Complete the upgrade of all members'
+            )
         await runtime.stage_snapshot(data)
         self._check_nothing_is_lost()  # that may have been noticed since the start
         runtime.metrics_reporter.record_snapshot(len(data), runtime.loop.time() - started_at)

@@ -15,7 +15,7 @@ no markers.
 
 from asyncio import Future, sleep
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from functools import partial
 
 from yarl import URL
@@ -23,7 +23,7 @@ from yarl import URL
 from consensual._host.logs import describe_error
 from consensual.raft.core.log import Command
 from consensual.raft.core.sessions import Rejection
-from consensual.raft.driver.apply.capture import Capture
+from consensual.raft.driver.apply.capture import Capture, StateTooLarge
 from consensual.raft.driver.apply.checksums import Interval
 from consensual.raft.driver.apply.component import Component
 from consensual.raft.driver.background.digest import write_digest
@@ -45,7 +45,7 @@ ANY_STATE, SMALL_STATE = 'null', '"small"'
 """The marker's possible parameters: compare a state of any size, or only a small one."""
 
 MAX_DIGESTS = 4
-"""How many of the latest digests a node keeps, and computes at once (one for a large state)."""
+"""How many of the latest digests a node keeps, and computes at once (one if captures are slow)."""
 
 PATIENCE = 5.0
 """Seconds to wait for members that do not reply at all, when all others have replied."""
@@ -77,13 +77,16 @@ class Verifier(Component):
         # After a restart the log is applied again, and no node waits for the digests in it. A node
         # that catches up with many markers must not capture its state for each of them.
         is_old = index < self._runtime.recovered_index
-        limit = 1 if self._applier.captures.is_state_large else MAX_DIGESTS
+        limit = 1 if self._applier.captures.was_slow else MAX_DIGESTS
         is_busy = sum(digest.is_pending for digest in digests.values()) >= limit
         if is_old or is_busy or index in digests:
             return
         try:
             computing = self._applier.capture(
-                write_digest, has_sessions=False, only_small=command.parameters == SMALL_STATE
+                write_digest,
+                self._runtime.streams.new_spool(),
+                has_sessions=False,
+                only_small=command.parameters == SMALL_STATE,
             )
         except ConsensualError as error:
             self._add(index, StateDigest(error=str(error)))
@@ -103,11 +106,13 @@ class Verifier(Component):
         if computing.cancelled() or index not in self._reports.digests:
             return
         error = computing.exception()
-        self._reports.digests[index] = (
-            StateDigest(computing.result().data.decode(), outcomes=outcomes)
-            if error is None
-            else StateDigest(error=f'its state cannot be encoded: {describe_error(error)}')
-        )
+        if error is None:
+            digest = StateDigest(computing.result().data.decode(), outcomes=outcomes)
+        elif isinstance(error, StateTooLarge):
+            digest = StateDigest(error=str(error))
+        else:
+            digest = StateDigest(error=f'its state cannot be encoded: {describe_error(error)}')
+        self._reports.digests[index] = digest
 
     def was_reset(self) -> None:
         """Forget the digests, because the node was reset and its log starts again."""
@@ -140,7 +145,7 @@ class Verifier(Component):
                 'the states were not compared, because this node is catching up: try again'
             )
         reports = await self._collect(index, deadline)
-        result = compare(index, reports)
+        result = compare(index, reports, self._replicas)
         if only_small and not result.agreeing and not result.differing:
             return result, reports
         self._reports.verification = result
@@ -164,6 +169,11 @@ class Verifier(Component):
         finally:
             self._commands.abandon(call)  # this does not use the event loop, which may be closed
 
+    @property
+    def _replicas(self) -> set[URL]:
+        configuration = self._runtime.state.configuration
+        return {URL(it.url) for it in configuration.replicas if configuration.is_replica(it)}
+
     async def _collect(self, index: int, deadline: float) -> dict[URL, MemberReport]:
         """Return the reports of all members, once they have the digest or cannot have it."""
         loop, replied = self._runtime.loop, dict[URL, MemberReport]()
@@ -172,7 +182,11 @@ class Verifier(Component):
             reports = await self._reports.collect()
             replied |= {url: it for url, it in reports.items() if _has_replied(it, index)}
             reports = {url: replied.get(url, report) for url, report in reports.items()}
-            waiting = [report for url, report in reports.items() if url not in replied]
+            done = {
+                *replied,
+                *(url for url in self._replicas & reports.keys() if reports[url].error),
+            }
+            waiting = [report for url, report in reports.items() if url not in done]
             is_silent = all(report.error for report in waiting)
             if not waiting or loop.time() >= (silence_deadline if is_silent else deadline):
                 return reports
@@ -188,13 +202,16 @@ def _has_replied(report: MemberReport, index: int) -> bool:
     return not digest.is_pending
 
 
-def compare(index: int, reports: dict[URL, MemberReport]) -> Verification:
-    """Return which members have the same state after that log entry."""
+def compare(
+    index: int, reports: dict[URL, MemberReport], replicas: Collection[URL] = ()
+) -> Verification:
+    """Return which members have the same state after that log entry. Replicas have no say."""
     digests = {url: report.digests.get(index, StateDigest()) for url, report in reports.items()}
     texts = {url: digest.text for url, digest in digests.items() if digest.text}
-    counts = Counter(texts.values())
+    counts = Counter(text for url, text in texts.items() if url not in replicas)
+    states, half = {*texts.values()}, len(reports.keys() - replicas) // 2
     right = next(
-        (text for text, count in counts.items() if len(counts) == 1 or count > len(reports) // 2),
+        (text for text in states if len(states) == 1 or counts[text] > half),
         None,
     )
     return Verification(

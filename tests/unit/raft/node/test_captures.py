@@ -315,6 +315,8 @@ async def test_state_is_restored_in_slices_and_changes_at_the_end() -> None:
 async def test_large_state_can_be_left_out_of_a_comparison() -> None:
     machine = Words()
     async with open_node(machine) as node:
+        assert (await node.operations.verify(only_small=True)).agreeing == (node.url,), 'only slow'
+        await node.execute('say', 'x' * capture.SMALL_SIZE)
         result = await node.operations.verify(only_small=True)
         assert [unverified.url for unverified in result.unverified] == [node.url]
         assert 'its state is large' in str(result)
@@ -330,6 +332,7 @@ async def test_large_state_is_compared_every_day_if_commands_do_not_wait(
     caplog.set_level(logging.INFO)
     machine = Words()
     async with open_node(machine, may_fork=may_fork) as node:
+        await node.execute('say', 'x' * capture.SMALL_SIZE)
         verifying = asyncio.create_task(regular_verification.verify_regularly(node, None))
         await asyncio.wait_for(machine.is_being_read.wait(), 60)
         await (until(lambda: 'is the same on' in caplog.text) if may_fork else asyncio.sleep(0.2))

@@ -20,7 +20,6 @@ from hypothesis import strategies as st
 
 from consensual.raft.core.log import Command
 from consensual.raft.core.sessions import Session, Sessions
-from consensual.raft.driver.apply import snapshot_codec
 from consensual.raft.driver.apply.snapshot_codec import (
     BATCH_SIZE,
     decode,
@@ -272,14 +271,6 @@ def test_every_snapshot_that_can_be_encoded_can_be_decoded(is_split):
         except SnapshotFailed:
             continue
         decode(BytesIO(data))
-
-
-def test_snapshot_that_is_too_large_is_refused(monkeypatch):
-    """Other nodes would not accept it."""
-    monkeypatch.setattr(snapshot_codec, 'SNAPSHOT_LIMIT', 100)
-    assert encode_and_decode('x' * 70)
-    with pytest.raises(SnapshotFailed, match='100'):
-        encoded('x' * 100)
 
 
 @pytest.mark.parametrize(

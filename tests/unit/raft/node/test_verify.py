@@ -135,3 +135,12 @@ async def test_errors_of_a_node_that_cannot_be_verified() -> None:
         node: Node = cluster.make('a', state_machine=None, processors={'add': print})
         with pytest.raises(SnapshotUnsupported):
             await node.verify()
+
+
+async def test_replicas_count_for_no_majority_of_states() -> None:
+    async with Cluster('a', idle='rs') as cluster:
+        await cluster['a'].operations.attach_nodes(['memory://r', 'memory://s'], voter=False)
+        for name in 'rs':
+            cluster.ledgers[name].entries.append('wrong')
+        result = await cluster['a'].verify()
+        assert (result.agreeing, len(result.differing)) == ((cluster['a'].url,), 2)

@@ -1,0 +1,124 @@
+"""Does the I/O for snapshots that are not in memory, in threads; see `SnapshotStreaming`.
+
+A large snapshot is captured or received into a `Spool`. The storage copies it from there, and
+serves all later reads. The core only passes a `SnapshotData` on.
+"""
+
+from asyncio import Future, get_running_loop
+from collections.abc import Awaitable, Callable
+from copy import copy
+
+from msgspec.structs import replace
+
+from consensual._host.threads import own_threads
+from consensual.raft.core.effects import Stored
+from consensual.raft.core.messages import InstallSnapshot
+from consensual.raft.core.snapshot_data import streamed_data
+from consensual.raft.core.snapshot_transfer import UnreadChunk
+from consensual.raft.core.state import State
+from consensual.raft.errors import StorageError, StorageFailed
+from consensual.raft.interfaces import Storage, streaming_of
+from consensual.raft.spool import Spool
+
+MAX_BACKLOG = 1 << 23
+"""Bytes of a leader's snapshot that may wait in memory for the disk."""
+
+
+class SnapshotStreams:
+    """The snapshots that a node sends and receives, from its start to its stop.
+
+    is_recorded: the node has a recorder. A trace contains all data, so nothing is streamed.
+    send: sends a chunk that was read.
+    on_failure: stops the node.
+    directory: where temporary files go; None if snapshots are kept in memory.
+    """
+
+    def __init__(
+        self,
+        storage: Storage,
+        *,
+        is_recorded: bool,
+        send: Callable[[InstallSnapshot], None],
+        on_failure: Callable[[StorageError], None],
+    ) -> None:
+        self._storage = storage
+        self._streaming = None if is_recorded else streaming_of(storage)
+        self._send = send
+        self._on_failure = on_failure
+        self.directory = None if self._streaming is None else self._streaming.spool_directory()
+        self._unread: list[UnreadChunk] = []
+        self._reading: Future[list[InstallSnapshot]] | None = None
+        self._flushing: Future[None] | None = None
+        self._is_stopped = False
+
+    def load(self) -> Stored | Awaitable[Stored | None] | None:
+        """Load the storage."""
+        return self._storage.load() if self._streaming is None else self._streaming.load_streamed()
+
+    def stop(self) -> None:
+        """Send nothing more."""
+        self._is_stopped = True
+
+    def new_spool(self) -> Spool:
+        """Return a buffer for the data of a snapshot."""
+        return Spool(self.directory)
+
+    async def adopt(self, backup: Stored) -> Stored:
+        """Return a backup with data that the storage can take. The caller's stays as it is."""
+        if backup.snapshot is None or (source := streamed_data(backup.snapshot.data)) is None:
+            return backup
+        if self._streaming is None:
+            data = await get_running_loop().run_in_executor(own_threads, bytes, source)
+        else:
+            data = copy(source).as_field()
+        return replace(backup, snapshot=replace(backup.snapshot, data=data))
+
+    def make_room(self, state: State) -> bool:
+        """Start to move received chunks to the disk. Return whether another one may be added."""
+        incoming = state.incoming_snapshot
+        if incoming is None or not isinstance(spool := incoming.buffer, Spool):
+            return True
+        if spool.backlog and self._flushing is None:
+            self._flushing = get_running_loop().run_in_executor(own_threads, spool.flush)
+            self._flushing.add_done_callback(self._end_flushing)
+        return spool.backlog < MAX_BACKLOG
+
+    def _end_flushing(self, flushing: 'Future[None]') -> None:
+        self._flushing = None
+        if (error := flushing.exception()) is not None:
+            self._fail(error)
+
+    def read_and_send(self, chunk: UnreadChunk) -> None:
+        """Send a chunk once its data is read. The core limits how many are in flight."""
+        self._unread.append(chunk)
+        if self._reading is None:
+            self._start_reading()
+
+    def _start_reading(self) -> None:
+        chunks, self._unread = self._unread, []
+        self._reading = get_running_loop().run_in_executor(own_threads, _read, chunks)
+        self._reading.add_done_callback(self._end_reading)
+
+    def _end_reading(self, reading: 'Future[list[InstallSnapshot]]') -> None:
+        self._reading = None
+        if (error := reading.exception()) is not None:
+            return self._fail(error)
+        if self._is_stopped:
+            return None
+        if self._unread:
+            self._start_reading()
+        for request in reading.result():
+            self._send(request)
+
+    def _fail(self, error: BaseException) -> None:
+        if isinstance(error, StorageError):
+            return self._on_failure(error)
+        failure = StorageFailed(
+            f'a snapshot cannot be read: {error!r}. Check the disk, then start the node again'
+        )
+        failure.__cause__ = error
+        return self._on_failure(failure)
+
+
+def _read(chunks: list[UnreadChunk]) -> list[InstallSnapshot]:
+    return [chunk.complete(chunk.source[chunk.offset : chunk.end]) for chunk in chunks]

@@ -1,0 +1,107 @@
+"""Large snapshots stay on the disk while they are taken, sent, restored and backed up."""
+
+import asyncio
+import os
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from consensual.raft import Stored, Write
+from consensual.raft.driver.apply import capture
+from consensual.raft.driver.background import snapshots
+from consensual.raft.errors import StorageCorrupted
+from consensual.raft.interfaces import SnapshotData, streaming_of
+from consensual.storage import MemoryStorage, SQLiteStorage
+from consensual.storage.backup import read_backup, write_backup
+from tests.support.cluster import Cluster, urls_of
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.asyncio
+
+TEXTS = [letter * 400_000 for letter in 'wxyz']
+OPTIONS: dict[str, Any] = {'recorder': None, 'election_timeout': 60}
+
+
+class Plain(SQLiteStorage):
+    """A subclass that knows nothing of streaming."""
+
+    written: Any = None
+
+    def write(self, write: Write) -> Any:
+        if write.snapshot is not None:
+            self.written = write.snapshot.data
+        return super().write(write)
+
+
+class Streaming(Plain):
+    async def load_streamed(self) -> Stored | None:
+        return await super().load_streamed()
+
+
+async def fill(cluster: Cluster) -> None:
+    for text in TEXTS:
+        await cluster['a'].execute('add', text, timeout=60)
+    await cluster['a'].take_snapshot()
+
+
+@pytest.mark.more
+@pytest.mark.parametrize('slice_time', [-1.0, 60.0])
+@pytest.mark.parametrize(('cls', 'kind'), [(Streaming, SnapshotData), (Plain, bytes)])
+async def test_new_member_gets_a_stored_snapshot_and_restarts_with_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, slice_time: float, cls: Any, kind: type
+) -> None:
+    monkeypatch.setattr(capture, 'SLICE_TIME', slice_time)
+    monkeypatch.setattr(snapshots, 'SNAPSHOT_LIMIT', 100)  # it is only for earlier releases
+    storages = {'a': Streaming(tmp_path / 'a'), 'b': cls(tmp_path / 'b')}
+    async with Cluster('a', idle='b', storages=storages, snapshot_every=2, **OPTIONS) as cluster:
+        await fill(cluster)
+        assert await cluster['a'].attach_nodes(urls_of('b')) is None
+        assert [type(each.written) for each in storages.values()] == [SnapshotData, kind]
+        await cluster['b'].stop()
+        await cluster.make('b', storage=cls(tmp_path / 'b')).start()
+        await until(lambda: cluster.ledgers['b'].entries == TEXTS)
+        assert len((await cluster['a'].operations.verify(timeout=300)).agreeing) == 2
+    assert sorted(await asyncio.to_thread(os.listdir, tmp_path)) == ['a', 'b']
+
+
+@pytest.mark.more
+async def test_streamed_backup_is_restored_by_any_storage_and_stays_usable(tmp_path: Path) -> None:
+    storages = {name: SQLiteStorage(tmp_path / name) for name in 'ab'} | {'c': MemoryStorage()}
+    async with Cluster('a', idle='bc', storages=storages, **OPTIONS) as cluster:
+        await fill(cluster)
+        plain: Any = await cluster['a'].operations.back_up()
+        streamed: Any = await cluster['a'].operations.back_up(streamed=True)
+        assert (type(plain.snapshot.data), type(streamed.snapshot.data)) == (bytes, SnapshotData)
+        write_backup(tmp_path / 'backup', streamed)
+        loaded: Any = read_backup(tmp_path / 'backup')
+        assert loaded.snapshot.data == bytes(streamed.snapshot.data)
+        backup = read_backup(tmp_path / 'backup', streamed=True)
+        for name in 'bc':
+            await cluster[name].operations.restore(backup)
+            assert cluster.ledgers[name].entries == TEXTS
+            await cluster[name].stop()
+
+
+@pytest.mark.more
+async def test_leader_stops_if_its_stored_snapshot_is_damaged(tmp_path: Path) -> None:
+    def fail(_: int) -> bytes:
+        raise StorageCorrupted('damaged')
+
+    storages = {'a': Streaming(tmp_path / 'a')}
+    async with Cluster('a', idle='b', storages=storages, snapshot_every=2, **OPTIONS) as cluster:
+        await fill(cluster)
+        storages['a'].written.read_chunk = fail
+        attaching = cluster['a'].attach_nodes(urls_of('b'))
+        assert 'damaged' in str(await asyncio.gather(attaching, return_exceptions=True))
+        assert cluster.ledgers['b'].entries == []
+
+
+async def test_wrapper_that_forwards_attributes_has_not_opted_in(tmp_path: Path) -> None:
+    storage = SQLiteStorage(tmp_path / 'a')
+
+    class Wrapper:
+        def __getattr__(self, name: str) -> Any:
+            return getattr(storage, name)
+
+    assert (streaming_of(storage), streaming_of(Wrapper())) == (storage, None)
