@@ -15,14 +15,20 @@ from consensual.raft.core.state import Settings
 from consensual.raft.driver.apply.failures import ADVICE, Failure
 from consensual.raft.driver.metrics import NodeMetrics
 from consensual.raft.driver.status import NodeStatus
-from consensual.raft.interfaces import MeasuredStorage, Storage, WatchedStorage
+from consensual.raft.interfaces import MeasuredStorage, SnapshotStreaming, Storage, WatchedStorage
 from consensual.raft.validation import id_of
 
 LOW_DISK = 1 << 29
 """A disk with fewer free bytes is almost full. So is one without room for another snapshot."""
 
 HIGH_MEMORY = 0.8
-"""The share of its memory limit from which a node reports it. A snapshot needs much of the rest."""
+"""The share of its memory limit from which a node reports it, counting its next snapshot."""
+
+STREAMED_COPIES, HELD_COPIES = 1, 4
+"""The further memory until the next snapshot is stored, as a multiple of the last one's size.
+
+The log and the state can each grow by half of that. Unless the storage streams it, the new snapshot
+is in memory, too: once in lines, and once joined."""
 
 SILENCE = 5
 """Election timeouts without a reply after which the leader reports a voter."""
@@ -175,10 +181,12 @@ def check_host(name: str, storage: Storage, snapshot_size: int) -> Iterator[Prob
         yield Problem('disk', f'The disk of {name} is almost full.', advice)
     if (memory := measure_memory_use()) is not None:
         yield Gauge('memory_limit_bytes', memory.limit)
-        if memory.share >= HIGH_MEMORY:
+        copies = STREAMED_COPIES if isinstance(storage, SnapshotStreaming) else HELD_COPIES
+        if memory.share + copies * snapshot_size / memory.limit >= HIGH_MEMORY:
             yield Problem(
                 'memory',
-                f'{name} uses more than {HIGH_MEMORY:.0%} of the memory that it may use.',
+                f'With its next snapshot, {name} needs more than {HIGH_MEMORY:.0%} of the memory '
+                'that it may use.',
                 'Raise the limit, or delete data. All members have the same data, and may fail '
                 'together.',
             )

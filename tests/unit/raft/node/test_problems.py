@@ -91,6 +91,15 @@ async def test_memory_near_its_limit_is_a_problem(monkeypatch: pytest.MonkeyPatc
         assert kinds_of(cluster['a']) == ['memory']
 
 
+async def test_memory_counts_the_next_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(problems, 'measure_memory_use', lambda: resources.MemoryUse(100_000, 0.5))
+    async with Cluster('a') as cluster:
+        await cluster['a'].execute('add', 'x' * 10_000)
+        assert kinds_of(cluster['a']) == []
+        await cluster['a'].take_snapshot()
+        assert kinds_of(cluster['a']) == ['memory']
+
+
 @pytest.mark.skipif(sys.platform == 'win32', reason='Windows has no such limits')
 @pytest.mark.parametrize(
     ('cgroup', 'files'),
