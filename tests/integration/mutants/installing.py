@@ -295,7 +295,7 @@ RESTORING = (
         'commands_change_the_state_that_is_read',
         Edit(
             STATE_COPIES,
-            '        self.is_pausing = self.is_pausing or not rest.done()',
+            '        self.is_pausing = self.is_pausing or not reading.done()',
             '        self.is_pausing = False',
         ),
         'a copy has the state at one entry of the log (§7)',
@@ -396,8 +396,8 @@ RESTORING = (
         'earlier_pieces_stay',
         Edit(
             SQLITE_WRITER,
-            '        cursor.execute(records.DELETE_TWO_OTHER_PIECES, (staged.pieces.start,))',
-            '        pass',
+            '        if staged.has_leftovers:',
+            '        if False:',
         ),
         'the size of the file is bounded (docs/design.md §4)',
         0,
