@@ -168,6 +168,10 @@ class PeerClient:
         """Replace the peers' URLs, and assign them to the Sender."""
         new = {node_id: url_of(url, self._own_url) for node_id, url in urls.items()}
         if new != self._urls:
+            for node_id in self._tasks.keys() - new.keys():  # replicas come and go without end
+                if not self._tasks[node_id]:
+                    del self._tasks[node_id]
+                    self.failures.pop(node_id, None)
             self._urls = new
             self._sender.urls = frozenset(new.values())
 
