@@ -15,8 +15,11 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from consensual.raft.core.configuration import Configuration
 from consensual.raft.core.effects import HardState
 from consensual.raft.core.log import Command, Entry, NoOp
+from consensual.raft.core.messages import ReadIndexReply
+from consensual.raft.core.roles import Candidate
 from consensual.testing.invariants import (
     command_invariants,
     membership_invariants,
@@ -66,6 +69,21 @@ def removes_n4() -> Turn:
     return turn
 
 
+def has_n1_as_replica() -> Turn:
+    """Return a turn in which n1 knows that its demotion is committed."""
+    turn = changed(5, [*LOG[:4], entry(2, Configuration((N2, N3), replicas=(N1,)))])
+    turn.state.commit(5)
+    return turn
+
+
+def serves_read(replied_at: float) -> Turn:
+    """Return a turn with the reply to a read that arrived at 2 s. Only n2 has replied."""
+    turn = turn_of()
+    turn.effects.replies.append((1, ReadIndexReply(turn.state.route_to(N2), 3)))
+    turn.arrivals[1], turn.last_replies['i2'] = 2.0, replied_at
+    return turn
+
+
 VALID_TURNS: list[tuple[str, Callable[[], Turn]]] = [
     ('does nothing', turn_of),
     ('follows', follows),
@@ -77,6 +95,7 @@ VALID_TURNS: list[tuple[str, Callable[[], Turn]]] = [
     ('asks for pre-votes', partial(asks, term=3, kind='pre-vote')),
     ('replicates', partial(asks, term=2, kind='append', entries=[entry(2)])),
     ('votes', votes),
+    ('serves a read', partial(serves_read, replied_at=3.0)),
     ('acknowledges', partial(acknowledges, *LOG[3:])),
     ('applies', partial(applies, first=3, last=4, emitted=2)),
     ('enters joint', partial(changed, first=5, log=[*LOG[:4], entry(2, JOINT)])),
@@ -95,6 +114,19 @@ INVALID_TURNS: Cases = {
             lambda turn: turn.cluster_history.leaders.update({2: 'i2'}),
             'is leader of term 2, which already had the leader i2',
         )
+    ],
+    membership_invariants.members_have_one_role: [
+        (
+            partial(changed, 5, [*LOG[:4], entry(2, Configuration(MEMBERS, replicas=(N2,)))]),
+            None,
+            'two roles',
+        )
+    ],
+    membership_invariants.replicas_do_not_campaign: [
+        (has_n1_as_replica, sets('state.role', Candidate(1.0)), 'although it is a replica')
+    ],
+    membership_invariants.read_is_confirmed_by_voters: [
+        (partial(serves_read, replied_at=1.0), None, "have confirmed: ['n1']")
     ],
     raft_invariants.leader_append_only: [
         (
