@@ -211,9 +211,13 @@ class Disk:
     def _apply(self, write: Write) -> None:
         """Change the durable data. Call `on_replaced` first if the incarnation changes."""
         new = write.hard_state.incarnation if write.hard_state is not None else self.incarnation
-        if self.incarnation and new != self.incarnation:
-            self.on_replaced(self.incarnation, self.contents.copy())
+        old = self.incarnation
+        if old and new != old:
+            self.on_replaced(old, self.contents.copy())
         self.contents.apply(write)
+        if old and new != old and write.hard_state and write.hard_state.awaits_readmission:
+            # The log is kept, and this write has the last entries that the old incarnation took.
+            self.on_replaced(old, self.contents.copy())
 
 
 def holds(contents: StoredState, index: int, term: int) -> bool:
