@@ -4,6 +4,7 @@ The leader writes its choices to the log; see `machines.kv.quota` and `machines.
 """
 
 from collections.abc import Iterator
+from functools import partial
 
 from consensual.machines.kv.history import SET_RETENTION, Retention
 from consensual.machines.kv.quota import SET_QUOTA
@@ -11,24 +12,28 @@ from consensual.raft import Gauge, Node, Problem
 from consensual.raft.quota import NEARLY_FULL, find_automatic_quota, keep_updated
 
 RESERVE = 256 << 20
-"""Bytes that a node needs whatever it stores: for Python, the log and the history."""
+"""Bytes that a node needs whatever it stores: for Python, requests, the log and the history."""
 
-COPIES = 12
-"""How many times the data must fit into the rest of the memory.
+COPIES, COPIES_IN_ALL = 4, 8
+"""How many times the data must fit into the rest of the memory, and into all of it.
 
-Beside the data, a node holds its last snapshot and the next one, in which binary values are longer,
-a log of half their size, and the response to a read of all keys."""
+Beside the data, a node holds a log of the size of its snapshot, in which binary values are longer.
+Its budgets for requests and responses grow with the memory."""
+
+COPIES_IN_PROTOCOL_3 = 12
+"""Replaces `COPIES` while members may keep their snapshots in memory, and have no budgets."""
 
 LEAST_QUOTA = 4 << 20
 """The automatic quota of a node with hardly more memory than `RESERVE`, in bytes."""
 
 LARGEST_QUOTA = 800_000_000
-"""The largest automatic quota. With the largest history, so much text fits into a snapshot."""
+"""The largest automatic quota. With its history, it fits into a snapshot of protocol version 3."""
 
 
-def quota_for(memory: int) -> int:
+def quota_for(memory: int, copies: int = COPIES) -> int:
     """Return the automatic quota for nodes with that many bytes of memory."""
-    return min(max((memory - RESERVE) // COPIES, LEAST_QUOTA), LARGEST_QUOTA)
+    fitting = min((memory - RESERVE) // copies, memory // COPIES_IN_ALL)
+    return min(max(fitting, LEAST_QUOTA), LARGEST_QUOTA)
 
 
 def is_store(node: Node) -> bool:
@@ -84,13 +89,17 @@ async def keep_quota(node: Node, setting: int | None, history: Retention | None 
 async def _update(node: Node, setting: int | None, history: Retention) -> None:
     """Write the history and the quota to the log if that is due. Raises `ConsensualError`."""
     present = await node.query('quota')  # afterwards, the status has the latest protocol version
-    if node.status.in_use.partition(',')[0] in ('consensual 1', 'consensual 2'):
+    version = node.status.in_use.partition(',')[0]
+    if version in ('consensual 1', 'consensual 2'):
         return
     if Retention(**node.queries['retention'](None)) != history:
         await node.operations.administer(SET_RETENTION, history._asdict())
     limit = setting
     if limit is None:
-        limit = await find_automatic_quota(node, quota_for, present['requested'])
+        copies = COPIES_IN_PROTOCOL_3 if version == 'consensual 3' else COPIES
+        limit = await find_automatic_quota(
+            node, partial(quota_for, copies=copies), present['requested']
+        )
     # With a setting, the floor of an automatic quota must go, too.
     if limit is not None and limit != present['requested' if setting is None else 'limit']:
         await node.operations.administer(

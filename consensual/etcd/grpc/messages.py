@@ -13,6 +13,7 @@ from binascii import a2b_base64, b2a_base64
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cache, partial
 from importlib.resources import files
+from io import BytesIO
 from typing import Any, NamedTuple
 
 from google.protobuf.descriptor_pb2 import (
@@ -110,11 +111,12 @@ def encode_in_chunks(name: str, fields: Mapping[str, Any]) -> bytes:
     them. Concatenated protobuf messages decode as one message, with the items of all their lists.
     """
     lists = {field: value for field, value in fields.items() if isinstance(value, list)}
-    chunks = [encode(name, {field: fields[field] for field in fields.keys() - lists.keys()})]
+    output = BytesIO()  # joining a list would need the memory twice
+    output.write(encode(name, {field: fields[field] for field in fields.keys() - lists.keys()}))
     for field, items in lists.items():
         for start in range(0, len(items), PIECE):
-            chunks.append(encode(name, {field: items[start : start + PIECE]}))  # noqa: PERF401
-    return b''.join(chunks)
+            output.write(encode(name, {field: items[start : start + PIECE]}))
+    return output.getvalue()
 
 
 def _to_json(name: str, message: Message) -> dict[str, Any]:

@@ -277,7 +277,9 @@ class GrpcServer:
                     if path not in PUBLIC:  # without a token, nobody may take the memory of clients
                         await _admit(call, limit, admission)
                     fields = await function(await self._read(call, method, limit))
-                self._send(call, await self._encode(method, fields))
+                response = await self._encode(method, fields)
+                del fields  # it can be larger than the store, and `_send` copies the response
+                self._send(call, response)
         except CancelledError:
             pass  # the task would keep the traceback, which refers to it: work for the collector
         except EtcdError as error:

@@ -21,6 +21,7 @@ from consensual.raft.errors import InvalidParameters, ProcessorFailed
 from consensual.raft.quota import INTERVAL
 from tests.support.cluster import Cluster, join
 from tests.unit.http.serving import Open
+from tests.unit.objects.clusters import use_protocol
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.looptime(end=900, idle_timeout=2, noop_cycles=0)]
 
@@ -68,6 +69,19 @@ async def test_quota_follows_the_smallest_voter_even_while_that_is_silent(
         await until_limit(cluster, quota_for(2 * GIB))
         assert await cluster['a'].detach_nodes(['memory://c']) is None
         await until_limit(cluster, quota_for(4 * GIB))
+
+
+@pytest.mark.parametrize(
+    ('protocol', 'memory', 'quota'),
+    [(3, GIB // 2, 22_369_621), (4, GIB // 2, 64 << 20), (4, 2 * GIB, 256 << 20)],
+)
+async def test_quota_is_larger_once_all_members_stream_their_snapshots(
+    protocol: int, memory: int, quota: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    use_protocol(monkeypatch, protocol)
+    monkeypatch.setattr(reports, 'measure_memory_use', lambda: MemoryUse(memory, 0.0))
+    async with stores('a', None) as cluster:
+        await until_limit(cluster, quota)
 
 
 async def test_automatic_quota_and_the_history_fit_into_a_snapshot(
