@@ -9,8 +9,8 @@ outcome, or an attempt to end one has failed. The latter is repeated after each 
 may still have such a lease, its name is *retired*: new leases get another group, and the old one
 expires after its last block.
 
-A *spare* lease holds nothing, and saves the next block the round trip that opens one. A block that
-has followed another leaves one: its own if it has given everything back (`reuse`), or else one that
+A *spare* lease holds nothing, and saves the next block the round trip that opens one. A block in a
+loop leaves one: its own if it has given everything back (`reuse`), or else one that
 is opened in the entry that ends its own. A group keeps spare leases only for a moment after it was
 renewed. So a block starts with nearly its whole `ttl`, as with a new lease.
 """
@@ -167,7 +167,10 @@ class LeaseHolder:
         self._timer: Timer | None = None  # for the next renewal or deadline; None without groups
         self._renewals: dict[Task[None], None] = {}  # in order, so that simulations repeat
         self._is_reusable: dict[int, bool] = {}  # for the lease of each block; see `reuse`
-        self._left_at = -inf  # when the latest block was left without an error
+        # Blocks that have ended without an error, and that no other has followed yet: when they
+        # ended, and the length of their loops so far.
+        self._left: list[tuple[float, int]] = []
+        self._opening_time = 0.0  # the seconds that the latest lease took to open
         self._tasks: set[Task[Any]] = set()  # each ends with its command, at the latest by a stop
 
     def hold(self, ttl: float) -> AbstractAsyncContextManager[Lease]:
@@ -215,26 +218,34 @@ class LeaseHolder:
         on_loss: returns the error to raise if the lease was not renewed in time.
         """
         clock = get_running_loop().time
-        is_in_loop, needs_spare = clock() < self._left_at + _spare_time(ttl), False
+        earlier, has_succeeded = self._follow(clock() - _spare_time(ttl)), False
         lease, group = self._take_spare(ttl) or await self._open(ttl)
         holding = Holding(subject, lambda: group.deadline, lambda: group.explain(on_loss(lease)))
         group.blocks[lease], self._is_reusable[lease] = holding, False
         try:
             with holding:
                 yield Lease(lease), holding
-            needs_spare = is_in_loop
+            has_succeeded = True
         finally:
             del group.blocks[lease]
             is_reusable = self._is_reusable.pop(lease, False)
-            if needs_spare and is_reusable and clock() < group.fresh_until:
+            if has_succeeded and earlier and is_reusable and clock() < group.fresh_until:
                 self._keep(lease, group)
             else:
-                if needs_spare:  # first, so that it is there when the release returns
-                    self.start(self._open_spare(ttl))
+                # An unused spare costs two commands. In a slow cluster, it would arrive too old.
+                if has_succeeded and earlier >= 2 and self._opening_time < _spare_time(ttl) / 2:
+                    self.start(self._open_spare(ttl))  # first, to be there when the release returns
                 await wait_for_release(self._release(lease, group), group.deadline)
-        self._left_at = clock()
+        self._left.append((clock(), earlier + 1))
 
     # Spare leases.
+
+    def _follow(self, since: float) -> int:
+        """Continue the loop of a block that has ended since then; return its length, or 0."""
+        if self._left and self._left[-1][0] > since:
+            return self._left.pop()[1]
+        self._left.clear()
+        return 0
 
     def _take_spare(self, ttl: float) -> tuple[int, _Group] | None:
         if self._loop is not get_running_loop():
@@ -320,6 +331,7 @@ class LeaseHolder:
             ) from error
         finally:
             self._opening -= 1
+        self._opening_time = get_running_loop().time() - sent_at
         if opened is None:
             return None
         if self._loop is not get_running_loop():

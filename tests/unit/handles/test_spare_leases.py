@@ -7,6 +7,8 @@ from typing import Any
 import pytest
 
 from consensual import LeaseLost, NodeStopped
+from consensual.raft.built_in import OPEN_LEASE
+from consensual.raft.calls.lease_holder import LeaseHolder
 from consensual.testing import Simulation
 from tests.unit.handles.test_turns import Depot, simulation  # noqa: F401 - a fixture
 from tests.unit.objects.clusters import one_node
@@ -15,16 +17,23 @@ from tests.unit.objects.test_waiting import Shelf, in_virtual_time, start
 # ruff: noqa: F811 - the fixture
 
 
-@pytest.mark.parametrize('kind', ['lock', 'permit'])
+@pytest.mark.parametrize('kind', ['lock', 'permit', 'job'])
 def test_block_that_follows_another_takes_two_round_trips(simulation, kind: str) -> None:
     simulation.start_cluster(1)
     client = simulation.client()
     depot = client.object(Depot)
+    blocks = {
+        'lock': lambda: client.lock('a'),
+        'permit': depot.permit.acquire,
+        'job': depot.jobs.take,
+    }
+    for number in range(28 if kind == 'job' else 0):
+        client.call(depot.jobs.put(number)).result()
 
     async def enter(count: int) -> list[int]:
         tokens = []
         for _ in range(count):
-            async with client.lock('a') if kind == 'lock' else depot.permit.acquire() as token:
+            async with blocks[kind]() as token:
                 tokens.append(token)
         return tokens
 
@@ -53,6 +62,23 @@ def test_burst_of_conditional_commands_after_another_is_one_entry(simulation) ->
     call = node.call(take_many())
     simulation.run_until(lambda: stocks.add(node.machine.shelf.stock) or call.is_done)
     assert stocks == {20, 0}
+
+
+@in_virtual_time
+async def test_slow_cluster_gets_no_commands_for_spare_leases() -> None:
+    actions = []
+
+    async def execute(action: str, *_: object, **__: object) -> list[int]:
+        actions.append(action)
+        await asyncio.sleep(1.5)
+        return [len(actions), 1]
+
+    holder = LeaseHolder(execute, lambda: 'name')
+    for _ in range(5):
+        async with holder.hold(100):
+            pass
+    await asyncio.sleep(2)
+    assert actions.count(OPEN_LEASE) == 5
 
 
 async def reuse(handle: Any, count: int) -> list[int]:
