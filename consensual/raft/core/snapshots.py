@@ -165,14 +165,15 @@ def _needed_by_peers(state: State) -> list[int]:
 
     For a peer that is being sent a snapshot, that is the snapshot's index. The entries after it
     must be kept: otherwise a slow peer would need the next snapshot as soon as it has this one.
+    A replica counts only then.
     """
     if not isinstance(state.role, Leader):
         return []
     return [
         progress.outgoing.snapshot.index if progress.outgoing else progress.match_index
         for progress in state.role.peers.values()
+        if progress.outgoing or not progress.is_replica
         if not replication.is_unresponsive(state, progress)
-        and (progress.outgoing or not progress.is_replica)
     ]
 
 

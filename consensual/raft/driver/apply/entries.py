@@ -1,6 +1,7 @@
 """Runs the command handlers for one log entry, which has one command or a batch of them."""
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from traceback import format_tb
 from typing import Any
 
 from msgspec import Struct
@@ -19,6 +20,20 @@ from consensual.raft.handlers import (
     unknown_parameters,
 )
 from consensual.raft.interfaces import Context
+
+LARGE_PARAMETERS = 1 << 16
+"""Characters of parameters above which a failed command keeps its traceback only as text."""
+
+
+def _drop_frames(outcome: Outcome) -> None:
+    """Turn tracebacks into notes. Their frames would keep the parameters in the session table."""
+    if (failure := outcome.error) is None:
+        return
+    cause = failure.__cause__
+    while cause is not None and cause.__traceback__ is not None:
+        failure.add_note(''.join(format_tb(cause.__traceback__)))
+        cause.with_traceback(None)
+        cause = cause.__cause__ or cause.__context__
 
 
 class AppliedCommands(Struct):
@@ -122,6 +137,8 @@ class EntryCommands:
                 raise
             except BaseException as error:  # noqa: BLE001 - the command's outcome
                 outcome = failure_of(action, error)
+                if len(texts[position]) > LARGE_PARAMETERS:
+                    _drop_frames(outcome)
             else:
                 outcome = Outcome(value)
             finally:

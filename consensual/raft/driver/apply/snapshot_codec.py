@@ -214,6 +214,8 @@ def _encode_checked(value: Any, path: str = 'it') -> bytes:
 
     path: where the value is in the state, for an error such as "it['users'][0] is …".
     """
+    if type(value) is str and not value.isascii():
+        value = (value + ' ')[:-1]  # a copy: CPython keeps the UTF-8 of a text that was encoded
     data = _encode(value)
     decoded = _decode(data)
     if decoded != value:  # a tuple comes back as a list, but `check_round_trip` accepts that
