@@ -18,7 +18,15 @@ from yarl import URL
 
 from consensual.raft import Entry, HardState, Snapshot
 from consensual.raft.errors import ConsensualError, ReceiverUnavailable, StorageLocked
-from consensual.raft.interfaces import MessageKind, Sender, Storage, Stored, Write, result_of
+from consensual.raft.interfaces import (
+    MessageKind,
+    Sender,
+    SnapshotStreaming,
+    Storage,
+    Stored,
+    Write,
+    result_of,
+)
 from consensual.raft.node import Node
 from consensual.raft.records import (
     Address,
@@ -57,7 +65,10 @@ A float cannot represent its term, 2**53 + 1, so a storage that converts it to a
 """
 
 JOINT = Configuration(
-    voters=(ALICE, BOB), outgoing=(BOB,), learners=(Member('c', 'memory://c', incarnation=''),)
+    voters=(ALICE, BOB),
+    outgoing=(BOB,),
+    learners=(Member('c', 'memory://c', incarnation=''),),
+    replicas=(Member('d', 'memory://d', incarnation='d1'),),
 )
 """A configuration in the middle of a membership change, in which no field has its default."""
 
@@ -198,6 +209,22 @@ class StorageUnderTest:
         await self._open()
         self._settle(unfinished)
         self.check_same(self.loaded, f'{situation}, closed and opened again')
+
+    async def reopen_streamed(self) -> bytes:
+        """Close the storage, and open it by `load_streamed`; return the snapshot's data, if any."""
+        storage, self._storage = self.opened, None
+        await result_of(storage.close())
+        storage = await result_of(self._hooks.open(self.name))
+        assert isinstance(storage, SnapshotStreaming)
+        stored = await result_of(storage.load_streamed())
+        self._storage, self._number = storage, 0
+        data = b''
+        if stored is not None and stored.snapshot is not None:
+            data = stored.snapshot.data
+            whole = replace(stored.snapshot, data=await asyncio.to_thread(bytes, data))
+            stored = replace(stored, snapshot=whole)
+        self.check_same(stored, 'closed, and opened by load_streamed')
+        return data
 
     async def crash_and_check(self, situation: str, unfinished: Write | None = None) -> None:
         """Crash, open and load the storage; fail if its contents differ from the model.

@@ -23,7 +23,14 @@ from msgspec.structs import replace
 
 from consensual.raft import HardState
 from consensual.raft.errors import StorageLocked
-from consensual.raft.interfaces import SnapshotStaging, Storage, Write, result_of
+from consensual.raft.interfaces import (
+    SnapshotData,
+    SnapshotStaging,
+    Storage,
+    Write,
+    result_of,
+    streaming_of,
+)
 from consensual.testing.conformance.storage.files import FileStorageConformance
 from consensual.testing.conformance.storage.harness import (
     HARD_STATE,
@@ -99,7 +106,70 @@ async def _stage(storage: StorageUnderTest, data: bytes) -> None:
     await storage.opened.stage(data)
 
 
-class StorageConformance(FileStorageConformance, SnapshotStagingConformance):
+class SnapshotStreamingConformance:
+    """Mixin of `StorageConformance`, for a storage with the methods of `SnapshotStreaming`."""
+
+    async def test_streamed_snapshot_is_loaded_as_it_was_written(self) -> None:
+        """`load` still returns `bytes`. A snapshot from the leader is not staged."""
+        async with _streaming_storage(self) as storage:
+            for index, is_staged in enumerate((False, True), 1):
+                content = Random(index).randbytes(SIZE)  # noqa: S311 - test data
+                await _write_streamed(storage, index, content, is_staged=is_staged)
+                await storage.reopen_and_check('a streamed snapshot')
+                await _check_readable(await storage.reopen_streamed(), content, 'load_streamed')
+
+    async def test_streamed_snapshot_survives_a_crash(self) -> None:
+        """The storage needs its own copy: the node's file is temporary."""
+        async with _streaming_storage(self) as storage:
+            await _write_streamed(storage, 1, b'a' * SIZE, is_staged=True)
+            await storage.crash_and_check('a crash after a streamed snapshot')
+
+    async def test_streamed_data_stay_readable_after_newer_snapshots(self) -> None:
+        """A leader goes on sending the snapshot with which a transfer has begun."""
+        async with _streaming_storage(self) as storage:
+            await _write_streamed(storage, 1, b'a' * SIZE, is_staged=True)
+            loaded = await storage.reopen_streamed()
+            written = await _write_streamed(storage, 2, b'b' * SIZE, is_staged=True)
+            await _write_streamed(storage, 3, b'c' * SIZE, is_staged=False)
+            await storage.write(snapshot=snapshot_of(4))
+            await _check_readable(loaded, b'a' * SIZE, 'a loaded snapshot was replaced')
+            await _check_readable(written, b'b' * SIZE, 'a written snapshot was replaced')
+
+
+@asynccontextmanager
+async def _streaming_storage(suite: Any) -> AsyncIterator[StorageUnderTest]:
+    """Open a storage with five entries. Skip the test if it has not opted in to streaming."""
+    async with StorageUnderTest(suite) as storage:
+        if (streaming := streaming_of(storage.opened)) is None:
+            pytest.skip('the storage has no method load_streamed, which is optional')
+        assert streaming.spool_directory().is_dir(), 'spool_directory must return a directory'
+        await storage.write(HARD_STATE, 1, entries_of(5))
+        await storage.reopen_streamed()
+        yield storage
+
+
+async def _write_streamed(
+    storage: StorageUnderTest, index: int, content: bytes, *, is_staged: bool
+) -> bytes:
+    """Write a snapshot with a `SnapshotData`, and return that."""
+    size, snapshot = SnapshotData.CHUNK_SIZE, snapshot_of(index, content)
+    chunks = [content[start : start + size] for start in range(0, len(content), size)]
+    data = SnapshotData(len(content), chunks.__getitem__).as_field()
+    if is_staged and isinstance(storage.opened, SnapshotStaging):
+        await storage.opened.stage(data)
+    await storage.write(snapshot=replace(snapshot, data=data))
+    storage.model.snapshot = snapshot
+    return data
+
+
+async def _check_readable(data: bytes, content: bytes, situation: str) -> None:
+    is_same = await asyncio.to_thread(bytes, data) == content
+    assert is_same, f'{situation}: the data of the snapshot differs from what was written'
+
+
+class StorageConformance(
+    FileStorageConformance, SnapshotStagingConformance, SnapshotStreamingConformance
+):
     """Test suite for a storage. Subclass it and implement `open`, and `crash` if possible.
 
         class TestMyStorage(StorageConformance):

@@ -357,3 +357,21 @@ async def test_full_disk_during_a_snapshot_stops_the_node(is_leader: bool) -> No
         await cluster.until_equal()
         assert cluster.ledgers[name].entries == cluster.ledgers[rest[0]].entries
         assert names_of(cluster[name].status.voters) == 'abc'
+
+
+@pytest.mark.more
+async def test_members_take_turns_if_the_size_of_the_log_decides(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Here the log needs many times `snapshot_every` entries to reach half of the snapshot."""
+    monkeypatch.setattr(snapshots, 'LARGE_SNAPSHOT', 1)
+    taken: set[tuple[int, str]] = set()
+    async with SnapshottingCluster('abc', snapshot_every=3, heartbeat=0.5) as cluster:
+        await cluster['a'].execute('add', 'x' * 8000)
+        for number in range(120):
+            await cluster['a'].execute('add', number)
+            await asyncio.sleep(0.6)
+            taken |= {(cluster[name].status.snapshot_index, name) for name in 'abc'}
+    later = sorted(index for index, _ in taken if index > 20)
+    assert len(later) >= 6
+    assert min(after - before for before, after in pairwise(later)) >= 3
