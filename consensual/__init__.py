@@ -58,6 +58,7 @@ if TYPE_CHECKING:
         Lease,
         Node,
         PreparedCommand,
+        Problem,
     )
     from consensual.raft.errors import (
         AlreadyMember,
@@ -130,6 +131,7 @@ __all__ = [
     'on_lease_end',
     'with_timeout',
     'Metric',
+    'Problem',
     'Table',
     'metrics',
     'QuotaUsage',
@@ -211,6 +213,7 @@ if not TYPE_CHECKING:
             'on_lease_end': 'consensual.objects.decorators',
             'with_timeout': 'consensual.objects.decorators',
             'Metric': 'consensual.raft.overview',
+            'Problem': 'consensual.raft',
             'Table': 'consensual.raft.overview',
             'metrics': 'consensual.objects.monitoring',
             'QuotaUsage': 'consensual.objects.quota',

@@ -59,8 +59,8 @@ T = TypeVar('T')
 EXCHANGE_SIZE = 1 << 20
 """Bytes of jobs after which one exchange delivers no further ones."""
 
-NOTES_SIZE = 200
-"""Bytes that `Notes` count towards the quota, beside their texts."""
+NOTES_SIZE = TIMER_SIZE = 200
+"""Bytes that `Notes` count towards the quota beside their texts, and the timer of a `put`."""
 
 PAGE = 1000
 """The number of failed jobs that one command retries or drops."""
@@ -172,6 +172,8 @@ class Queue(Generic[T]):
         within_quota(self)
         number, job = max(self.last_id, _lowest_id()) + 1, Job(item, priority)
         size = estimate_size(self, jobs={number: job})
+        if size and delay > 0:
+            size += TIMER_SIZE
         self._offer(number, job, delay)
         self.last_id = number
         self.__charge(job, size)
