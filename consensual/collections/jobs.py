@@ -149,7 +149,7 @@ class Notes:
     key, keep: see `Queue.put`.
     error, failed_at, retry: of the last attempt that has failed.
     losses: the attempts whose lease ended without an outcome.
-    refusals: the deliveries to workers that could not read it.
+    refusals: how often it was put aside, because it was not for the worker that would get it.
     """
 
     key: str | None = None

@@ -380,7 +380,9 @@ class Queue(Generic[T]):
     @command(when=lambda self: self.ready)
     def consensual_claim(self, lease: Lease, worker: int, retry: Retry) -> Assignment[T] | None:
         """For `work`: wait for a job, and take it unless it is for another worker."""
-        self.consensual_ledger.holders[lease] = holder = Holder(worker, retry)
+        ledger = self.consensual_ledger
+        ledger.began_at = ledger.began_at or int(context().time) + 1
+        ledger.holders[lease] = holder = Holder(worker, retry)
         self.__assign(lease, holder, context().token)
         return self.__find_held(lease)
 

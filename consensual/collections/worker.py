@@ -350,7 +350,15 @@ class _Slot(Generic[T]):
         worker.id = worker.id or lease
         await worker.choose_commands()
         try:
-            if worker.can_exchange:
+            await self._take_jobs(lease)
+        except asyncio.CancelledError:
+            if worker.is_stopping and worker.is_upgraded:  # a claim may be on its way
+                await try_to_release(self._queue, lease, RETURNED)
+            raise
+
+    async def _take_jobs(self, lease: Lease) -> None:
+        try:
+            if self._worker.can_exchange:
                 await self._exchange_jobs(lease)
             else:
                 await self._claim_and_finish(lease)
@@ -359,10 +367,6 @@ class _Slot(Generic[T]):
             raise
         except OutcomeUnknown:  # of a claim
             await self._release(lease, RETURNED)
-            raise
-        except asyncio.CancelledError:
-            if worker.is_stopping and worker.is_upgraded:  # a claim may be on its way
-                await try_to_release(self._queue, lease, RETURNED)
             raise
 
     async def _exchange_jobs(self, lease: Lease) -> None:

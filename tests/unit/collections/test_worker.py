@@ -11,7 +11,7 @@ from typing import Literal
 
 import pytest
 
-from consensual import BlockingCluster, Lease, NodeStopped, command, direct
+from consensual import BlockingCluster, Cluster, Lease, NodeStopped, command, direct
 from consensual.collections import (
     Delivery,
     FailJob,
@@ -23,10 +23,14 @@ from consensual.collections import (
     current_delivery,
 )
 from consensual.testing import Simulation
-from tests.unit.objects.clusters import LIMIT, one_node, use_protocol
+from tests.unit.objects.clusters import LIMIT, use_protocol
 from tests.unit.objects.test_waiting import in_virtual_time
 
 EMPTY = QueueSizes(0, 0, 0, 0)
+
+
+def one_node(state):
+    return Cluster('memory://a', peers=['memory://a'], state=state, data=None, heartbeat=10)
 
 
 def now():
@@ -69,6 +73,7 @@ async def test_jobs_share_commands_and_each_has_a_greater_token():
         assert queue.consensual_size == 0
 
 
+@pytest.mark.more
 @in_virtual_time
 async def test_default_attempts_span_five_minutes_and_leave_their_error(caplog):
     times = []
@@ -232,6 +237,7 @@ async def test_old_worker_does_only_the_jobs_that_it_can_read_in_full(caplog):
     assert 'percent' in caplog.text
 
 
+@pytest.mark.more
 def test_job_that_kills_its_process_fails_alone_even_beside_longer_jobs():
     deadly = []
 

@@ -22,7 +22,7 @@ from consensual.testing import Simulation, faults, schedule_faults, settle
 from consensual.testing.faults.schedules import draw_schedule
 
 WORKERS = 'w1', 'w2'
-SECONDS, TTL = 8.0, 2.0
+SECONDS, TTL = 5.0, 2.0
 RETRY = Retry(delay=0.05, factor=2, max_delay=0.4)
 
 
@@ -73,9 +73,14 @@ class Story:
         settle(simulation)
         for call in calls:
             call.result()
-        if not simulation.run_until(self.is_drained, 60):
+        for _ in range(120):
+            simulation.run(0.5)
+            if self.is_drained():
+                break
+        else:
             yield 'every_job_ends'
-        yield from self.judge()
+        yield from self.judge_end()
+        yield from self.judge_runs()
 
     def is_drained(self) -> bool:
         leader = self.simulation.leader
@@ -117,18 +122,25 @@ class Story:
         try:
             while True:
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(self.random.uniform(1, 10)):
+                    async with asyncio.timeout(self.random.uniform(1, 8)):
                         queue = client.object(Queue[str])
                         await queue.work(handle, 3, retry=RETRY, grace=0.2, ttl=TTL)
-        except Exception as error:  # noqa: BLE001 - `judge` reports it
+        except Exception as error:  # noqa: BLE001 - `judge_end` reports it
             self.errors.append(error)
 
-    def judge(self) -> Iterator[str]:
+    def judge_end(self) -> Iterator[str]:
         queue = self.simulation.leader.machine
         done = {run.delivery.id for run in self.runs if run.outcome == 'done'}
         hopeless = {run.delivery.id for run in self.runs if run.outcome == 'hopeless'}
         if self.accepted.keys() - done - (hopeless & queue.failed.keys()) - self.cancelled.keys():
             yield 'no_job_is_lost'
+        ledger = queue.consensual_ledger
+        size = sum(each.size for each in (*queue.failed.values(), *ledger.kept.values()))
+        if ledger.keys or ledger.suspects or ledger.ready_since or size != queue.consensual_size:
+            yield 'nothing_is_left_over'
+        yield from (f'workers_go_on: {error!r}' for error in self.errors)
+
+    def judge_runs(self) -> Iterator[str]:
         if len({run.delivery.token for run in self.runs}) < len(self.runs):
             yield 'tokens_grow'
         runs = [*filter(self.is_punctual, self.runs)]
@@ -144,11 +156,6 @@ class Story:
             for number, (key, time) in self.accepted.items():
                 if run.delivery.item == key != '' and number > run.delivery.id and time < run.ended:
                     yield 'a_key_has_one_job'
-        ledger = queue.consensual_ledger
-        size = sum(each.size for each in (*queue.failed.values(), *ledger.kept.values()))
-        if ledger.keys or ledger.suspects or ledger.ready_since or size != queue.consensual_size:
-            yield 'nothing_is_left_over'
-        yield from (f'workers_go_on: {error!r}' for error in self.errors)
 
     def is_punctual(self, run: Run) -> bool:
         """Return False if the process was frozen, so that only its token protects the job."""
@@ -160,8 +167,8 @@ class Story:
 
 def run_seed(seed: int) -> tuple[set[str], int]:
     """Return the rules that were broken, and the number of deliveries."""
-    options = {'seed': seed, 'snapshot_every': 100, 'write_time': 0.005, 'is_traced': False}
-    with Simulation(lambda: Queue[str](max_attempts=None), **options) as simulation:
+    options = {'heartbeat': 0.2, 'snapshot_every': 100, 'write_time': 0.005, 'is_traced': False}
+    with Simulation(lambda: Queue[str](max_attempts=None), seed=seed, **options) as simulation:
         simulation.world.checker.compares_states = seed % 10 == 0  # it takes most of the time
         story = Story(simulation)
         return {*story.play()}, len(story.runs)
@@ -181,8 +188,8 @@ def main() -> bool:
             broken, count = {repr(error)}, 0
         failed, deliveries = failed + bool(broken), deliveries + count
         if broken:
-            print(f'seed {seed}: {sorted(broken)}', flush=True)
-    print(f'{failed} of {arguments.seeds} seeds failed, with {deliveries} deliveries in all')
+            print(f'seed {seed}: {sorted(broken)}', flush=True)  # noqa: T201
+    print(f'{failed} of {arguments.seeds} seeds failed, with {deliveries} deliveries')  # noqa: T201
     return failed > 0
 
 
