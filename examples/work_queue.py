@@ -22,10 +22,8 @@ async def send(mail: Mail) -> None:
 
 async def main(url: str, peers: list[str]) -> None:
     async with Cluster(url, peers=peers, state=Queue[Mail](), data='mails') as cluster:
-        while True:
-            # The mail goes back to the queue if the body fails, or `ttl` seconds after a crash.
-            async with cluster.state.take(ttl=5) as mail:
-                await send(mail)
+        # A mail is tried again later if `send` raises, or `ttl` seconds after a crash.
+        await cluster.state.work(send, ttl=5)
 
 
 asyncio.run(main(os.environ['NODE'], os.environ['PEERS'].split()))

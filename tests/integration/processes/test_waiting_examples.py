@@ -1,6 +1,8 @@
 """The examples that wait, each as three processes, of which one is killed."""
 
+import asyncio
 import os
+import signal
 import subprocess
 import sys
 from collections.abc import AsyncIterator, Iterable
@@ -198,6 +200,44 @@ async def test_timer_runs_once_although_the_leader_that_set_it_is_killed(tmp_pat
         await processes.until_all_show(f'cancelled: {cancelled}')
         await client.execute('order', {'name': 'last', 'seconds': 0.1})
         await processes.until_all_show(f'cancelled: {[*cancelled, "last"]}')
+
+
+FROZEN_TIME = 12
+"""Seconds: longer than each `ttl`, and than the timeouts of a watch and of its next attempt."""
+
+
+@pytest.mark.long
+@pytest.mark.asyncio
+@pytest.mark.parametrize(
+    ('name', 'action', 'parameters', 'sign_of_life'),
+    [
+        ('work_queue.py', 'put', {'item': {'to': 'ann'}}, 'sent to ann'),
+        ('flags.py', 'set', {'key': 'colour', 'value': 'red'}, 'is red'),
+        ('semaphore.py', 'resize', {'limit': 3}, 'begins'),
+        ('shards.py', 'set_value', {'name': '', 'value': None}, 'shard-'),
+        ('timers.py', 'order', {'name': 'tea', 'seconds': 0}, 'tea'),
+    ],
+)
+async def test_example_survives_a_frozen_majority(
+    tmp_path: Path, name: str, action: str, parameters: object, sign_of_life: str
+) -> None:
+    async with running(name, tmp_path) as processes:
+        urls = processes.urls
+
+        def count_signs() -> int:
+            return sum(sign_of_life in line for url in urls for line in processes.lines(url))
+
+        if name == 'work_queue.py':  # so that each process is at work
+            await asyncio.gather(*(processes.client.execute(action, parameters) for _ in range(9)))
+        await until(lambda: all(map(processes.lines, urls)), pause=PAUSE)
+        for url in urls[:2]:
+            processes.running[url].send_signal(signal.SIGSTOP)
+        await asyncio.sleep(FROZEN_TIME)
+        before = count_signs()
+        for url in urls[:2]:
+            processes.running[url].send_signal(signal.SIGCONT)
+        await processes.client.execute(action, parameters)
+        await until(lambda: count_signs() >= before + 2, pause=PAUSE)
 
 
 def test_type_checker_accepts_the_examples() -> None:

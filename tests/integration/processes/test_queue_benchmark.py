@@ -1,0 +1,18 @@
+"""`python -m benchmarks queue` runs. Times are not checked, because the machine may be busy."""
+
+import re
+from pathlib import Path
+
+import pytest
+
+from benchmarks import queue
+
+
+@pytest.mark.more
+def test_queue_benchmark_measures_both_forms(tmp_path: Path, capsys) -> None:
+    options = '--systems consensual --runs 1 --seconds 0.01 --workers 2 --clients 8 --samples 3'
+    assert queue.main([*options.split(), '--directory', str(tmp_path)]) == 0
+    rows = re.findall(
+        r'^\| consensual, (take|work) \| [0-9]', capsys.readouterr().out, re.MULTILINE
+    )
+    assert rows == ['take', 'work'] * len(queue.TABLES)
