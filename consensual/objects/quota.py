@@ -34,7 +34,7 @@ OVERHEADS = {dict: 72, list: 24, str: 24, int: 8, float: 8, bool: 8, NoneType: 8
 
 Replicated state depends on them, so only a new protocol version can change them."""
 
-_WIDE, _WIDEST = re.compile('[^\0-\xff]'), re.compile('[^\0-\uffff]')
+_WIDEST = re.compile('[^\0-\uffff]')
 
 
 def estimate_size(part: object, /, **values: object) -> int:
@@ -45,7 +45,7 @@ def estimate_size(part: object, /, **values: object) -> int:
 
     The estimate is the length of the JSON text, plus a constant for each value inside of it: 72
     bytes for a dict or record, 24 for a list or string, and 8 for any other. A string that is not
-    ASCII adds 1, 2 or 4 bytes for each character, by its widest one. The result is 0 outside of a
+    ASCII adds a byte for each character, or 2 if one is above U+FFFF. The result is 0 outside of a
     cluster, and until protocol version 4 is active.
 
     values: each has the name and the type of an attribute, as in `estimate_size(self, log=[line])`.
@@ -186,8 +186,8 @@ def _overhead_of(value: Any) -> int:
             values += each.values()
         elif kind is list:
             values += each
-        elif kind is str and not each.isascii():  # CPython keeps it in two forms; see PEP 393
-            size += len(each) * (4 if _WIDEST.search(each) else 2 if _WIDE.search(each) else 1)
+        elif kind is str and not each.isascii():  # one character can widen all; see PEP 393
+            size += len(each) * (2 if _WIDEST.search(each) else 1)
     return size
 
 

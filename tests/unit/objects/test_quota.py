@@ -93,7 +93,7 @@ async def test_estimate_is_the_text_and_a_constant_for_each_value() -> None:
     async with one_node(Stack[Any]()) as cluster:
         values = ['abc', {'a': [1, None]}, 'abä', 'ab€', 'ab😀']
         sizes = [await cluster.state.push(each) for each in values]
-        assert sizes == [7 + 24, 16 + 112, 8 + 24 + 3, 9 + 24 + 6, 10 + 24 + 12]
+        assert sizes == [7 + 24, 16 + 112, 8 + 24 + 3, 9 + 24 + 3, 10 + 24 + 6]
     assert direct(Stack[str]().push)('abc') == 0
 
 
