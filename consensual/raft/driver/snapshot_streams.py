@@ -23,6 +23,9 @@ from consensual.raft.spool import Spool
 MAX_BACKLOG = 1 << 23
 """Bytes of a leader's snapshot that may wait in memory for the disk."""
 
+RETRY_DELAY = 1.0
+"""Seconds after which chunks are read again, if the system has denied a thread."""
+
 
 class SnapshotStreams:
     """The snapshots that a node sends and receives, from its start to its stop.
@@ -85,8 +88,8 @@ class SnapshotStreams:
 
     def _end_flushing(self, flushing: 'Future[None]') -> None:
         self._flushing = None
-        if (error := flushing.exception()) is not None:
-            self._fail(error)
+        if isinstance(error := flushing.exception(), StorageError):  # else the next chunk retries
+            self._on_failure(error)
 
     def read_and_send(self, chunk: UnreadChunk) -> None:
         """Send a chunk once its data is read. The core limits how many are in flight."""
@@ -95,30 +98,34 @@ class SnapshotStreams:
             self._start_reading()
 
     def _start_reading(self) -> None:
-        chunks, self._unread = self._unread, []
-        self._reading = get_running_loop().run_in_executor(own_threads, _read, chunks)
+        if self._is_stopped:
+            return
+        self._reading = get_running_loop().run_in_executor(own_threads, _read, [*self._unread])
         self._reading.add_done_callback(self._end_reading)
 
     def _end_reading(self, reading: 'Future[list[InstallSnapshot]]') -> None:
-        self._reading = None
-        if (error := reading.exception()) is not None:
-            return self._fail(error)
+        error = reading.exception()
         if self._is_stopped:
-            return None
-        if self._unread:
-            self._start_reading()
-        for request in reading.result():
-            self._send(request)
-
-    def _fail(self, error: BaseException) -> None:
+            return
         if isinstance(error, StorageError):
-            return self._on_failure(error)
-        failure = StorageFailed(
-            f'a snapshot cannot be read: {error!r}. Check the disk, then start the node again'
-        )
-        failure.__cause__ = error
-        return self._on_failure(failure)
+            self._on_failure(error)
+        elif error is not None:
+            get_running_loop().call_later(RETRY_DELAY, self._start_reading)
+        else:
+            self._reading, requests = None, reading.result()
+            del self._unread[: len(requests)]
+            if self._unread:
+                self._start_reading()
+            for request in requests:
+                self._send(request)
 
 
 def _read(chunks: list[UnreadChunk]) -> list[InstallSnapshot]:
-    return [chunk.complete(chunk.source[chunk.offset : chunk.end]) for chunk in chunks]
+    try:
+        return [chunk.complete(chunk.source[chunk.offset : chunk.end]) for chunk in chunks]
+    except StorageError:
+        raise
+    except Exception as error:
+        raise StorageFailed(
+            f'the snapshot cannot be read: {error!r}. Check the disk, then start the node again'
+        ) from error

@@ -4,10 +4,15 @@ The command `add` appends a value to the list `entries`, and returns the number 
 """
 
 import asyncio
+from pathlib import Path
 from typing import Any
 
+import pytest
+
 from consensual.raft import MessageKind
+from consensual.raft.driver import snapshot_streams
 from consensual.raft.errors import OutcomeUnknown, ProcessorFailed
+from consensual.storage import MemoryStorage
 from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, cut, delay, urls_of
 from tests.support.ledger import LedgerWithoutSnapshots
 from tests.support.marks import in_virtual_time, needs_virtual_time
@@ -239,3 +244,41 @@ async def test_node_that_cannot_restore_a_snapshot_stops_when_it_receives_one() 
         assert 'SnapshotUnsupported' in str(cluster['d'].status.failure)
         assert 'dropped' in str(await attaching)
         assert await cluster['b'].execute('add', 'on') == 4 * SNAPSHOT_EVERY + 1
+
+
+@pytest.mark.more
+@needs_virtual_time
+@pytest.mark.parametrize('denied', ['reading', 'writing'])
+async def test_streamed_transfer_waits_while_a_node_gets_no_thread_for_its_disk(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, denied: str
+) -> None:
+    """No node stops, and the follower does not collect the snapshot in memory."""
+
+    class Streaming(MemoryStorage):
+        def load_streamed(self) -> Any:
+            return self.load()
+
+        def spool_directory(self) -> Path:
+            return tmp_path
+
+    def deny(*_: Any) -> 'asyncio.Future[None]':
+        future = asyncio.get_running_loop().create_future()
+        future.set_exception(RuntimeError("can't start new thread"))
+        return future
+
+    monkeypatch.setattr(snapshot_streams, 'MAX_BACKLOG', 1)
+    storages = {'a' if denied == 'reading' else 'b': Streaming()}
+    async with SnapshottingCluster('a', idle='b', storages=storages, recorder=None) as cluster:
+        for letter in 'xyz':
+            await cluster['a'].execute('add', letter * 700_000)
+        await cluster.fill('a')
+        await cluster['a'].take_snapshot()
+        with monkeypatch.context() as patch:
+            patch.setattr(asyncio.get_running_loop(), 'run_in_executor', deny)
+            attaching = asyncio.create_task(cluster['a'].attach_nodes(urls_of('b')))
+            await asyncio.sleep(3)
+            progress = cluster['b'].status.snapshot_progress
+        assert await attaching is None
+        await cluster['b'].ensure_linearizable()
+        assert cluster.ledgers['b'].entries == cluster.ledgers['a'].entries
+    assert progress == (None if denied == 'reading' else pytest.approx(0.5, abs=0.15))
