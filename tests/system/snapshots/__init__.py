@@ -1,0 +1,1 @@
+"""Long runs with large snapshots: `python -m tests.system.snapshots`."""
