@@ -14,7 +14,7 @@ README = ROOT / 'README.md'
 @pytest.mark.parametrize(
     ('command', 'output'),
     [
-        pytest.param('python mails.py', 'sent to ann@example.org\n', id='queue'),
+        pytest.param('python mails.py', 'ann@example.org\n', id='queue'),
         pytest.param('python nodes.py', 'hello\n' * 3, id='node'),
         pytest.param('python -m pytest -q test_stock.py', r'.*\n1 passed in .*\n', id='faults'),
     ],
