@@ -9,7 +9,7 @@ import pytest
 from consensual.testing import Network, SimulatedNode, Simulation
 from consensual.testing.invariants import command_invariants, raft_invariants
 from consensual.testing.simulation.disk import Disk
-from tests.support.pages import ROOT, follow, processes_ended, run
+from tests.support.pages import BLOCK, ROOT, follow, processes_ended, run
 
 DOCS = ROOT / 'docs'
 TUTORIAL = DOCS / 'tutorial' / 'testing.md'
@@ -86,3 +86,17 @@ def test_alerts_use_documented_metrics() -> None:
     documented = set(re.findall(r'\bconsensual_[a-z_]+', page))
     assert {name.removesuffix('_bucket') for name in used} - documented == set()
     assert used
+
+
+def test_no_python_is_indented_where_no_test_would_run_it() -> None:
+    python = re.compile(
+        r'^ {4,}(?:async |await |def |from \S+ import |with |@\w|(?:\w+ = )?[\w.]+\().*',
+        re.MULTILINE,
+    )
+    prose = (BLOCK.sub('', path.read_text('utf-8')) for path in DOCS.rglob('*.md'))
+    assert [line for text in prose for line in python.findall(text)] == []
+
+
+def test_excerpt_that_differs_from_its_program_fails(tmp_path: Path) -> None:
+    with pytest.raises(AssertionError, match='total -= 1'):
+        follow('```python\n# from examples/orders.py\nself.total -= 1\n```', tmp_path)
