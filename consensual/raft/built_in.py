@@ -35,7 +35,7 @@ user's machine may have any other."""
 
 URGENT_COMMANDS = {
     OPEN_LEASE: (RENEW_LEASES, END_LEASE),
-    'join_queue': ('renew', 'release', 'leave_queue'),
+    'join_queue': ('renew', 'release'),  # `leave_queue` must not overtake what it undoes
     'base64_put': ('keep_alive', 'revoke', 'compact'),
 }
 """The library's commands that count as `CommandHandler.urgent`, also if a user has wrapped them.

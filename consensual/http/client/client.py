@@ -652,7 +652,7 @@ class Client(Handle):
         if connection is None or self._owning_loop is None:
             return
         now, lost = self._owning_loop.loop.time(), []
-        for call in self._waiting.take(self._sent.has_room, self._sent.has_reserve):
+        for call in self._waiting.take(now, self._sent.has_room, self._sent.has_reserve):
             if call.future.done():
                 continue
             session = call.session

@@ -1,23 +1,26 @@
 """The line in which calls wait until they are sent. The same on nodes and on clients.
 
-Calls leave it in their order, unless it is congested: the last attempt to send them all has found
-no room. Then urgent calls overtake, and calls that have used half of their timeout give way to
-younger ones. Otherwise, under lasting overload, each call would be sent just before its deadline,
-and would end with an unknown outcome.
+Calls leave it in their order, with two exceptions. Urgent calls overtake those that find no room.
+A call that would not complete in time is passed over, so that it ends with a refusal instead of an
+unknown outcome.
 """
 
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
+from math import inf
 from typing import Generic, Protocol, TypeVar
 
-LAST_SHARE = 0.2
-"""A call that has given way is not sent in this last share of its timeout."""
+MARGIN, MARGIN_SHARE = 1.0, 0.2
+"""A call that was held up is not sent in its last second, or that share of a short timeout.
+
+Otherwise, under lasting overload, each call would be sent just before its deadline."""
 
 
 class WaitingCall(Protocol):
-    """A call with its timeout in seconds."""
+    """A call with its timeout in seconds, and the earliest time at which it can expire."""
 
     timeout: float
+    deadline: float
     is_urgent: bool
 
 
@@ -34,8 +37,9 @@ class Line(Generic[Call]):
         self._remaining_time = remaining_time
         self._calls: OrderedDict[Call, None] = OrderedDict()
         self._urgent: OrderedDict[Call, None] = OrderedDict()  # they are in `_calls`, too
-        self._late: OrderedDict[Call, None] = OrderedDict()  # they have given way
-        self._is_congested = False
+        self._late: dict[Call, None] = {}  # passed over, until less time is needed
+        self._most_time = -inf  # none of `_late` has more seconds left
+        self._is_congested = False  # the last `take` had no room for all calls
 
     def __len__(self) -> int:
         return len(self._calls) + len(self._late)
@@ -60,45 +64,45 @@ class Line(Generic[Call]):
 
     def take(
         self,
+        now: float,
         has_room: Callable[[], bool],
         has_reserve: Callable[[], bool],
-        is_in_time: Callable[[Call], bool] | None = None,
+        needed_time: Callable[[], float] = lambda: 0.0,
     ) -> Iterator[Call]:
         """Remove and yield the calls to send now.
 
         has_room, has_reserve: return whether another ordinary call can be sent, or an urgent one.
-        is_in_time: returns whether a call can be expected to complete. If not, it gives way.
+        needed_time: returns the seconds in which the next call can be expected to complete.
         """
         calls = self._calls
+        if self._late and needed_time() < self._most_time:
+            late, self._late, self._most_time = self._late, {}, -inf
+            self.put_back(call for call in late if not self._is_in_margin(call))
         while calls and has_room():
             call, _ = calls.popitem(last=False)
             if call.is_urgent:
                 del self._urgent[call]
                 yield call
                 continue
-            is_old = self._is_congested and self._remaining_time(call) < call.timeout / 2
-            if is_old or (is_in_time is not None and not is_in_time(call)):
-                self._late[call] = None
-            else:
+            needed = needed_time()
+            has_plenty = call.deadline - now > needed + MARGIN  # common, and cheap to test
+            if has_plenty or self._check_time(call, needed):
                 yield call
         while self._urgent and has_reserve():
             call, _ = self._urgent.popitem(last=False)
             del calls[call]
             yield call
         self._is_congested = bool(calls)
-        if self._late and has_room():
-            yield from self._take_late(has_room, is_in_time)
 
-    def _take_late(
-        self, has_room: Callable[[], bool], is_in_time: Callable[[Call], bool] | None
-    ) -> Iterator[Call]:
-        for call in [*self._late]:
-            if not has_room():
-                return
-            if call not in self._late:  # it has ended while an earlier one was sent
-                continue
-            if self._remaining_time(call) < LAST_SHARE * call.timeout:
-                del self._late[call]  # it only waits for its deadline now
-            elif is_in_time is None or is_in_time(call):
-                del self._late[call]
-                yield call
+    def _is_in_margin(self, call: Call) -> bool:
+        return self._remaining_time(call) < min(MARGIN, MARGIN_SHARE * call.timeout)
+
+    def _check_time(self, call: Call, needed: float) -> bool:
+        """Return whether a call has enough time. If not, keep it aside, or leave it to expire."""
+        if self._is_congested and self._is_in_margin(call):
+            return False
+        remaining = self._remaining_time(call)
+        if remaining < needed:
+            self._late[call] = None
+            self._most_time = max(self._most_time, remaining)
+        return remaining >= needed

@@ -91,8 +91,8 @@ ACCESS = (
         'member_leaves_by_an_empty_request',
         Edit(
             REST,
-            '        if not is_self and len(status.voters + status.learners + status.replicas) > 1:',
-            '        if False:',
+            'if not is_self and len(status.voters + status.learners + status.replicas) > 1:',
+            'if False:',
         ),
         'an empty request does not detach a member of a cluster',
         0,

@@ -49,7 +49,7 @@ OVERLOAD = (
         killed_by=(BOUND_TEST, 'test_full_follower_takes_a_change_of_members'),
     ),
     Mutant(
-        'old_calls_do_not_give_way',
+        'calls_are_sent_until_their_deadlines',
         Edit(
             'calls/line.py',
             '        self._is_congested = bool(calls)',

@@ -218,6 +218,7 @@ class CommandRequests(CommandSender[PendingCommand]):
         self._pending: dict[Key | None, PendingCommand] = {}
         self._duplicates: dict[Key | None, list[PendingCommand]] = {}
         self._pending_size = self._waiting_size = 0
+        self._led_since = -inf  # an outage says nothing about how long a command needs
         self._is_draining = False  # `_work` has reached `WINDOW`, and is still above half of it
         self._work = 0.0  # the costs of `_pending` and `_abandoned`
         # Commands that are in the log without a caller: its last index by then, and their cost.
@@ -277,7 +278,14 @@ class CommandRequests(CommandSender[PendingCommand]):
 
     # Sending.
 
+    def before_step(self) -> None:
+        """Send the commands that are due."""
+        if self._pending and self._runtime.state.leader is None:
+            self._led_since = self._workload.clock()
+        super().before_step()
+
     def _requeue(self) -> None:
+        self._led_since = self._workload.clock()
         self._is_session_requested = self._is_proposing = self._workload.is_log_full = False
         self._release_abandoned(inf)  # the new leader may not have their entries
         self._unsent = deque(self._pending.values())
@@ -317,8 +325,9 @@ class CommandRequests(CommandSender[PendingCommand]):
         # Refill the window in batches. Otherwise each command would need a write of its own.
         self._is_draining &= self._work > WINDOW / 2
         costs, now = self._workload.costs, self._workload.clock()
-        is_in_time = partial(self._is_in_time, self._runtime.loop.time(), self._find_delay(now))
-        for call in self._backlog.take(self._has_room, self._has_reserve, is_in_time):
+        needed_time = partial(self._find_needed_time, self._find_delay(now))
+        time = self._runtime.loop.time()
+        for call in self._backlog.take(time, self._has_room, self._has_reserve, needed_time):
             fits = call.action in as_they_are or (call.is_complete and call.action in if_complete)
             text = call.text if fits else self._fit_call(call)
             if text is None:
@@ -370,12 +379,11 @@ class CommandRequests(CommandSender[PendingCommand]):
         A growing backlog is longer than its oldest entry has waited, so that time counts twice.
         """
         oldest = next(iter(self._pending.values()), None)
-        return max(2 * self._workload.delay, 0.0 if oldest is None else now - oldest.admitted_at)
+        since = now if oldest is None else max(oldest.admitted_at, self._led_since)
+        return max(2 * self._workload.delay, now - since)
 
-    def _is_in_time(self, now: float, delay: float, call: PendingCommand) -> bool:
-        if call.deadline - now > delay + 2 * self._work:  # the common case, and a cheaper test
-            return True
-        return self._calls.remaining_time(call) > max(delay, 2 * self._work)
+    def _find_needed_time(self, delay: float) -> float:
+        return max(delay, 2 * self._work)
 
     def _release_abandoned(self, applied_index: float) -> None:
         while self._abandoned and self._abandoned[0][0] <= applied_index:

@@ -3,6 +3,7 @@
 import asyncio
 from collections import Counter
 from contextlib import suppress
+from itertools import count
 
 import pytest
 
@@ -144,3 +145,25 @@ async def test_bulk_call_behind_a_long_backlog_is_refused():
         assert isinstance(raised.value.__cause__, Overloaded)
         await slow
         assert await node.query('entries') == [1, 10]
+
+
+@pytest.mark.parametrize('name', ['a', 'b'])
+async def test_outage_is_no_overload_and_keeps_the_order(name):
+    async with Cluster() as cluster:
+        node, numbers = cluster[name], count(1)
+        await node.execute('add', 0)
+        cluster.network.cut_off(name)
+        calls = await rush(lambda: node.execute('add', next(numbers), timeout=3.9), 10, 3)
+        cluster.network.heal()
+        assert {*await asyncio.gather(*calls)} == {'done'}
+        assert await node.query('entries') == [*range(31)]
+
+
+async def test_steady_callers_with_a_long_backlog_are_all_served():
+    async def work():
+        for _ in range(3):
+            await cluster['a'].execute('work', COST)
+
+    async with Workshops('a', heartbeat=1) as cluster:
+        await asyncio.gather(*(work() for _ in range(70)))  # a backlog of 3.5 s
+        assert len(cluster.ledgers['a'].entries) == 210
