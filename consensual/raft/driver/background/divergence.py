@@ -302,6 +302,7 @@ class Divergence(Component):
 
         disputed: checksums in the log that differ from those of this node.
         """
+        verification = self._without_replicas_of_other_code(verification, reports)
         index = verification.index
         right = {id_of(url) for url in verification.agreeing if not _has_lost(reports[url])}
         compared = [reports[url] for url in verification.agreeing + verification.differing]
@@ -328,6 +329,24 @@ class Divergence(Component):
         )
         digest = compared[0].digests[index].text
         return RightState(index, digest, sorted(right), wrong) if wrong else None
+
+    def _without_replicas_of_other_code(
+        self, verification: Verification, reports: Mapping[URL, MemberReport]
+    ) -> Verification:
+        """Leave out replicas that cannot be judged, so that they do not protect a wrong voter."""
+        replicas = {member.id for member in self._runtime.state.configuration.replicas}
+        codes = [
+            _code_of(reports[url]) for url in verification.agreeing if id_of(url) not in replicas
+        ]
+
+        def counts(url: URL) -> bool:
+            return id_of(url) not in replicas or _code_of(reports[url]) in codes
+
+        return replace(
+            verification,
+            agreeing=tuple(filter(counts, verification.agreeing)),
+            differing=tuple(filter(counts, verification.differing)),
+        )
 
     def _is_majority(self, ids: Collection[str]) -> bool:
         return all(

@@ -473,3 +473,13 @@ async def test_command_that_ends_during_a_stop_starts_no_comparison() -> None:
         await asyncio.sleep(1)
         await asyncio.gather(cluster['a'].stop(), cluster['b'].stop(), command)
         assert asyncio.all_tasks() == tasks
+
+
+async def test_replica_with_another_program_neither_stops_nor_protects_a_wrong_voter() -> None:
+    async with Counters() as cluster:
+        cluster.make('r', changes=['new format'])
+        await cluster['a'].operations.attach_nodes(['memory://r'], voter=False)
+        cluster.counters['c'].value = cluster.counters['r'].value = 7
+        await cluster['a'].execute('count')
+        await asyncio.sleep(NOTICED)
+        assert cluster.failed == 'c'
