@@ -210,6 +210,7 @@ class Steps:
             for _ in range((await queue.sizes()).ready):
                 async with queue.receive(ttl=HOUR) as job:
                     deliveries.append(repr((job.id, job.attempt, job.item)))
+        await self._pass_time(lambda: not (office.jobs.taken or office.branch.jobs.taken))
         return {'deliveries': deliveries, **await self.look()}
 
     async def _mark(self, *calls: Awaitable[object]) -> None:

@@ -52,6 +52,7 @@ async def echo(item):
     return item
 
 
+@pytest.mark.more
 @in_virtual_time
 async def test_jobs_share_commands_and_each_has_a_greater_token():
     seen = []
@@ -152,6 +153,7 @@ async def test_stop_gives_grace_takes_nothing_more_and_returns_the_rest_uncounte
         assert [await queue.status(each) for each in numbers] == expected
 
 
+@pytest.mark.more
 @in_virtual_time
 async def test_stop_at_any_step_uses_no_attempt():
     async with one_node(Queue[int](max_attempts=1)) as cluster:
@@ -224,6 +226,7 @@ class Refund:
     percent: int = 100
 
 
+@pytest.mark.more
 @in_virtual_time
 async def test_old_worker_does_only_the_jobs_that_it_can_read_in_full(caplog):
     async with one_node(Queue[Refund](max_attempts=1)) as cluster:
