@@ -6,10 +6,17 @@ See `transfer.hand_over_after_removal` for a leader that is removed, and `solo` 
 leaves without the consent of the others.
 """
 
+from msgspec.structs import replace
+
 from consensual.raft.core import terms
 from consensual.raft.core.effects import INFO
 from consensual.raft.core.messages import Refused, RequestPreVote, RequestVote
-from consensual.raft.core.routing import configuration_position, joins_as_replica, was_voter
+from consensual.raft.core.routing import (
+    WAS_REPLICA,
+    configuration_position,
+    joins_as_replica,
+    was_voter,
+)
 from consensual.raft.core.state import Discovery, State
 
 
@@ -52,7 +59,7 @@ def handle_removed_rejection(
     A rejection counts only if this node's latest configuration is still the one that the request
     names. Otherwise this node has learned of a later one, to which the rejection does not apply.
 
-    rejection: its `detail` is the incarnation with which this node is a member now; '' if none.
+    rejection: for its `detail`, see `routing.check_membership`.
     """
     position = request.configuration_term, request.configuration_index
     if (
@@ -61,7 +68,21 @@ def handle_removed_rejection(
         and request.route.sender_incarnation == state.incarnation
         and position == configuration_position(state)
     ):
+        # A voter may have been demoted while it was down. A new learner has only inherited the id.
+        if rejection.detail == WAS_REPLICA and was_voter(state):
+            state.settings = replace(state.settings, is_replica=True)
         detach(state, is_replaced=bool(rejection.detail))
+
+
+def handle_other_cluster(state: State, node_id: str) -> None:
+    """Warn once if a replica without a leader finds one of its voters in another cluster."""
+    text = (
+        f'the replica {state.id} has no leader, and {node_id} is in another cluster. If that has '
+        'replaced its cluster, by solo() or a restore, start the replica again without its data'
+    )
+    if joins_as_replica(state) and text not in state.discovery.reported:
+        state.discovery.reported |= {text}
+        state.warn(text)
 
 
 def detach(state: State, *, is_replaced: bool) -> None:

@@ -38,6 +38,7 @@ from consensual.raft.core.state import State
 from consensual.raft.core.versions import find_incompatible
 from consensual.raft.errors import (
     InvalidAddress,
+    InvalidParameters,
     NodeNotEmpty,
     NodeUnreachable,
     ProgramOutdated,
@@ -102,6 +103,7 @@ def handle_inquire(state: State, call: RequestId, request: Inquire) -> None:
         state.cluster_id,
         state.settings.program,
         awaits_readmission=state.awaits_readmission,
+        is_replica=state.settings.is_replica,
     )
     state.durability.reply_when_durable(call, reply)
 
@@ -128,6 +130,9 @@ def handle_inquire_reply(
     if isinstance(reply, InquireReply) and reply.is_empty:
         if missing := find_incompatible(reply.program, state.latest_configuration.change.program):
             return _reject_version(state, leader, attachment, node_id, missing)
+        if reply.is_replica and state.is_open and not attachment.incarnation_to_replace:
+            text = f'{node_id} was started as a replica: attach it with voter=False, or --replica'
+            return fail_attachment(state, leader, InvalidParameters, text)
         attachment.identified[node_id] = Member(
             node_id, address.url, reply.route.sender_incarnation
         )

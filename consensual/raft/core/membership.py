@@ -6,7 +6,16 @@ removed node does.
 
 from math import inf
 
-from consensual.raft.core import bootstrap, joint, learners, replicas, replication, terms, transfer
+from consensual.raft.core import (
+    bootstrap,
+    joint,
+    learners,
+    prevote,
+    replicas,
+    replication,
+    terms,
+    transfer,
+)
 from consensual.raft.core.commitment import has_committed_in_own_term
 from consensual.raft.core.configuration import Configuration, NodeId
 from consensual.raft.core.events import RequestId
@@ -463,6 +472,7 @@ def peer_urls(state: State) -> dict[NodeId, str]:
     }
     missing = state.latest_configuration.change.peers_to_join.values()
     urls |= {address.id: address.url for address in missing}
+    urls |= {peer.id: peer.url for peer in prevote.unknown_peers(state)}
     if isinstance(state.role, Leader):
         urls |= {peer.member.id: peer.member.url for peer in state.role.peers.values()}
         for attachment in state.role.joining.values():

@@ -56,7 +56,8 @@ class Route(Struct, frozen=True, array_like=True, gc=False):
 
     An incarnation is the random id of a node's data. A node that lost its data gets a new one.
 
-    receiver_incarnation: '' only in `Inquire` and `Discover`, which request it.
+    receiver_incarnation: '' only in `Inquire` and `Discover`, which request it, and in
+        the question of a replica whether it was removed; see `prevote`.
     """
 
     cluster_id: str
@@ -370,6 +371,7 @@ class InquireReply(Struct, frozen=True, tag='inquire'):
     cluster_id: the cluster that its data comes from; '' for an empty node.
     program: the node's version; None for protocol version 1, which does not know this field.
     awaits_readmission: the node has data and a new incarnation, so it can return as a replica.
+    is_replica: the node was started to join as a replica.
     """
 
     route: Route
@@ -378,6 +380,7 @@ class InquireReply(Struct, frozen=True, tag='inquire'):
     program: Program | None = None
     version: int = PROTOCOL_VERSION
     awaits_readmission: bool = False
+    is_replica: bool = False
 
 
 class DiscoverReply(Struct, frozen=True, tag='discover'):
@@ -473,7 +476,7 @@ class Reason:
     INCARNATION: the receiver has another incarnation (that incarnation).
     DETACHED: the receiver is not in a cluster.
     REMOVED: the sender's incarnation is not a member (the incarnation with which the sender's node
-        is a member now, or '').
+        is a member now, `routing.WAS_REPLICA`, or '').
     LEADER_ALIVE: the receiver does not vote, because it has a live leader.
     NOT_LEADER: the receiver does not lead (the id of the leader, or '').
     BUSY: the leader cannot accept the request now, and the sender can retry later.

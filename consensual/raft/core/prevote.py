@@ -5,6 +5,7 @@ cluster does not raise the term, and does not depose the leader when it is conne
 """
 
 from consensual.raft.core import election, terms
+from consensual.raft.core.configuration import Member
 from consensual.raft.core.events import RequestId
 from consensual.raft.core.messages import Reason, Refused, RequestPreVote, VoteReply
 from consensual.raft.core.quorum import has_quorum
@@ -51,7 +52,7 @@ def handle_election_timeout(state: State) -> None:
         state.role.election_deadline = deadline
     else:
         state.role = Follower(deadline, state.now)
-    for member in state.configuration.all_voters:
+    for member in (*state.configuration.all_voters, *unknown_peers(state)):
         if member != state.me:
             state.durability.send_when_durable(
                 RequestPreVote(
@@ -64,6 +65,18 @@ def handle_election_timeout(state: State) -> None:
                 )
             )
     return None
+
+
+def unknown_peers(state: State) -> list[Member]:
+    """Return the peers of a replica that are no members, as far as it knows.
+
+    They may have replaced all voters while it was away. Without their incarnations, they grant
+    nothing, but they tell it of its removal; see `routing.check_route`.
+    """
+    if not joins_as_replica(state):
+        return []
+    known = {state.id, *(member.id for member in state.configuration.members)}
+    return [Member(it.id, it.url, '') for it in state.settings.peers if it.id not in known]
 
 
 def _end_of_learners_wait(state: State, role: Follower) -> float:

@@ -286,6 +286,8 @@ def handle_vote_reply(
             prevote.handle_request_pre_vote_reply(state, request, reply)
         case _, Refused(reason=Reason.REMOVED):
             departure.handle_removed_rejection(state, request, reply)
+        case _, Refused(reason=Reason.CLUSTER):
+            departure.handle_other_cluster(state, request.route.receiver)
 
 
 def handle_inquire_reply(

@@ -22,6 +22,9 @@ from consensual.raft.core.messages import (
 )
 from consensual.raft.core.state import State
 
+WAS_REPLICA = 'replica'
+"""The detail of `Reason.REMOVED` for a node that was a replica in the end. It may not know that."""
+
 
 def check_route(state: State, request: Request) -> Refused | None:
     """Return the rejection of a request that was sent to another node, cluster or incarnation.
@@ -82,10 +85,12 @@ def was_voter(state: State) -> bool:
 
 def joins_as_replica(state: State) -> bool:
     """Return whether this node was started as a replica, or was one when it last was a member."""
-    if state.settings.is_replica:
-        return True
+    return state.settings.is_replica or _was_replica(state, state.id)
+
+
+def _was_replica(state: State, node_id: NodeId) -> bool:
     for entry in reversed(state.configurations):
-        if (member := entry.configuration.find(state.id)) is not None:
+        if (member := entry.configuration.find(node_id)) is not None:
             return member in entry.configuration.replicas
     return False
 
@@ -112,8 +117,8 @@ def check_membership(state: State, request: RequestVote | RequestPreVote) -> Ref
     But the newer configuration may be lost: its leader crashed before it was committed, and other
     entries were committed instead. Then the sender is rejected, too.
 
-    The detail of the rejection is the incarnation with which the sender's node is a member now, or
-    ''.
+    The detail of the rejection is the incarnation with which the sender's node is a member now,
+    `WAS_REPLICA`, or ''.
     """
     committed, log = state.committed_configuration, state.log
     term, index = request.configuration_term, request.configuration_index
@@ -131,6 +136,8 @@ def check_membership(state: State, request: RequestVote | RequestPreVote) -> Ref
         # Index 25: it cannot follow entry 20 of term 5, as terms never decrease (§5.3).
         is_lost = log.term_at(state.commit_index) > term
     if (is_as_new or is_lost) and not is_member(state, request.route):
+        if _was_replica(state, request.route.sender):
+            return Refused(Reason.REMOVED, WAS_REPLICA)
         replacement = committed.configuration.find(request.route.sender)
         return Refused(Reason.REMOVED, replacement.incarnation if replacement is not None else '')
     return None

@@ -260,3 +260,40 @@ async def test_replica_delays_an_activation_until_it_is_silent_or_ignored(
         cluster.network.heal()
         await cluster.until(lambda: cluster['r'].status.failure)
         assert "the change 'new'" in str(cluster['r'].status.failure)
+
+
+async def test_voter_that_was_demoted_and_removed_while_down_returns_as_a_replica() -> None:
+    async with Cluster('abc', heartbeat=1.0) as cluster:
+        await cluster['c'].stop()
+        await cluster['a'].operations.demote(urls_of('c'))
+        await asyncio.sleep(65)
+        assert roles(cluster['a']) == ('ab', '')
+        await cluster.recover('c').execute('add', timeout=30)
+        assert roles(cluster['c']) == ('ab', 'c')
+
+
+async def test_replica_returns_by_its_peers_after_all_voters_were_replaced() -> None:
+    async with Cluster('a', idle='b', heartbeat=1.0) as cluster:
+        await add_replicas(cluster, 'r')
+        await cluster['r'].stop()
+        await cluster['a'].operations.attach_nodes(urls_of('b'))
+        await cluster['a'].operations.leave()
+        cluster.crash('a')
+        await asyncio.sleep(75)
+        await cluster.recover('r', peers=urls_of('b'), voter=False).execute('add', timeout=30)
+        assert roles(cluster['r']) == ('b', 'r')
+
+
+async def test_replica_that_solo_left_behind_warns_once(caplog: pytest.LogCaptureFixture) -> None:
+    async with Cluster('a') as cluster:
+        await add_replicas(cluster, 'r')
+        await cluster['a'].operations.solo()
+        await asyncio.sleep(4)
+        assert caplog.text.count('a is in another cluster') == 1
+
+
+async def test_node_that_was_started_as_a_replica_is_not_attached_as_a_voter() -> None:
+    async with Cluster('a') as cluster:
+        cluster.make('r', voter=False)
+        with pytest.raises(InvalidParameters, match='started as a replica'):
+            await cluster['a'].operations.attach_nodes(urls_of('r'))
