@@ -192,6 +192,11 @@ class CallsInFlight:
         """Return whether `WINDOW` and `WINDOW_SIZE` allow another call."""
         return len(self._calls) < WINDOW and self._size < WINDOW_SIZE
 
+    def has_room_for(self, calls: Collection[PendingCall]) -> bool:
+        """Return whether they allow all these calls."""
+        size = self._size + sum(map(attrgetter('size'), calls))
+        return len(self._calls) + len(calls) <= WINDOW and size <= WINDOW_SIZE
+
     def has_reserve(self) -> bool:
         """Return whether they allow another urgent call."""
         return len(self._calls) < RESERVE * WINDOW and self._size < RESERVE * WINDOW_SIZE
@@ -652,7 +657,8 @@ class Client(Handle):
         if connection is None or self._owning_loop is None:
             return
         now, lost = self._owning_loop.loop.time(), []
-        for call in self._waiting.take(now, self._sent.has_room, self._sent.has_reserve):
+        calls = self._waiting.take_all(self._sent.has_room_for)
+        for call in calls or self._waiting.take(self._sent.has_room, self._sent.has_reserve):
             if call.future.done():
                 continue
             session = call.session

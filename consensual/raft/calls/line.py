@@ -6,7 +6,7 @@ unknown outcome.
 """
 
 from collections import OrderedDict
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from math import inf
 from typing import Generic, Protocol, TypeVar
 
@@ -17,10 +17,9 @@ Otherwise, under lasting overload, each call would be sent just before its deadl
 
 
 class WaitingCall(Protocol):
-    """A call with its timeout in seconds, and the earliest time at which it can expire."""
+    """A call with its timeout in seconds."""
 
     timeout: float
-    deadline: float
     is_urgent: bool
 
 
@@ -62,9 +61,17 @@ class Line(Generic[Call]):
         self._urgent.pop(call, None)
         self._late.pop(call, None)
 
+    def take_all(self, fit: Callable[[Collection[Call]], bool]) -> list[Call]:
+        """The fast path of `take`: remove and return all calls if they fit, and otherwise none."""
+        if self._is_congested or self._late or not self._calls or not fit(self._calls):
+            return []
+        calls = [*self._calls]
+        self._calls.clear()
+        self._urgent.clear()
+        return calls
+
     def take(
         self,
-        now: float,
         has_room: Callable[[], bool],
         has_reserve: Callable[[], bool],
         needed_time: Callable[[], float] = lambda: 0.0,
@@ -83,10 +90,7 @@ class Line(Generic[Call]):
             if call.is_urgent:
                 del self._urgent[call]
                 yield call
-                continue
-            needed = needed_time()
-            has_plenty = call.deadline - now > needed + MARGIN  # common, and cheap to test
-            if has_plenty or self._check_time(call, needed):
+            elif self._check_time(call, needed_time()):
                 yield call
         while self._urgent and has_reserve():
             call, _ = self._urgent.popitem(last=False)

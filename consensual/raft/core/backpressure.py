@@ -30,10 +30,12 @@ def own_pressure(state: State) -> Pressure:
     """Return the pressure of the committed entries that this node cannot drop yet."""
     if not state.can_compact:
         return Pressure.LOW
+    due = log_limit(state)
+    if state.log.total_size <= due:  # the common case, and cheap to test
+        return Pressure.LOW
     droppable = min(state.snapshot_index, state.durability.durable_index)
     size = state.log.size(max(droppable, state.log.base_index) + 1, state.commit_index)
-    due = log_limit(state)
-    if size > due and state.snapshot is not None:
+    if state.snapshot is not None:
         due = max(due, len(state.snapshot.data) // 2)
     return _pressure_of(size, HIGH * due, FULL * due)
 

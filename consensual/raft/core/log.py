@@ -201,6 +201,11 @@ class Log:
         """The term of the last entry, which may be the base; 0 in a new log."""
         return self._terms[-1]
 
+    @property
+    def total_size(self) -> int:
+        """The estimated size of all entries, in bytes."""
+        return self._sizes[-1] - self._sizes[0]
+
     def term_at(self, index: int) -> int:
         """Return the term of an entry, from `base_index` on; 0 for index 0."""
         if index == self.base_index:

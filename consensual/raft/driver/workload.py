@@ -112,7 +112,7 @@ class Workload(Component):
         pressure = backpressure.own_pressure(state)
         yield Gauge('backlog_seconds', self.delay)
         yield Gauge('refused_commands_total', self._refusals)
-        yield Gauge('log_bytes', state.log.size(state.log.first_index, state.log.last_index))
+        yield Gauge('log_bytes', state.log.total_size)
         yield Gauge('log_pressure', pressure.value)
         if self._loop.time() - self._refused_at < REPORT_TIME:
             yield Problem(

@@ -9,6 +9,7 @@ A backup is made in the same way, but returned to the caller, and the log is not
 from asyncio import Future, Task, sleep, wait
 from collections.abc import Mapping
 from functools import partial
+from math import inf
 from secrets import token_hex
 
 from msgspec.structs import replace
@@ -43,13 +44,16 @@ class Snapshotter(Component):
         self._retry_at_count = 0  # after a failure, wait for this `Applier.applied_count`
         self._generation = 0  # how often the state was erased or replaced
         self._is_requested = False
+        self._report_at = -inf  # when to compare `_can_compact` with what the core knows
         self._has_warned = False  # about a state machine without snapshots
 
     def before_step(self) -> None:
         """Start a snapshot if the log has grown enough since the last one."""
         applied_index, state = self._applier.applied_index, self._runtime.state
-        if (can_compact := self._can_compact) != state.can_compact:
-            self._runtime.add_event(CompactionChanged(can_compact))
+        if state.now >= self._report_at:
+            self._report_at = state.now + state.settings.heartbeat
+            if (can_compact := self._can_compact) != state.can_compact:
+                self._runtime.add_event(CompactionChanged(can_compact))
         if (
             self._taking is None
             and self._applier.applied_count >= self._retry_at_count

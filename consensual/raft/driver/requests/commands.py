@@ -8,9 +8,11 @@ Clients in other processes open sessions of their own and number their commands 
 """
 
 from collections import OrderedDict, deque
-from collections.abc import Mapping
+from collections.abc import Collection, Iterable, Mapping
 from functools import partial
+from itertools import repeat
 from math import inf
+from operator import attrgetter
 from typing import TYPE_CHECKING, TypeVar
 
 from msgspec.structs import replace
@@ -57,6 +59,9 @@ COMMAND_OVERHEAD = 256
 Payload = Command | OpenSession
 Key = tuple[int, int] | str
 """Session and sequence number of a command, or the id of a request for a new session."""
+
+
+_action_of, _deadline_of = attrgetter('action'), attrgetter('deadline')
 
 
 class PendingCommand(LeaderCall):
@@ -325,9 +330,7 @@ class CommandRequests(CommandSender[PendingCommand]):
         # Refill the window in batches. Otherwise each command would need a write of its own.
         self._is_draining &= self._work > WINDOW / 2
         costs, now = self._workload.costs, self._workload.clock()
-        needed_time = partial(self._find_needed_time, self._find_delay(now))
-        time = self._runtime.loop.time()
-        for call in self._backlog.take(time, self._has_room, self._has_reserve, needed_time):
+        for call in self._take_from_backlog(self._find_delay(now)):
             fits = call.action in as_they_are or (call.is_complete and call.action in if_complete)
             text = call.text if fits else self._fit_call(call)
             if text is None:
@@ -360,6 +363,25 @@ class CommandRequests(CommandSender[PendingCommand]):
             self._unsent.append(call)
         if unfit:
             self._backlog.put_back(call for call in unfit if not call.future.done())
+
+    def _take_from_backlog(self, delay: float) -> Iterable[PendingCommand]:
+        if calls := self._backlog.take_all(partial(self._all_fit, delay)):
+            return calls
+        needed_time = partial(self._find_needed_time, delay)
+        return self._backlog.take(self._has_room, self._has_reserve, needed_time)
+
+    def _all_fit(self, delay: float, calls: Collection[PendingCommand]) -> bool:
+        """Return whether there is certainly room and time for all these calls."""
+        settings, costs = self._runtime.settings, self._workload.costs
+        work = self._work + sum(map(costs.get, map(_action_of, calls), repeat(FIRST_COST)))
+        remaining = min(map(_deadline_of, calls)) - self._runtime.loop.time()
+        return (
+            work < WINDOW
+            and remaining > delay + 2 * work
+            and len(self._calls) <= settings.pending_limit
+            and self._waiting_size <= settings.pending_size_limit
+            and not (self._is_draining or self._workload.is_log_full)
+        )
 
     def _has_room(self) -> bool:
         settings = self._runtime.settings
