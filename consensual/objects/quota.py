@@ -87,12 +87,14 @@ class ObjectQuota:
     """The quota of one replica.
 
     limit: in bytes; None for no limit. It is the only replicated state here.
+    refusals: the checks that have failed in this process, in commands and in conditions.
     is_needed: a part of this node's version has a `QuotaUsage`.
     handler: that of the command that sets the limit. Only `Operations.administer` can send it.
     """
 
     def __init__(self, parts: Collection[ReplicatedPart]) -> None:
         self.limit: int | None = None
+        self.refusals = 0
         self._declared = [
             (part, name)
             for part in parts
@@ -144,6 +146,7 @@ class ObjectQuota:
         if call is not None and (call.index == self._admitted or not call.has_caller):
             return
         if not self.has_room:
+            self.refusals += 1
             raise QuotaExceeded(
                 f'nothing was added to {part.path or "the object"}, because the quota of '
                 f'{self.limit:,} bytes is used up. {ADVICE}'

@@ -70,6 +70,7 @@ class QuotaKeeper:
     def _check(self) -> Iterator[Problem | Gauge]:
         limit, used = self._quota.limit, self._quota.used
         yield Gauge('quota_used_bytes', used)
+        yield Gauge('quota_refusals_total', self._quota.refusals)
         if limit is None:
             return
         yield Gauge('quota_bytes', limit)

@@ -121,6 +121,18 @@ async def test_waiting_call_goes_on_when_there_is_room(action: str) -> None:
         assert quota_problems(cluster) == ['quota']
 
 
+async def test_failed_checks_are_counted() -> None:
+    async with desk() as cluster:
+        await fill(cluster)
+        with pytest.raises(ProcessorFailed):
+            await cluster.state.push_all(['a'])
+        # The condition of a waiting call is checked again on current state before it is refused.
+        for timeout, count in (0, 2), (2, 4):
+            with pytest.raises(Overloaded):
+                await with_timeout(cluster.state.first.push, timeout)('a')
+            assert Gauge('quota_refusals_total', count) in cluster.node.inspect()
+
+
 async def test_bulk_call_is_refused_without_waiting() -> None:
     async with desk() as cluster:
         await fill(cluster)
