@@ -137,9 +137,18 @@ class Backpressure:
         if isinstance(response, web.Response) and isinstance(response.body, bytes):
             size = len(response.body)
             if size > CHUNK_SIZE:
-                response.body = body = _Body(response.body, request, response.content_type)
+                chunks = iter([response.body])
+                response.body = body = _Body(chunks, size, request, response.content_type)
                 self.add(body, size)
         return response
+
+    def send_json(
+        self, request: web.BaseRequest, chunks: Iterator[bytes], size: int
+    ) -> web.Response:
+        """Return a response of `size` bytes, which are counted, and taken as the client reads."""
+        body = _Body(chunks, size, request, 'application/json')
+        self.add(body, size)
+        return web.Response(body=body, content_type='application/json')
 
     def _counted(self, size: int) -> int:
         return min(size, self._limit // 2)
@@ -172,16 +181,19 @@ class _Body(Payload):
     aiohttp would copy all of it into the buffer of the connection at once.
     """
 
-    def __init__(self, data: bytes, request: web.BaseRequest, content_type: str) -> None:
-        super().__init__(data, content_type=content_type)
-        self._size = len(data)
-        self._data = data
+    def __init__(
+        self, chunks: Iterator[bytes], size: int, request: web.BaseRequest, content_type: str
+    ) -> None:
+        super().__init__(chunks, content_type=content_type)
+        self._chunks = chunks
+        self._size = self._remaining = size
         self._request = request
-        self._sent = 0
 
     def decode(self, encoding: str = 'utf-8', errors: str = 'strict') -> str:
-        """Return the body as text."""
-        return self._data.decode(encoding, errors)
+        """Return the body as text, before it is sent."""
+        data = b''.join(self._chunks)
+        self._chunks = iter([data])
+        return data.decode(encoding, errors)
 
     @property
     def unsent(self) -> int:
@@ -189,7 +201,7 @@ class _Body(Payload):
         transport = self._request.transport
         if transport is None or transport.is_closing():
             return 0
-        return len(self._data) - self._sent + transport.get_write_buffer_size()
+        return self._remaining + transport.get_write_buffer_size()
 
     def abort(self) -> None:
         """Close the connection."""
@@ -198,12 +210,13 @@ class _Body(Payload):
 
     async def write(self, writer: AbstractStreamWriter) -> None:
         """Send the body."""
-        data = memoryview(self._data)
-        while self._sent < len(data):
-            chunk = data[self._sent : self._sent + CHUNK_SIZE]
-            await writer.write(chunk)
-            self._sent += len(chunk)
-            await sleep(0)  # let other tasks run: `write` does not yield on a fast connection
+        for piece in self._chunks:
+            data = memoryview(piece)
+            for start in range(0, len(data), CHUNK_SIZE):
+                chunk = data[start : start + CHUNK_SIZE]
+                await writer.write(chunk)
+                self._remaining -= len(chunk)
+                await sleep(0)  # let other tasks run: `write` does not yield on a fast connection
 
 
 _busy_nodes: 'WeakSet[raft.Node]' = WeakSet()

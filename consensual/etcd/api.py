@@ -7,7 +7,7 @@ the rules of etcd. Reads are linearizable unless a client requests a `serializab
 """
 
 from asyncio import get_running_loop
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from math import inf
@@ -41,12 +41,20 @@ from consensual.etcd.errors import (
     permission_denied,
 )
 from consensual.etcd.health import Health
+from consensual.etcd.large_responses import (
+    KeyValues,
+    LargeResponse,
+    consume,
+    encode_json,
+    join_small,
+)
 from consensual.etcd.maintenance import Maintenance
 from consensual.etcd.requests import flag, integer, message_reader
 from consensual.etcd.responses import VERSION, id_of
 from consensual.etcd.streams import JsonStream, OpenRequests, Send, Stream
 from consensual.etcd.watch import WatchStreams
 from consensual.machines.kv.machine import LEASE_LIMIT
+from consensual.machines.kv.results import KEY_SIZE, measure
 from consensual.machines.kv.transactions import (
     COMPACTED,
     TOO_LARGE,
@@ -142,9 +150,6 @@ MANY_KEYS = 1000
 
 LARGE_RESPONSE = 1 << 20
 """A response whose records have more characters in total is made in a thread, too."""
-
-KEY_SIZE = 150
-"""About how many bytes a response has for each key, in addition to the value."""
 
 LOGIN_LIMIT = 1 << 14
 """Largest body of a login, in bytes. Anybody can send one, so it must not take much memory. A token
@@ -344,7 +349,11 @@ class EtcdApi:
                 except (msgspec.DecodeError, UnicodeDecodeError) as error:
                     raise EtcdError(INVALID, f'invalid JSON: {error}') from error
                 call = self.call_for(path, request.headers.get('Authorization'))
-                return _response(await call(value))
+                fields = await call(value)
+            if not isinstance(fields, LargeResponse):
+                return _response(fields)
+            chunks = await self.encode_large(encode_json(fields), fields.room)
+            return self.unread.send_json(request, consume(chunks), sum(map(len, chunks)))
 
         return handle
 
@@ -383,10 +392,8 @@ class EtcdApi:
         if request.revision < 0:  # means the latest revision; only a transaction rejects it
             request = msgspec.structs.replace(request, revision=0)
         result = await self._read(Transaction(success=(request,)), is_local=is_serializable)
-        response = result['responses'][0]
-        with self.unread.reserve(_size_of(response)):
-            fields = await self._convert(responses.operation_result, request, response)
-        return {'header': self.header(result['revision']), **fields}
+        convert = partial(responses.operation_result, request, result['responses'][0])
+        return self._fields_of(result, convert, is_read=True)
 
     async def _read(self, transaction: Transaction, *, is_local: bool = False) -> Any:
         if is_local:
@@ -414,26 +421,36 @@ class EtcdApi:
 
     async def _transaction(self, value: Any) -> dict[str, Any]:
         request = requests.read_transaction(value)
-        if request.is_read_only:
+        if is_read := request.is_read_only:
             result = await self._read(request, is_local=requests.is_serializable(value))
-            with self.unread.reserve(_size_of(result)):
-                fields = await self._convert(responses.transaction_result, request, result)
-        else:  # no `reserve`: an applied write must not be rejected, and its result is small
+        else:
             result = await self._apply(request)
-            fields = await self._convert(responses.transaction_result, request, result)
-        return {'header': self.header(result['revision']), **fields}
+        convert = partial(responses.transaction_result, request, result)
+        return self._fields_of(result, convert, is_read=is_read)
 
-    async def _convert(
+    def _fields_of(
         self,
-        function: Callable[[Any, Any], dict[str, Any]],
-        request: Any,
         result: Mapping[str, Any],
+        convert: Callable[[responses.Listing], dict[str, Any]],
+        *,
+        is_read: bool,
     ) -> dict[str, Any]:
-        """Return `function(request, result)`. If the result is large, a thread calls it."""
-        keys, characters = _measure(result)
+        """Return the response with a result. Only a read can raise `Overloaded`."""
+        keys, characters = measure(result)
+        room = KEY_SIZE * keys + characters * 4 // 3 if is_read else 0  # JSON has base64
+        self.unread.check_room(room)
+        header = self.header(result['revision'])
         if keys > MANY_KEYS or characters > LARGE_RESPONSE:
-            return await self.run_in_thread(function, request, result)
-        return function(request, result)
+            return LargeResponse({'header': header, **convert(KeyValues)}, room)
+        return {'header': header, **convert(responses.key_values)}
+
+    async def encode_large(self, pieces: Iterator[bytes], room: int = 0) -> list[bytes]:
+        """Run an encoder in a thread; return the chunks. Add them to `unread` before any `await`.
+
+        room: see `LargeResponse`. Raises `Overloaded` if there is not as much.
+        """
+        with self.unread.reserve(room):
+            return await self.run_in_thread(join_small, pieces)
 
     async def run_in_thread(self, function: Callable[..., T], *arguments: Any) -> T:
         """Call a function in the thread that makes large responses; return its result."""
@@ -510,22 +527,6 @@ class EtcdApi:
 
 def _requires_leader(request: web.Request) -> bool:
     return request.headers.get(REQUIRES_LEADER) == 'true'
-
-
-def _measure(result: Mapping[str, Any]) -> tuple[int, int]:
-    """Return the number of keys that were read, and the total length of their records."""
-    records = result.get('records', {})
-    keys, characters = len(records), sum(map(len, records.values()))
-    for response in result.get('responses', ()):
-        more_keys, more_characters = _measure(response)
-        keys, characters = keys + more_keys, characters + more_characters
-    return keys, characters
-
-
-def _size_of(result: Mapping[str, Any]) -> int:
-    """Return about how many bytes the response with a result will have."""
-    keys, characters = _measure(result)
-    return KEY_SIZE * keys + characters * 4 // 3  # values are sent as base64
 
 
 def _response(value: Any, status: int = 200) -> web.Response:

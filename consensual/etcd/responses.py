@@ -4,7 +4,7 @@ Bytes are base64, integers are strings, and empty fields are left out.
 """
 
 from base64 import b64encode
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping, Sequence
 from hashlib import blake2b
 from typing import Any
 
@@ -43,28 +43,41 @@ def key_value(key: str, text: str) -> dict[str, str]:
     return result
 
 
-def operation_result(operation: Operation, result: Mapping[str, Any]) -> dict[str, Any]:
+def key_values(records: Mapping[str, str]) -> list[dict[str, str]]:
+    """Return a `KeyValue` message for each key and its record."""
+    return [key_value(*item) for item in records.items()]
+
+
+Listing = Callable[[Mapping[str, str]], Sequence[dict[str, str]]]
+"""`key_values`, or `large_responses.KeyValues`."""
+
+
+def operation_result(
+    operation: Operation, result: Mapping[str, Any], listing: Listing = key_values
+) -> dict[str, Any]:
     """Return the fields of the response for an operation of a transaction."""
     fields: dict[str, Any] = {}
     match operation:
         case Range():
-            fields['kvs'] = [key_value(*item) for item in result.get('records', {}).items()]
+            fields['kvs'] = listing(result.get('records', {}))
             fields['more'] = result.get('more', False)
             fields['count'] = str(result['count'])
         case Put(key=key) if 'previous' in result:
             fields['prev_kv'] = key_value(key, result['previous'])
         case Delete():
             fields['deleted'] = str(result['deleted'])
-            fields['prev_kvs'] = [key_value(*item) for item in result.get('previous', {}).items()]
+            fields['prev_kvs'] = listing(result.get('previous', {}))
     return without_defaults(fields)
 
 
-def transaction_result(transaction: Transaction, result: Mapping[str, Any]) -> dict[str, Any]:
+def transaction_result(
+    transaction: Transaction, result: Mapping[str, Any], listing: Listing = key_values
+) -> dict[str, Any]:
     """Return the fields of the response for a transaction."""
     succeeded: bool = result['succeeded']
     steps = transaction.success if succeeded else transaction.failure
     responses = [
-        _step_result(step, response)
+        _step_result(step, response, listing)
         for step, response in zip(steps, result['responses'], strict=True)
     ]
     return without_defaults({'succeeded': succeeded, 'responses': responses})
@@ -73,11 +86,13 @@ def transaction_result(transaction: Transaction, result: Mapping[str, Any]) -> d
 _NAMES = {Range: 'response_range', Put: 'response_put', Delete: 'response_delete_range'}
 
 
-def _step_result(step: Operation | Transaction, result: Mapping[str, Any]) -> dict[str, Any]:
+def _step_result(
+    step: Operation | Transaction, result: Mapping[str, Any], listing: Listing
+) -> dict[str, Any]:
     if isinstance(step, Transaction):
-        return {'response_txn': {'header': {}, **transaction_result(step, result)}}
+        return {'response_txn': {'header': {}, **transaction_result(step, result, listing)}}
     header = {'revision': str(result['revision'])}
-    return {_NAMES[type(step)]: {'header': header, **operation_result(step, result)}}
+    return {_NAMES[type(step)]: {'header': header, **operation_result(step, result, listing)}}
 
 
 def event(change: Change, previous: str | None) -> dict[str, Any]:

@@ -326,6 +326,7 @@ class Call:
 
     __slots__ = (
         '__weakref__',
+        '_chunks',
         '_deadline',
         '_has_all_requests',
         '_has_responded',
@@ -349,7 +350,8 @@ class Call:
         self._input = bytearray()
         self._has_all_requests = self._has_responded = False
         self._readable: Future[None] | None = None
-        self._output = _NOTHING  # the unsent part of the latest response
+        self._output = _NOTHING  # the unsent part of a chunk of the latest response
+        self._chunks: list[bytes] = []  # those that follow it, the last one first
         self._sent: Future[None] | None = None
         self._trailers: Headers = ()
 
@@ -388,6 +390,7 @@ class Call:
 
     def _close(self) -> None:
         self._output = _NOTHING
+        self._chunks.clear()
         self._input.clear()
         if self._deadline is not None:
             self._deadline.cancel()
@@ -464,21 +467,27 @@ class Call:
     @property
     def unsent(self) -> int:
         """The number of bytes of the latest response that wait for the client."""
-        return len(self._output)
+        return len(self._output) + sum(map(len, self._chunks)) if self._output else 0
 
-    def send(self, message: bytes) -> None:
-        """Begin to send a response. `unsent` must be 0."""
+    def send(self, message: bytes, *rest: bytes) -> None:
+        """Begin to send a response, which may have further chunks. `unsent` must be 0."""
         if self.code is not None:
             return
         if not self._has_responded:
             self._has_responded = True
             self.connection.http2.send_headers(self.stream, _HEAD)
-        self._output = memoryview(PREFIX.pack(0, len(message)) + message)
+        size = len(message)
+        if rest:
+            size += sum(map(len, rest))
+            self._chunks = [*reversed(rest)]
+        self._output = memoryview(PREFIX.pack(0, size) + message)
         self.send_rest()
 
     def send_rest(self) -> None:
         """Send as much as the client takes."""
         self._output = self.connection.send(self, self._output)
+        while self._chunks and not self._output:
+            self._output = self.connection.send(self, memoryview(self._chunks.pop()))
         if self._output:
             return
         if self._sent is not None and not self._sent.done():

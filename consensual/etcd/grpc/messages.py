@@ -13,7 +13,6 @@ from binascii import a2b_base64, b2a_base64
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cache, partial
 from importlib.resources import files
-from io import BytesIO
 from typing import Any, NamedTuple
 
 from google.protobuf.descriptor_pb2 import (
@@ -26,12 +25,17 @@ from google.protobuf.message import DecodeError, Message
 from google.protobuf.message_factory import GetMessageClass
 
 from consensual.etcd.errors import INTERNAL, EtcdError, invalid
+from consensual.etcd.large_responses import KeyValues, consume, has_key_values
 from consensual.etcd.requests import OPERATION_LIMIT, TOTAL_LIMIT, check_total
+from consensual.machines.kv.store import parse_record
 
 Conversion = Callable[[Any], Any]
 
 PIECE = 16
 """Items of a list in one chunk of `encode_in_chunks`. Few, because each may be large."""
+
+LENGTH_DELIMITED = 2
+"""The wire type of a nested message in protobuf."""
 
 FILES = FileDescriptorSet.FromString(
     (files('consensual.etcd.grpc') / 'protos' / 'descriptors.binpb').read_bytes()
@@ -104,19 +108,57 @@ def encode(name: str, fields: Mapping[str, Any]) -> bytes:
     return class_of(name)(**_from_json(name, fields)).SerializeToString()
 
 
-def encode_in_chunks(name: str, fields: Mapping[str, Any]) -> bytes:
-    """Like `encode`, for a message with long lists. Call this in a thread.
+def encode_in_chunks(name: str, fields: Mapping[str, Any]) -> Iterator[bytes]:
+    """Like `encode`, for a message with long lists or `KeyValues`. Iterate in a thread.
 
-    protobuf holds the GIL while it encodes a message, so this encodes many small ones and joins
-    them. Concatenated protobuf messages decode as one message, with the items of all their lists.
+    protobuf holds the GIL while it encodes a message, so this encodes many small ones.
+    Concatenated protobuf messages decode as one message, with the items of all their lists.
     """
-    lists = {field: value for field, value in fields.items() if isinstance(value, list)}
-    output = BytesIO()  # joining a list would need the memory twice
-    output.write(encode(name, {field: fields[field] for field in fields.keys() - lists.keys()}))
-    for field, items in lists.items():
-        for start in range(0, len(items), PIECE):
-            output.write(encode(name, {field: items[start : start + PIECE]}))
-    return output.getvalue()
+    for field, value in fields.items():
+        if isinstance(value, KeyValues):
+            for group in value.groups():
+                yield _encode_records(name, field, group)
+        elif has_key_values(value):
+            descriptor = next(each for each in _TYPES[name].field if each.name == field)
+            for item in value if isinstance(value, list) else [value]:
+                yield from _encode_nested(descriptor, item)
+        elif isinstance(value, list):
+            for start in range(0, len(value), PIECE):
+                yield encode(name, {field: value[start : start + PIECE]})
+        else:
+            yield encode(name, {field: value})
+
+
+def _encode_records(name: str, field: str, records: Mapping[str, str]) -> bytes:
+    """Return a message with only `responses.key_values`, without the detour through base64."""
+    message = class_of(name)()
+    add = getattr(message, field).add
+    for key, text in records.items():
+        record = parse_record(text)
+        add(
+            key=key.encode('latin-1'),
+            create_revision=int(record.create_revision),
+            mod_revision=int(record.mod_revision),
+            version=int(record.version),
+            value=record.value.encode('latin-1'),
+            lease=int(record.lease),
+        )
+    return message.SerializeToString()
+
+
+def _encode_nested(field: FieldDescriptorProto, fields: Mapping[str, Any]) -> Iterator[bytes]:
+    """Yield a message as a field of another one: its tag, its length, and its chunks."""
+    chunks = [*encode_in_chunks(field.type_name, fields)]
+    yield _varint(field.number << 3 | LENGTH_DELIMITED) + _varint(sum(map(len, chunks)))
+    yield from consume(chunks)
+
+
+def _varint(number: int) -> bytes:
+    data = bytearray()
+    while number > 0x7F:
+        data.append(number & 0x7F | 0x80)
+        number >>= 7
+    return bytes([*data, number])
 
 
 def _to_json(name: str, message: Message) -> dict[str, Any]:

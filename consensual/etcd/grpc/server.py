@@ -35,6 +35,7 @@ from consensual.etcd.grpc.connection import Call, Connection, Turns
 from consensual.etcd.grpc.http2 import LOGGERS, STREAM_WINDOW
 from consensual.etcd.grpc.messages import METHODS, Method
 from consensual.etcd.grpc.services import Members, renew_leases
+from consensual.etcd.large_responses import LargeResponse
 from consensual.etcd.streams import MESSAGE_LIMIT, Stream
 from consensual.machines.parameters import REQUEST_LIMIT
 from consensual.raft.errors import ConsensualError, Overloaded
@@ -277,9 +278,7 @@ class GrpcServer:
                     if path not in PUBLIC:  # without a token, nobody may take the memory of clients
                         await _admit(call, limit, admission)
                     fields = await function(await self._read(call, method, limit))
-                response = await self._encode(method, fields)
-                del fields  # it can be larger than the store, and `_send` copies the response
-                self._send(call, response)
+                self._send(call, await self._encode(method, fields))
         except CancelledError:
             pass  # the task would keep the traceback, which refers to it: work for the collector
         except EtcdError as error:
@@ -300,25 +299,31 @@ class GrpcServer:
         finally:  # does nothing if the call has ended
             call.finish(UNKNOWN, 'etcdserver: internal error; see the log of the node')
 
-    async def _encode(self, method: Method, fields: Mapping[str, Any]) -> bytes:
-        if messages.weigh(fields) > messages.HEAVY_RESPONSE:
-            return await self._api.run_in_thread(messages.encode_in_chunks, method.response, fields)
-        return messages.encode(method.response, fields)
+    async def _encode(self, method: Method, fields: Mapping[str, Any]) -> list[bytes]:
+        if isinstance(fields, LargeResponse):
+            room = fields.room
+        elif messages.weigh(fields) > messages.HEAVY_RESPONSE:
+            room = 0
+        else:
+            return [messages.encode(method.response, fields)]
+        pieces = messages.encode_in_chunks(method.response, fields)
+        return await self._api.encode_large(pieces, room)
 
-    def _send(self, call: Call, data: bytes) -> None:
+    def _send(self, call: Call, chunks: list[bytes]) -> None:
         """Send a response, and count it for the backpressure if the client does not take it all."""
-        self._api.counters.sent_bytes += len(data)
-        call.send(data)
+        size = sum(map(len, chunks))
+        self._api.counters.sent_bytes += size
+        call.send(*chunks)
         if call.unsent:
-            self._api.unread.add(call, len(data))
+            self._api.unread.add(call, size)
 
     async def _send_next(self, call: Call, method: Method, fields: Mapping[str, Any]) -> None:
         """Send the next response of a stream; see `streams.Send`."""
-        data = await self._encode(method, fields)
+        chunks = await self._encode(method, fields)
         # Only streams are rejected, because their clients can continue on another node. The
         # response of any other call may be the only report of a completed write.
-        self._api.unread.check_room(len(data))
-        self._send(call, data)
+        self._api.unread.check_room(sum(map(len, chunks)))
+        self._send(call, chunks)
         if call.unsent:
             try:
                 async with time_limit(SEND_TIMEOUT):

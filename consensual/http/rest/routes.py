@@ -4,8 +4,9 @@ See `_net.messages` for how requests are read and for the JSON format, and docs/
 for the reference.
 """
 
+from asyncio import sleep
 from asyncio import timeout as time_limit
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterator
 from typing import TYPE_CHECKING, Any
 
 from aiohttp import web
@@ -43,6 +44,7 @@ from consensual._net.messages import (
 )
 from consensual.http.rest.backups import Backups
 from consensual.http.rest.streams import EventStreams
+from consensual.machines.kv.results import LargeResult
 from consensual.raft.errors import (
     ConsensualError,
     InvalidParameters,
@@ -411,9 +413,26 @@ class Rest:
             raise
         except Exception as error:  # noqa: BLE001 - raised by the user's query
             return error_response(422, f'query {name!r} raised {describe_error(error)}')
+        if type(result) is LargeResult:
+            return await self._send_large(request, result)
         response = json_response(result)
         self._backpressure.check_room(response.content_length or 0)
         return response
+
+    async def _send_large(self, request: web.Request, result: LargeResult) -> web.StreamResponse:
+        """Encode a result twice, and never hold its text: for its size, and as it is sent."""
+
+        def encode_body() -> Iterator[bytes]:
+            yield b'{"error":null,"result":'
+            yield from result.encode()
+            yield b'}'
+
+        size = 0
+        with self._backpressure.reserve(result.least_size):
+            for piece in encode_body():
+                size += len(piece)
+                await sleep(0)
+        return self._backpressure.send_json(request, encode_body(), size)
 
 
 def why_not_ready(node: 'raft.Node') -> str | None:

@@ -21,6 +21,7 @@ from consensual._host.scheduling import finish
 from consensual.machines.kv.alarms import ALARM_LIMIT, SET_ALARM, Alarm, Kind, check_alarms
 from consensual.machines.kv.history import SET_RETENTION, Retention
 from consensual.machines.kv.quota import ITEM_SIZE, SET_QUOTA, QuotaExceeded, next_quota
+from consensual.machines.kv.results import LARGE_RESULT, LargeResult, measure
 from consensual.machines.kv.store import (
     Record,
     Store,
@@ -507,7 +508,8 @@ class KeyValueStore:
         request = decode('read', parameters, Transaction)
         if not request.is_read_only:
             raise InvalidParameters('`read` cannot write: use the action `transaction`')
-        return self._run(request, protocol=4)
+        result = self._run(request, protocol=4)
+        return LargeResult(result) if measure(result)[1] > LARGE_RESULT else result
 
     def _run(self, request: Transaction, result_limit: float = inf, *, protocol: int) -> Any:
         if self._store.alarms:

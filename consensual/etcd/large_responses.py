@@ -1,0 +1,98 @@
+"""Responses with many keys or large values. They take no more memory than their encoded size.
+
+Their fields refer to the records of the store, which never change. A thread converts and encodes a
+few records at a time. The result is a list of chunks, and each one is freed when it was sent.
+"""
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import cached_property
+from itertools import starmap
+from typing import Any
+
+from msgspec.json import encode
+
+from consensual._net.backpressure import CHUNK_SIZE
+from consensual.etcd import responses
+from consensual.machines.kv.results import in_groups
+
+
+class LargeResponse(dict[str, Any]):
+    """The fields of a response whose ranges are `KeyValues`; see `EtcdApi.encode_large`.
+
+    room: the bytes that it needs from `Backpressure`; 0 if it must not be refused.
+    """
+
+    def __init__(self, fields: Mapping[str, Any], room: int) -> None:
+        super().__init__(fields)
+        self.room = room
+
+
+class KeyValues(Sequence[dict[str, str]]):
+    """The result of `responses.key_values`, of which each item is made when it is read."""
+
+    def __init__(self, records: Mapping[str, str]) -> None:
+        self._records = records
+
+    def __len__(self) -> int:
+        return len(self._records)
+
+    def __getitem__(self, index: int | slice) -> Any:
+        if isinstance(index, slice):
+            return [*starmap(responses.key_value, self._items[index])]
+        return responses.key_value(*self._items[index])
+
+    @cached_property
+    def _items(self) -> list[tuple[str, str]]:
+        return [*self._records.items()]
+
+    def groups(self) -> Iterator[dict[str, str]]:
+        """Yield the records by their keys, a few at a time."""
+        return in_groups(self._records)
+
+
+def has_key_values(value: object) -> bool:
+    """Return whether a value is, or contains, `KeyValues`."""
+    if isinstance(value, dict):
+        return any(map(has_key_values, value.values()))
+    if isinstance(value, list):
+        return any(map(has_key_values, value))
+    return type(value) is KeyValues
+
+
+def encode_json(value: Any) -> Iterator[bytes]:
+    """Yield the JSON text of a value in pieces."""
+    if not has_key_values(value):
+        yield encode(value)
+    elif isinstance(value, dict):
+        for position, (name, item) in enumerate(value.items()):
+            yield (b',' if position else b'{') + encode(name) + b':'
+            yield from encode_json(item)
+        yield b'}'
+    elif isinstance(value, list):
+        for position, item in enumerate(value):
+            yield b',' if position else b'['
+            yield from encode_json(item)
+        yield b']'
+    else:
+        for position, group in enumerate(value.groups()):
+            yield b',' if position else b'['
+            yield encode(responses.key_values(group))[1:-1]
+        yield b']'
+
+
+def join_small(pieces: Iterable[bytes]) -> list[bytes]:
+    """Return the same data as chunks, because each one costs a frame or a system call."""
+    chunks, chunk = [], b''
+    for piece in pieces:
+        if len(chunk) >= CHUNK_SIZE // 4:
+            chunks.append(chunk)
+            chunk = b''
+        chunk += piece
+    return [*chunks, chunk]
+
+
+def consume(chunks: list[bytes]) -> Iterator[bytes]:
+    """Yield the chunks, and remove them from the list, so that each is freed after its use."""
+    chunks.reverse()
+    while chunks:
+        yield chunks.pop()

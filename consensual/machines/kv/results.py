@@ -1,0 +1,82 @@
+"""Measures the results of transactions, and encodes large ones without a copy of the store."""
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from msgspec.json import encode
+
+LARGE_RESULT = 1 << 20
+"""A read whose records have more characters returns a `LargeResult`."""
+
+GROUP_SIZE = 1 << 16
+"""About how many bytes of a response are encoded at a time."""
+
+KEY_SIZE = 150
+"""About how many bytes a response of etcd's API has for each key, in addition to the value."""
+
+
+def measure(result: Mapping[str, Any]) -> tuple[int, int]:
+    """Return the number of keys that were read, and the total length of their records."""
+    records = result.get('records', {})
+    keys, characters = len(records), sum(map(len, records.values()))
+    for response in result.get('responses', ()):
+        more_keys, more_characters = measure(response)
+        keys, characters = keys + more_keys, characters + more_characters
+    return keys, characters
+
+
+def in_groups(records: Mapping[str, str]) -> Iterator[dict[str, str]]:
+    """Yield the records by their keys, in groups of about `GROUP_SIZE`."""
+    group: dict[str, str] = {}
+    size = 0
+    for key, text in records.items():
+        if size >= GROUP_SIZE:
+            yield group
+            group, size = {}, 0
+        group[key] = text
+        size += KEY_SIZE + len(key) + len(text)
+    yield group
+
+
+class LargeResult(dict[str, Any]):
+    """The result of a large `read`. No command changes it, so it can be encoded while it is sent.
+
+    Its JSON text can have six times the size of the store, because of escapes.
+    """
+
+    @property
+    def least_size(self) -> int:
+        """The JSON text has at least so many characters."""
+        return measure(self)[1]
+
+    def encode(self) -> Iterator[bytes]:
+        """Yield the JSON text in pieces."""
+        return _encode_result(self)
+
+
+def _encode_result(result: Mapping[str, Any]) -> Iterator[bytes]:
+    pending = b'{'  # short texts go with the next piece
+    for position, (name, value) in enumerate(result.items()):
+        pending += (b',' if position else b'') + encode(name) + b':'
+        if name == 'records':
+            for number, group in enumerate(in_groups(value)):
+                yield (b',' if number else pending + b'{') + memoryview(_encode_group(group))[1:-1]
+            pending = b'}'
+        elif name == 'responses' and value:
+            for number, response in enumerate(value):
+                yield b',' if number else pending + b'['
+                yield from _encode_result(response)
+            pending = b']'
+        else:
+            pending += encode(value)
+    yield pending + b'}'
+
+
+def _encode_group(records: Mapping[str, str]) -> bytes:
+    # Unless it is ASCII, a str keeps its UTF-8 for good once msgspec has seen it. So pass a copy.
+    return encode(
+        {
+            key: text if text.isascii() else text.encode('latin-1').decode('latin-1')
+            for key, text in records.items()
+        }
+    )
