@@ -24,7 +24,6 @@ from consensual.raft.core.log import (
     Reconfiguration,
     payload_count,
     payload_size,
-    text_size,
 )
 from consensual.raft.core.routing import assign_to_node
 from consensual.raft.core.snapshot_data import STREAMED_SIZE, SnapshotData, chunks_of, streamed_data
@@ -62,7 +61,6 @@ __all__ = [
     'payload_count',
     'payload_size',
     'split',
-    'text_size',
     'streamed_data',
     'unpack',
 ]

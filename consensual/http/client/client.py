@@ -259,6 +259,10 @@ RETRY_DELAY = 0.05
 MAX_DOUBLINGS = 4
 """That delay doubles with each `Overloaded`, at most so many times."""
 
+RETRY_SIZE = 1 << 16
+"""After `Overloaded`, a call with more characters waits longer in proportion. A node reads each
+attempt whole, so frequent large ones would leave it no time for the calls that it has admitted."""
+
 SHORTEST_READ = 0.5
 """Seconds in which an interrupted watch may reach another node, even if its timeout is used up."""
 
@@ -778,7 +782,10 @@ class Client(Handle):
             call.may_have_been_applied |= isinstance(error, OutcomeUnknown)
             # If a node has used its whole timeout, too little time is left for another attempt.
             average = RETRY_DELAY * 2 ** min(call.refusals, MAX_DOUBLINGS)
-            call.refusals += isinstance(error, Overloaded)
+            if isinstance(error, Overloaded):
+                call.refusals += 1
+                longer = min(average * call.size / RETRY_SIZE, call.remaining_time / 4)
+                average = max(average, longer)
             needed_time = (1 - NODE_TIMEOUT_SHARE) * call.timeout + 2 * average
             if call.remaining_time > needed_time:
                 delay = average * self._random.uniform(0.5, 1.5)

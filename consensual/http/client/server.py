@@ -11,6 +11,7 @@ from contextlib import suppress
 from functools import partial
 from inspect import iscoroutine
 from operator import attrgetter
+from sys import getsizeof
 from time import perf_counter
 from typing import Any, TypeVar
 
@@ -57,6 +58,7 @@ from consensual.http.client.protocol import (
     encode,
     failure_of,
 )
+from consensual.machines.kv.results import LargeResult
 from consensual.raft import PendingCommand, PendingRound
 from consensual.raft.calls.bulk import Round
 from consensual.raft.errors import (
@@ -72,7 +74,6 @@ from consensual.raft.errors import (
 )
 from consensual.raft.handlers import Outcome
 from consensual.raft.parameters import decode
-from consensual.raft.records import text_size
 
 Served = TypeVar('Served')
 
@@ -656,19 +657,30 @@ class _Client:
 def _memory_of(request: _Call) -> int:
     """Return about how many bytes of memory the parameters of a call take."""
     if isinstance(request, ExecuteRound):
-        return text_size(''.join(request.parameters)) + 2 * ITEM_SIZE * len(request.actions)
-    return 0 if isinstance(request, OpenSession) else text_size(request.parameters)
+        return sum(map(_estimate_text, request.parameters)) + 2 * ITEM_SIZE * len(request.actions)
+    return 0 if isinstance(request, OpenSession) else _estimate_text(request.parameters)
+
+
+def _estimate_text(text: str) -> int:
+    """Estimate `core.log.text_size` without reading the text, because a refusal must be cheap."""
+    return len(text) if text.isascii() else 2 * getsizeof(text)  # it gets a copy as UTF-8
 
 
 def _encode_value(value: Any) -> str:
     """Return a result as JSON text. Raises `ConsensualError` if it cannot be sent."""
+    if type(value) is LargeResult and value.least_size > RESULT_LIMIT:
+        raise _too_large(f'more than {value.least_size}')
     result = encode_result(value).decode()
     if len(result) > RESULT_LIMIT:
-        raise ConsensualError(
-            f'the call succeeded, but its result is too large: {len(result)} characters, at most '
-            f'{RESULT_LIMIT}; request less data'
-        )
+        raise _too_large(str(len(result)))
     return result
+
+
+def _too_large(characters: str) -> ConsensualError:
+    return ConsensualError(
+        f'the call succeeded, but its result is too large: {characters} characters, at most '
+        f'{RESULT_LIMIT}; request less data'
+    )
 
 
 def _encode_outcome(outcome: Outcome) -> str | Failure:

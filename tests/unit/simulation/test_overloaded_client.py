@@ -5,6 +5,9 @@ from collections import Counter
 
 import pytest
 
+from consensual._net.budgets import Budgets
+from consensual.machines import KeyValueStore
+from consensual.raft.errors import Overloaded
 from consensual.testing import Simulation
 from tests.unit.raft.node.test_overload import COST, Workshop, rush
 
@@ -23,3 +26,22 @@ def test_client_with_a_full_window_keeps_its_lease():
         outcomes = client.call(use(client)).result()
         assert outcomes.keys() == {'done', 'Overloaded'}
         assert outcomes['done'] == len(simulation['n1'].machine.entries) - 1 >= 6 / COST
+
+
+def test_large_call_is_repeated_less_often_but_until_its_timeout(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    attempts: list[float] = []
+
+    def refuse(*_: object) -> None:
+        attempts.append(asyncio.get_running_loop().time())
+        raise Overloaded('no memory')
+
+    monkeypatch.setattr(Budgets, 'claim_call', refuse)
+    with Simulation(KeyValueStore, seed=1) as simulation:
+        simulation.start_cluster(1)
+        client = simulation.client(timeout=30)
+        with pytest.raises(Overloaded):
+            client.call(client.execute('put', {'key': 'a', 'value': 'x' * 10**6})).result()
+    assert len(attempts) < 15  # a small call has about 35
+    assert attempts[-1] - attempts[0] > 25
