@@ -2,11 +2,11 @@
 
 import asyncio
 import os
-import signal
 import subprocess
 import sys
 from collections.abc import AsyncIterator, Iterable
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 from itertools import accumulate, pairwise
 from pathlib import Path
 from time import monotonic
@@ -16,6 +16,7 @@ from mypy import api
 
 from consensual.http.client import Client
 from tests.integration.processes.cluster import PAUSE, free_urls
+from tests.integration.processes.freezing import frozen
 from tests.support.pages import ROOT, environment
 from tests.support.waiting import until
 
@@ -202,10 +203,6 @@ async def test_timer_runs_once_although_the_leader_that_set_it_is_killed(tmp_pat
         await processes.until_all_show(f'cancelled: {[*cancelled, "last"]}')
 
 
-FROZEN_TIME = 12
-"""Seconds: longer than each `ttl`, and than the timeouts of a watch and of its next attempt."""
-
-
 @pytest.mark.long
 @pytest.mark.asyncio
 @pytest.mark.parametrize(
@@ -230,14 +227,46 @@ async def test_example_survives_a_frozen_majority(
         if name == 'work_queue.py':  # so that each process is at work
             await asyncio.gather(*(processes.client.execute(action, parameters) for _ in range(9)))
         await until(lambda: all(map(processes.lines, urls)), pause=PAUSE)
-        for url in urls[:2]:
-            processes.running[url].send_signal(signal.SIGSTOP)
-        await asyncio.sleep(FROZEN_TIME)
-        before = count_signs()
-        for url in urls[:2]:
-            processes.running[url].send_signal(signal.SIGCONT)
+        async with frozen(processes.running[url].pid for url in urls[:2]):
+            before = count_signs()
         await processes.client.execute(action, parameters)
         await until(lambda: count_signs() >= before + 2, pause=PAUSE)
+
+
+@pytest.mark.long
+@pytest.mark.asyncio
+async def test_chat_survives_a_frozen_majority() -> None:
+    urls = free_urls(3)
+    users: list[asyncio.subprocess.Process] = []
+
+    async def is_heard(user: asyncio.subprocess.Process, text: str) -> bool:
+        """Type a line; return whether it is shown, and not an error."""
+        assert user.stdin is not None
+        assert user.stdout is not None
+        user.stdin.write(f'{text}\n'.encode())
+        async for line in user.stdout:
+            if line.startswith(b'--') or text in line.decode():
+                return not line.startswith(b'--')
+        pytest.fail('the chat has ended')
+
+    async with asyncio.timeout(3 * TIMEOUT), AsyncExitStack() as stack:
+        for url in urls:
+            arguments = EXAMPLES / 'chat.py', 'ann', url, *(urls[:1] if users else ())
+            user = await asyncio.create_subprocess_exec(
+                sys.executable,
+                *map(str, arguments),
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                env=environment(),
+            )
+            stack.push_async_callback(user.wait)
+            stack.callback(user.kill)
+            users.append(user)
+            await until(partial(is_heard, user, f'{user.pid} is here'), pause=PAUSE)
+        async with frozen(user.pid for user in users[1:]):
+            assert not await is_heard(users[0], 'is anybody there?')
+        for user in users:
+            await until(partial(is_heard, user, f'{user.pid} is back'), pause=PAUSE)
 
 
 def test_type_checker_accepts_the_examples() -> None:

@@ -21,6 +21,7 @@ from yarl import URL
 
 from consensual.http import Client
 from tests.integration.processes.cluster import Process, free_urls, started_cluster, wait_until
+from tests.integration.processes.freezing import frozen
 from tests.integration.processes.program import Program, killed_at_the_end
 from tests.support.pages import ROOT, environment
 
@@ -364,6 +365,70 @@ async def test_apscheduler_runs_its_jobs_on_one_node_at_a_time(folder: Path) -> 
         programs.remove(first)
         await wait_until(one_has_scheduler)
         assert len([*filter(reports, programs)]) == 1
+
+
+@pytest.mark.long
+async def test_services_and_schedulers_survive_a_frozen_majority(folder: Path) -> None:
+    """The schedulers are the nodes of the services. The one that runs the jobs is not frozen."""
+    node_urls, urls = free_urls(3), free_urls(3)
+    nodes = ' '.join(map(str, node_urls))
+    schedulers = [program(f'apscheduler_report.py {url} {nodes}', folder) for url in node_urls]
+    servers = (  # no supervisor replaces these processes
+        '-m flask --app flask_orders run --port',
+        'django_orders.py runserver --noreload',
+        '-m uvicorn fastapi_orders:app --port',
+    )
+    services = [
+        program(f'{arguments} {url.port}', folder, NODES=nodes)
+        for arguments, url in zip(servers, urls, strict=True)
+    ]
+    programs = schedulers + services
+
+    def count_reports(*programs: Program) -> int:
+        return sum(' orders, token ' in line for each in programs for line in each.log)
+
+    async def order() -> set[int]:
+        return {*await asyncio.gather(*(Customers(url).order(session) for url in urls))}
+
+    async def are_serving() -> bool:
+        return await order() == {200}
+
+    async with killed_at_the_end(*programs, timeout=TIMEOUT), new_session() as session:
+        await asyncio.gather(*(each.start() for each in programs))
+        await wait_until(lambda: count_reports(*schedulers))
+        await wait_until(are_serving)
+        async with frozen(each.pid for each in sorted(schedulers, key=count_reports)[:2]):
+            assert await order() <= {500, 503}
+        await wait_until(are_serving)
+        before = count_reports(*schedulers)
+        await wait_until(lambda: count_reports(*schedulers) >= before + 2)
+        assert all(each.is_running for each in programs)
+
+
+@pytest.mark.long
+async def test_nodes_inside_workers_survive_a_frozen_majority(folder: Path) -> None:
+    node_urls, urls = free_urls(3), free_urls(3)
+    settings = {'PEERS': ' '.join(map(str, node_urls)), 'TOKEN': 'melon'}
+    services = [
+        program(
+            f'-m uvicorn fastapi_store:app --port {url.port}', folder, NODE=str(own), **settings
+        )
+        for url, own in zip(urls, node_urls, strict=True)
+    ]
+
+    async def put(url: URL) -> int:
+        async with session.put(url / 'colour', json='red') as answer:
+            return answer.status
+
+    async def are_serving() -> bool:
+        return all([await listens(url) and await put(url) == 200 for url in urls])
+
+    async with killed_at_the_end(*services, timeout=TIMEOUT), new_session() as session:
+        await asyncio.gather(*(each.start() for each in services))
+        await wait_until(are_serving)
+        async with frozen(each.pid for each in services[1:]):
+            assert await put(urls[0]) in (503, 504)
+        await wait_until(are_serving)
 
 
 async def test_notebook_can_run_its_cells_again(folder: Path) -> None:
